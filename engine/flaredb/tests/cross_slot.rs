@@ -15,6 +15,8 @@ mod limits;
 mod resend;
 #[path = "cross_slot/scripts.rs"]
 mod scripts;
+#[path = "cross_slot/work.rs"]
+mod work;
 
 use common::{Client, Host, OTHER};
 use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};

@@ -6,6 +6,7 @@ use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::Answer;
 use crate::kv::types::{CommandId, Kind, Operation};
 use crate::resp::Version;
+use crate::spec::BULK;
 
 /// Returns a collection command's category, and its row with the handler that encodes it.
 pub(super) const fn row(id: CommandId) -> (Category, Spec) {
@@ -25,7 +26,10 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     check_versions(call)?;
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
     let seed = || call.session.next_seed(call.micros);
-    let data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
+    let mut data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
+    if call.spec.has(BULK) && call.server().supports_work_limits(call.view) {
+        data = Operation::with_raised_limits(data);
+    }
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));
     }

@@ -37,7 +37,7 @@ impl CommandError {
         NOT_A_LONG = "ERR value is out of range, value must between -9223372036854775807 and \
             9223372036854775807";
         OUT_OF_RANGE = "ERR value is out of range";
-        MANY_KEYS = "ERR a command or transaction across slots may name at most 10000 keys; \
+        MANY_KEYS = "ERR a command or transaction across slots may name at most 100000 keys; \
             nothing was changed";
         NO_AUTH = "NOAUTH Authentication required.";
         FULL = "OOM command not allowed when used memory > 'maxmemory'.";

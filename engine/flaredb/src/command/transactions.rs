@@ -7,6 +7,7 @@ use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::query::versions;
+use crate::kv::work::{TRANSACTION_WORK_MAX, may_work_long, metered};
 use crate::resp::{Args, Writer};
 use crate::spec::{BUSY, FAST, Flags, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
@@ -67,7 +68,10 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     }
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
-    if may_reply_long(Step::Write(&entry)) && call.server().supports_checked_entries(call.view) {
+    let server = call.server();
+    if may_work_long(&entry) && server.supports_work_limits(call.view) {
+        entry = metered(&entry, TRANSACTION_WORK_MAX);
+    } else if may_reply_long(Step::Write(&entry)) && server.supports_checked_entries(call.view) {
         entry = checked(entry);
     }
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))

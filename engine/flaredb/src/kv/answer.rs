@@ -262,6 +262,12 @@ impl<'a> ArrayWriter<'a> {
         Self { out, head, len_at: head, len: 0 }
     }
 
+    /// Continues the array or map that is all of `out`.
+    pub(super) fn resume(out: &'a mut Vec<u8>) -> Self {
+        let len = Reader(&out[1..]).u64().unwrap_or(0);
+        Self { out, head: 1, len_at: 1, len }
+    }
+
     pub(super) fn page(out: &'a mut Vec<u8>) -> Self {
         let page = Self::of(PAGE, out);
         page.out.extend_from_slice(&[0; 8]);

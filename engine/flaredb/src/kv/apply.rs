@@ -118,7 +118,7 @@ impl Partition {
     pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match mutation {
             Mutation::Write(write) => self.write(write, reply).unwrap_or_else(|e| error(reply, e)),
-            Mutation::Checked(write) => self.write_checked(write, reply),
+            Mutation::Checked(write, work_max) => self.write_checked(write, work_max, reply),
             Mutation::Collection(operation) => operation.apply(self, reply),
         }
     }

@@ -1,7 +1,8 @@
 //! Merges requests into one transaction whose steps run in their order, and divides its reply.
 //!
 //! A command becomes one step, and a `MULTI` block its own steps. A batch is an ordinary
-//! transaction, so it needs no command version of its own.
+//! transaction, so it needs no command version of its own. With slow commands it has a low
+//! [work limit](super::work), so that they run one at a time if their values are large.
 
 use std::ops::Add;
 
@@ -15,6 +16,7 @@ use super::entry::{self, Step};
 use super::keys::Keys;
 use super::request::{Decoded, Envelope, step_of};
 use super::script::is_call;
+use super::work::{BATCH_WORK_MAX, is_slow, metered};
 use super::{Answer, Query, Write};
 
 /// The limits of a batch. Within them, its replies exceed no limit unless they return stored data.
@@ -33,6 +35,7 @@ pub(crate) struct Shape {
     bytes: usize,
     writes: bool,
     may_reply_long: bool,
+    is_slow: bool,
 }
 
 impl Shape {
@@ -47,7 +50,7 @@ impl Shape {
             return Some(Self { scripts: 1, writes: true, ..shape });
         }
         for step in request.steps() {
-            Decoded::of(step).filter(|command| is_independent(*command))?;
+            shape.is_slow |= is_slow(Decoded::of(step).filter(|it| is_independent(*it))?);
             shape.writes |= matches!(step, Step::Write(_));
             shape.may_reply_long |= may_reply_long(step);
         }
@@ -88,6 +91,7 @@ impl Add for Shape {
             bytes: self.bytes + other.bytes,
             writes: self.writes || other.writes,
             may_reply_long: self.may_reply_long || other.may_reply_long,
+            is_slow: self.is_slow || other.is_slow,
         }
     }
 }
@@ -116,6 +120,7 @@ pub(crate) fn merge<'a>(
     requests: impl Iterator<Item = &'a Op>,
     shape: Shape,
     stamp: u64,
+    supports_metered: bool,
 ) -> (Bytes, Layout) {
     let (mut steps, mut blocks) = (Vec::new(), Vec::with_capacity(shape.requests));
     for op in requests {
@@ -128,6 +133,9 @@ pub(crate) fn merge<'a>(
     }
     let entry = entry::transaction(stamp, std::iter::empty(), steps.iter().map(Vec::as_slice));
     let layout = Layout { blocks, writes: shape.writes };
+    if shape.is_slow && supports_metered {
+        return (metered(&entry, BATCH_WORK_MAX), layout);
+    }
     (if shape.needs_check() { checked(entry) } else { entry }, layout)
 }
 

@@ -11,13 +11,15 @@ use engine::GroupId;
 use super::answer::{ArrayWriter, changed, error, is_error};
 use super::apply::UNKNOWN_ENTRY;
 use super::entry::{
-    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, ONCE, SetAnswer, Step, TRANSACTION,
+    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, METERED_TRANSACTION, ONCE, SetAnswer, Step,
+    TRANSACTION,
 };
 use super::keys::Keys;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::request::Decoded;
 use super::sessions::{self, Numbered};
 use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
+use super::work::{WorkMeter, work_limit};
 use super::{Kv, List, Partition, Query, Write};
 use crate::spec::{FAST, RETURNS};
 
@@ -31,6 +33,11 @@ const SCANNED_MAX: usize = 4 << 20;
 pub(super) const ANNOUNCEMENT: &[u8] = &[126];
 /// The same for command version 7.
 pub(super) const SCRIPT_ANNOUNCEMENT: &[u8] = &[125];
+/// The same for command version 8.
+pub(super) const WORK_ANNOUNCEMENT: &[u8] = &[124];
+
+/// The outcome of a write under the journal. An error is the refusal after the rollback.
+type Tried = Result<(), &'static str>;
 
 /// A limit on the size of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +58,7 @@ impl ReplyLimit {
     /// The limit of a checked entry.
     pub(super) fn of(entry: &[u8]) -> Option<Self> {
         match entry.get(1) {
-            Some(&CHECKED_TRANSACTION) => Some(Self::TRANSACTION),
+            Some(&(CHECKED_TRANSACTION | METERED_TRANSACTION)) => Some(Self::TRANSACTION),
             Some(&CHECKED_ONCE) => Some(Self::SESSION),
             _ => None,
         }
@@ -77,8 +84,8 @@ pub(crate) fn checked(entry: Bytes) -> Bytes {
     entry.into()
 }
 
-/// Whether the reply to a request may exceed a limit. Checked entries depend on the result, so it
-/// must not change for an existing command.
+/// Whether the reply to a request may exceed a limit, or the request is metered. Checked entries
+/// depend on the result, so it must not change for an existing command.
 pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
     let (Step::Write(data) | Step::Read(data)) = request else { return false };
     let (is_large, is_read) = (data.len() > SHORT_REQUEST_BYTES, matches!(request, Step::Read(_)));
@@ -96,6 +103,7 @@ pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
         ),
         Some(Decoded::Write(write)) => match write {
             Write::Once { entry, .. } => may_reply_long(Step::Write(entry)),
+            Write::Transaction { .. } if work_limit(data).is_some() => true,
             Write::Transaction { steps, .. } => {
                 is_large || steps.iter().filter_map(Step::decode).any(may_reply_long)
             }
@@ -128,15 +136,20 @@ impl Kv {
 }
 
 impl Partition {
-    pub(super) fn write_checked(&mut self, write: Write<'_>, reply: &mut Vec<u8>) {
+    pub(super) fn write_checked(
+        &mut self,
+        write: Write<'_>,
+        work_max: Option<u32>,
+        reply: &mut Vec<u8>,
+    ) {
         match write {
             Write::Once { session, write, first, entry } => {
                 self.once(Numbered { session, write, first, is_checked: true }, entry, reply);
             }
             Write::Transaction { watched, steps } => {
                 let limit = ReplyLimit::TRANSACTION;
-                self.all_or_nothing(limit, reply, |partition, reply| {
-                    partition.try_steps(watched, steps, limit, reply)
+                self.all_or_nothing(reply, |partition, reply| {
+                    partition.try_steps(watched, steps, (limit, work_max), reply)
                 });
             }
             _ => unreachable!("no other write has a checked form"),
@@ -145,58 +158,63 @@ impl Partition {
 
     /// Applies a write if its reply is within the limit. Otherwise appends the refusal.
     pub(super) fn write_within(&mut self, entry: &[u8], limit: ReplyLimit, reply: &mut Vec<u8>) {
-        self.all_or_nothing(limit, reply, |partition, out| partition.try_write(entry, limit, out));
+        self.all_or_nothing(reply, |partition, out| partition.try_write(entry, limit, out));
     }
 
-    /// Applies a write under the journal. Returns `false` if it must be rolled back.
-    pub(super) fn try_write(&mut self, entry: &[u8], limit: ReplyLimit, out: &mut Vec<u8>) -> bool {
+    /// Applies a write under the journal.
+    pub(super) fn try_write(
+        &mut self,
+        entry: &[u8],
+        limit: ReplyLimit,
+        out: &mut Vec<u8>,
+    ) -> Tried {
         if let Some((_, Write::Transaction { watched, steps })) = Write::decode(entry) {
-            return self.try_steps(watched, steps, limit, out);
+            return self.try_steps(watched, steps, (limit, work_limit(entry)), out);
         }
         let start = out.len();
         self.write_speculatively(entry, out);
-        out.len() - start <= limit.bytes
+        if out.len() - start <= limit.bytes { Ok(()) } else { Err(limit.refusal) }
     }
 
     fn all_or_nothing(
         &mut self,
-        limit: ReplyLimit,
         reply: &mut Vec<u8>,
-        run: impl Fn(&mut Self, &mut Vec<u8>) -> bool,
+        run: impl Fn(&mut Self, &mut Vec<u8>) -> Tried,
     ) {
         let (start, copied) = (reply.len(), self.copied);
         let is_tracked = self.descriptor.tracker.is_some();
         let savepoint = self.begin_speculation();
-        let fits = run(self, reply);
-        if fits && !is_tracked {
+        let tried = run(self, reply);
+        if tried.is_ok() && !is_tracked {
             return self.keep_speculation();
         }
         self.roll_back(savepoint);
         reply.truncate(start);
-        if fits {
-            // The handoff has not seen the first run.
-            self.copied = copied;
-            run(self, reply);
-        } else {
-            error(reply, limit.refusal);
+        if let Err(refusal) = tried {
+            return error(reply, refusal);
         }
+        // The handoff has not seen the first run.
+        self.copied = copied;
+        let _ = run(self, reply);
     }
 
-    /// Like [`Partition::transaction`], but returns `false` at the first reply that does not fit.
+    /// Like [`Partition::transaction`], but fails at the first step that is over a limit.
     fn try_steps(
         &mut self,
         watched: List<'_>,
         steps: List<'_>,
-        limit: ReplyLimit,
+        (limit, work_max): (ReplyLimit, Option<u32>),
         reply: &mut Vec<u8>,
-    ) -> bool {
+    ) -> Tried {
         if self.has_changed(watched) {
             changed(reply);
-            return true;
+            return Ok(());
         }
-        let bytes_max = self.bytes() + GROWTH_MAX;
+        let (bytes_max, mut meter) = (self.bytes() + GROWTH_MAX, WorkMeter::new(work_max));
         let (mut answers, mut answer, mut scanned) = (ArrayWriter::answers(reply), Vec::new(), 0);
         for step in steps.iter() {
+            let decoded = Step::decode(step).unwrap_or(Step::Known(b""));
+            meter.begin(self, decoded)?;
             answer.clear();
             if matches!(Keys::of_step(step), Keys::WritesAll) {
                 error(&mut answer, UNKNOWN_ENTRY);
@@ -206,11 +224,12 @@ impl Partition {
                 scanned += self.fields_scanned(step).unwrap_or(0);
                 self.step(step, &mut answer);
             }
+            meter.end(self, decoded, answer.len());
             answers.item(Some(&answer));
             if is_too_long(&answer) || answers.bytes() >= limit.bytes || scanned > SCANNED_MAX {
-                return false;
+                return Err(limit.refusal);
             }
         }
-        true
+        Ok(())
     }
 }

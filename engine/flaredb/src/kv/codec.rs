@@ -6,7 +6,7 @@ use bytes::Bytes;
 pub(super) const VERSION: u8 = 1;
 
 /// Version, operation and stamp.
-const HEADER_BYTES: usize = 10;
+pub(super) const HEADER_BYTES: usize = 10;
 
 /// Begins an entry or a query, with room for so many bytes of operands.
 pub(super) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {

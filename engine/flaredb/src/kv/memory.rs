@@ -124,7 +124,7 @@ fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
 pub(super) fn grows(entry: &[u8]) -> bool {
     has_command(entry, &|command| match command {
         Mutation::Collection(operation) => operation.command().has(DENY_OOM),
-        Mutation::Write(write) | Mutation::Checked(write) => match write {
+        Mutation::Write(write) | Mutation::Checked(write, _) => match write {
             Write::Set { .. }
             | Write::SetMany { .. }
             | Write::SetRange { .. }
@@ -187,7 +187,7 @@ impl Kv {
                 let moves_to_full = |command: Mutation<'_>| {
                     let is_move = match command {
                         Mutation::Write(write) => matches!(write, Write::Rename { .. }),
-                        Mutation::Checked(_) => false,
+                        Mutation::Checked(..) => false,
                         Mutation::Collection(operation) => {
                             operation.command().across_slots == AcrossSlots::MoveMember
                         }

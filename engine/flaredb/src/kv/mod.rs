@@ -48,6 +48,7 @@ mod pins;
 pub mod query;
 mod random;
 mod read;
+mod read_only;
 mod record;
 mod rename;
 pub(crate) mod request;
@@ -67,13 +68,14 @@ mod transaction;
 mod ttl_index;
 pub(crate) mod types;
 mod versions;
+pub(crate) mod work;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{
-    Admission, ApplyBatch, Counter, GroupId, Index, LogId, Mailbox, Op, Prefetcher, RestoreError,
-    StateMachine, TransactionStats, Transactions,
+    Admission, ApplyBatch, Counter, GroupId, Index, LogId, Mailbox, Op, Prefetcher, ReadProgress,
+    RestoreError, StateMachine, TransactionStats, Transactions,
 };
 
 pub use answer::{Answer, Items};
@@ -94,6 +96,7 @@ pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
     CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION,
+    WORK_VERSION,
 };
 
 use crate::plant::Plant;
@@ -363,6 +366,15 @@ impl StateMachine for Kv {
         self.answer(query, reply)
     }
 
+    fn read_step(
+        &mut self,
+        query: &[u8],
+        progress: &mut ReadProgress,
+        reply: &mut Vec<u8>,
+    ) -> Option<Bytes> {
+        self.answer_step(query, progress, reply)
+    }
+
     fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
         self.prefetch(queries.filter_map(|query| match Query::decode(query) {
             Some((_, Query::Get(key))) => Some(key),
@@ -401,7 +413,7 @@ impl StateMachine for Kv {
             Op::Write(entry) if script::is_evaluated(entry) => Admission::default().evaluate(),
             Op::Write(entry) => match self.memory_refusal(entry) {
                 Some(query) => Admission::default().read(query),
-                None => self.admission(op, unix_ms),
+                None => self.write_admission(op, entry, unix_ms),
             },
             _ => self.admission(op, unix_ms),
         }

@@ -67,6 +67,8 @@ pub(super) struct Partition {
     pub(super) record_bytes: usize,
     /// Hash fields that the current entry has copied.
     pub(super) copied: u64,
+    /// The [work](super::work) that commands have reported. Only differences are replicated.
+    pub(super) work: engine::Counter,
     pub(super) expired: u64,
     /// It has held a collection, so every node of the cluster supports them.
     pub(super) had_collections: bool,
@@ -92,6 +94,7 @@ impl Partition {
             unowned: 0,
             record_bytes: 0,
             copied: 0,
+            work: engine::Counter::default(),
             expired: 0,
             had_collections: false,
             garbage: Vec::new(),

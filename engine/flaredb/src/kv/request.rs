@@ -7,11 +7,14 @@
 use engine::Op;
 
 use super::checked::is_checked;
-use super::entry::{CHECKED_ONCE, CHECKED_TRANSACTION, ONCE, Step, TRANSACTION};
+use super::entry::{
+    CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, ONCE, Step, TRANSACTION,
+};
 use super::keys::Keys;
 use super::script::{ExcerptQuery, ScriptCall, is_call, is_verdict};
 use super::sessions::Numbered;
 use super::types::Operation;
+use super::work::work_limit;
 use super::{List, Query, Write};
 use crate::slots::slot_of;
 
@@ -19,8 +22,9 @@ use crate::slots::slot_of;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Mutation<'a> {
     Write(Write<'a>),
-    /// A transaction or a session's write in the form of [`super::checked`].
-    Checked(Write<'a>),
+    /// A transaction or a session's write in the form of [`super::checked`], and its limit if it is
+    /// [metered](super::work).
+    Checked(Write<'a>, Option<u32>),
     Collection(Operation<'a>),
 }
 
@@ -29,7 +33,9 @@ impl<'a> Mutation<'a> {
     #[inline]
     pub(super) fn decode(data: &'a [u8]) -> Option<(u64, Self)> {
         match Write::decode(data) {
-            Some((stamp, write)) if is_checked(data) => Some((stamp, Self::Checked(write))),
+            Some((stamp, write)) if is_checked(data) => {
+                Some((stamp, Self::Checked(write, work_limit(data))))
+            }
             Some((stamp, write)) => Some((stamp, Self::Write(write))),
             None => Operation::of_entry(data).map(|(stamp, it)| (stamp, Self::Collection(it))),
         }
@@ -103,6 +109,13 @@ impl<'a> Envelope<'a> {
         Self::of(Step::Write(entry))
     }
 
+    /// Returns `None` unless `entry` is a transaction without a session.
+    #[inline]
+    pub(super) fn of_transaction(entry: &'a [u8]) -> Option<Self> {
+        matches!(entry, [_, TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION, ..])
+            .then(|| Self::of_entry(entry))
+    }
+
     pub(crate) fn of_op(op: &'a Op) -> Self {
         Self::of(step_of(op))
     }
@@ -112,7 +125,11 @@ impl<'a> Envelope<'a> {
     fn wrapper(&self) -> Option<Write<'a>> {
         match self.inner {
             Step::Write(
-                entry @ [_, ONCE | CHECKED_ONCE | TRANSACTION | CHECKED_TRANSACTION, ..],
+                entry @ [
+                    _,
+                    ONCE | CHECKED_ONCE | TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION,
+                    ..,
+                ],
             ) => Some(Write::decode(entry)?.1),
             _ => None,
         }

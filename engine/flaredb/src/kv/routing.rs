@@ -11,7 +11,7 @@ use engine::{LogId, Op};
 use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, old, status};
 use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
 use super::codec::{header, put_value, start, take_value, with_stamp};
-use super::distributed::{decode_read, is_distributed};
+use super::distributed::{KeysQuery, is_distributed};
 use super::entry::{self, Step};
 use super::partition::Partition;
 use super::read::UNKNOWN_QUERY;
@@ -251,8 +251,8 @@ impl Kv {
         if is_for_partition && self.is_unchanged() {
             return self.partitions[0].answer(data, reply);
         }
-        if let Some((stamp, limit, queries)) = decode_read(data) {
-            self.read_keys(stamp, limit, queries, reply);
+        if let Some(query) = KeysQuery::decode(data) {
+            self.read_keys(query, reply);
             return None;
         }
         if let Some((query::POLL, stamp, operands)) = header(data) {
@@ -308,6 +308,9 @@ impl Kv {
         match header(data)? {
             (query::INSPECT, _, operands) => self.inspect(take_value(operands)?.0, reply),
             (super::memory::REFUSAL, _, operands) => self.answer_refusal(operands, reply),
+            (super::read_only::READ_ONLY, stamp, entry) => {
+                self.answer_read_only(stamp, entry, reply);
+            }
             (query::HEARTBEAT, _, operands) => self.answer_heartbeat(operands, reply)?,
             (query::READ_SLOTS, _, operands) => {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::glob::{Pattern, STEPS_MAX};
+use super::work;
 
 /// A page ends when so many steps were taken to match its pattern.
 const PAGE_STEPS: u64 = 1 << 20;
@@ -11,15 +12,17 @@ const PAGE_STEPS: u64 = 1 << 20;
 pub(super) struct Search<'a> {
     pattern: Pattern<'a>,
     steps: u64,
+    names: u64,
     failed: bool,
 }
 
 impl<'a> Search<'a> {
     pub(super) const fn new(pattern: &'a [u8]) -> Self {
-        Self { pattern: Pattern::new(pattern), steps: 0, failed: false }
+        Self { pattern: Pattern::new(pattern), steps: 0, names: 0, failed: false }
     }
 
     pub(super) fn finds(&mut self, name: &[u8]) -> bool {
+        self.names += 1;
         if self.pattern.matches_everything() {
             return true;
         }
@@ -36,6 +39,11 @@ impl<'a> Search<'a> {
             true => ControlFlow::Continue(()),
             false => ControlFlow::Break(()),
         }
+    }
+
+    /// The [work] so far.
+    pub(super) const fn work(&self) -> u64 {
+        work::SCAN * self.names + self.steps
     }
 
     /// None if a name was too hard to compare: what was found may not be all.

@@ -240,7 +240,7 @@ impl Partition {
             Some((
                 _,
                 Mutation::Write(Write::Once { .. } | Write::Forget(_))
-                | Mutation::Checked(Write::Once { .. }),
+                | Mutation::Checked(Write::Once { .. }, _),
             ))
             | None => return error(reply, UNKNOWN_ENTRY),
             Some((_, inner)) => inner,

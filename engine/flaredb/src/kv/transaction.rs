@@ -116,7 +116,7 @@ impl Partition {
                     Mutation::Write(
                         Write::Transaction { .. } | Write::Once { .. } | Write::Forget(_),
                     )
-                    | Mutation::Checked(_),
+                    | Mutation::Checked(..),
                 ))
                 | None => {
                     error(answer, UNKNOWN_ENTRY);

@@ -14,7 +14,7 @@ use super::script::{ExcerptQuery, is_check, is_verdict};
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 7;
+pub const COMMAND_VERSION: u8 = 8;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -35,6 +35,10 @@ pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
 /// run in place.
 pub(crate) const EXCERPT_VERSION: u8 = 7;
 
+/// The command version that introduced [metered transactions](super::work), and raised the limits
+/// of set commands.
+pub(crate) const WORK_VERSION: u8 = 8;
+
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
@@ -48,6 +52,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::COLLECTION, query::COLLECTION),
     (entry::BOUNDED_JOB, query::COLLECTION),
     (entry::SCRIPT_MAIL, query::EXCERPT),
+    (entry::WORK_MAIL, query::EXCERPT),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -67,7 +72,8 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
     let [version, operation, rest @ ..] = bytes else { return 0 };
     let own = since(*version, *operation, |last| last.0);
     let inner = match *operation {
-        entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest),
+        entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest, false),
+        entry::METERED_TRANSACTION => of_steps(rest, true),
         entry::ONCE | entry::CHECKED_ONCE => of_once(rest),
         entry::BEGIN if header(bytes).and_then(|it| Plan::without_flag(it.2)).is_some() => {
             of_request(bytes).max(Some(EXCERPT_VERSION))
@@ -84,14 +90,18 @@ fn of_request(begin: &[u8]) -> Option<u8> {
     header(begin).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step)
 }
 
-fn of_steps(bytes: &[u8]) -> Option<u8> {
+fn of_steps(bytes: &[u8], has_limit: bool) -> Option<u8> {
     let mut reader = Reader(bytes);
-    let (_stamp, watched) = (reader.u64()?, reader.bytes()?);
+    let _stamp = reader.u64()?;
+    if has_limit {
+        reader.varint()?;
+    }
+    let watched = reader.bytes()?;
     let has_check = Reader(watched).list().is_some_and(|all| all.pairs().any(|it| is_check(it.1)));
     reader.list()?.iter().map(of_step).chain(has_check.then_some(EXCERPT_VERSION)).max()
 }
 
-fn of_step(step: &[u8]) -> u8 {
+pub(super) fn of_step(step: &[u8]) -> u8 {
     match Step::decode(step) {
         Some(Step::Write(entry)) => of_entry(entry),
         Some(Step::Read(query)) => of_query(query),

@@ -36,7 +36,7 @@ use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{
     CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, Kv, KvGauges,
-    TRANSACTION_VERSION,
+    TRANSACTION_VERSION, WORK_VERSION,
 };
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
@@ -250,6 +250,12 @@ impl Server {
     #[inline]
     pub(crate) fn supports_checked_entries(&self, view: &NodeView) -> bool {
         self.command_version(view) >= CHECKED_VERSION
+    }
+
+    /// Whether every node is known to support [metered transactions](crate::kv::work), and the
+    /// raised limits of set commands.
+    pub(crate) fn supports_work_limits(&self, view: &NodeView) -> bool {
+        self.command_version(view) >= WORK_VERSION
     }
 
     pub(crate) fn is_starting(&self) -> bool {

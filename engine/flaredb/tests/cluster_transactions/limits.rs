@@ -5,7 +5,7 @@ use crate::support::cluster::Cluster;
 use crate::support::resp::Reply;
 use crate::{assert_no_locks, start};
 
-const KEYS_MAX: u64 = 10_000;
+const KEYS_MAX: u64 = 100_000;
 /// Five values of this size exceed the 4 MiB limit, and four do not.
 const VALUE_BYTES: usize = 900 << 10;
 

@@ -35,6 +35,8 @@ pub struct Host {
     pub groups: Vec<Kv>,
     pub logs: Vec<Vec<(LogId, Bytes)>>,
     pub unix_ms: u64,
+    /// The steps of all linearizable reads so far.
+    pub read_steps: usize,
     connections: u64,
     /// The deferred replies that are complete.
     completed: BTreeMap<(GroupId, LogId), Option<Bytes>>,
@@ -86,6 +88,7 @@ impl Host {
             view,
             server,
             unix_ms: 1_700_000_000_000,
+            read_steps: 0,
             connections: 0,
             completed: BTreeMap::new(),
         }
@@ -125,7 +128,17 @@ impl Host {
         let place = group.0 as usize - 1;
         let machine = self.groups.get_mut(place).ok_or(RequestError::UnknownGroup(group))?;
         match op {
-            Op::Read(query) | Op::ReadHere(query) => {
+            Op::Read(query) => {
+                let (mut progress, mut reply) = (engine::ReadProgress::default(), Vec::new());
+                loop {
+                    self.read_steps += 1;
+                    let shared = machine.read_step(query, &mut progress, &mut reply);
+                    if !progress.is_suspended() {
+                        return Ok(shared.unwrap_or_else(|| reply.into()));
+                    }
+                }
+            }
+            Op::ReadHere(query) => {
                 let mut reply = Vec::new();
                 let shared = machine.read_shared(query, &mut reply);
                 Ok(shared.unwrap_or_else(|| reply.into()))

@@ -305,6 +305,24 @@ fn the_leader_runs_a_script_whose_keys_are_in_one_group() {
 }
 
 #[test]
+fn the_commands_beside_a_script_have_the_work_limit() {
+    let mut session = Session::new(2);
+    (0..20).for_each(|_| session.fill("RPUSH a", &"x".repeat(1 << 20), 1));
+    // On the leader, and at the commit of a script that has run on copies.
+    for key in ["a", "b"] {
+        let script = format!("EVAL return(redis.call('set',KEYS[1],1)) 1 {{{key}}}new\r\n");
+        let block = format!("MULTI\r\n{script}{}EXEC\r\n", "LREM a 0 y\r\n".repeat(310));
+        session.client.feed(&session.host, block.as_bytes());
+        while !session.client.requests.is_empty() {
+            session.step();
+        }
+        let replies = String::from_utf8(session.client.send(&mut session.host, b"")).unwrap();
+        assert!(replies.contains("limit on work"), "{key}: {:?}", replies.rsplit("QUEUED").next());
+        assert_eq!(session.call("DBSIZE"), ":1");
+    }
+}
+
+#[test]
 fn keys_and_scan_see_all_groups_and_the_writes_of_the_script() {
     let mut session = Session::new(2);
     session.fill("MSET", "key:# 1", 3000);

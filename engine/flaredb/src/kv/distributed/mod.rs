@@ -10,6 +10,7 @@
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | checked mail | The same, if the packet announces messages of command version 6 |
 //! | script mail | The same for command version 7 |
+//! | work mail | The same for command version 8 |
 //! | logged read | A query that has to wait for locks |
 //! | timer | None |
 
@@ -37,10 +38,10 @@ pub(crate) use self::participant::{has_fetched_too_much, rerouted};
 pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit};
 pub(super) use self::probe::run_by_key;
 pub(crate) use self::read::ReadRound;
-pub(super) use self::read::{WriteIndex, decode_read};
+pub(super) use self::read::{KeysQuery, WriteIndex};
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
-use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT};
+use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT, WORK_ANNOUNCEMENT};
 use super::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 use super::keys::Keys;
 use super::{Kv, Query, entry};
@@ -54,9 +55,14 @@ const TIMER: &[u8] = &[VERSION, entry::TIMER, 0, 0, 0, 0, 0, 0, 0, 0];
 /// Whether an entry is one of those above.
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
+    data.get(1).is_some_and(|it| matches!(it, entry::BEGIN..=entry::TIMER) || is_stamped_mail(*it))
+}
+
+#[inline]
+fn is_stamped_mail(operation: u8) -> bool {
     matches!(
-        data.get(1),
-        Some(&(entry::BEGIN..=entry::TIMER | entry::CHECKED_MAIL | entry::SCRIPT_MAIL))
+        operation,
+        entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL | entry::WORK_MAIL
     )
 }
 
@@ -161,6 +167,7 @@ impl Kv {
         for (_, message) in self.mailbox.peek(packet).into_iter().flatten() {
             // A later command version has a higher operation code.
             operation = operation.max(match &message[..] {
+                WORK_ANNOUNCEMENT => Some(entry::WORK_MAIL),
                 SCRIPT_ANNOUNCEMENT => Some(entry::SCRIPT_MAIL),
                 ANNOUNCEMENT => Some(entry::CHECKED_MAIL),
                 _ => message.starts_with(TAG).then_some(entry::STAMPED_MAIL),
@@ -182,7 +189,7 @@ impl Kv {
                 let keys = Plan::decode(operands).map(|plan| plan.keys_in(group));
                 all.claim(id, Scope::Keys(&keys.unwrap_or_default()));
             }
-            Some((entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL, _, packet)) => {
+            Some((operation, _, packet)) if is_stamped_mail(operation) => {
                 let messages = self.mailbox.peek(&command.slice_ref(packet)).into_iter().flatten();
                 messages.for_each(|(_, message)| all.claim_message(id, &message));
             }
@@ -232,10 +239,15 @@ impl Kv {
                 for group in plan.groups().iter().filter(|g| plan.needs_excerpts && **g != own) {
                     self.send_announcement(*group, SCRIPT_ANNOUNCEMENT);
                 }
+                if plan.needs_work_version() {
+                    for group in plan.groups().iter().filter(|group| **group != own) {
+                        self.send_announcement(*group, WORK_ANNOUNCEMENT);
+                    }
+                }
                 let parts = plan.parts(&operands);
                 self.transact(|all, data| all.begin(data, id, operands.clone(), parts));
             }
-            entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL => {
+            _ if is_stamped_mail(operation) => {
                 let messages = self.mailbox.receive(operands, reply)?;
                 self.advance_clocks(stamp);
                 self.use_transactions();

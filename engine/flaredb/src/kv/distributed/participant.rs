@@ -12,7 +12,7 @@ use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
 use super::fetch::Fetched;
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LONG};
 use super::probe::Decider;
-use super::trial::{ReplySizes, is_trial};
+use super::trial::{ReplySizes, is_trial, work_limit_of};
 use crate::kv::answer::{ArrayWriter, REROUTE, error, failure, is_error};
 use crate::kv::apply::UNKNOWN_ENTRY;
 use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
@@ -23,6 +23,7 @@ use crate::kv::read::TOO_LONG;
 use crate::kv::script::is_check;
 use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
 use crate::kv::types::Operation;
+use crate::kv::work::{TOO_MUCH_WORK, WorkMeter};
 use crate::kv::{ABSENT, Kv, entry};
 use crate::plant::Plant;
 use crate::slots::slot_of;
@@ -30,6 +31,7 @@ use crate::slots::slot_of;
 const READY: u8 = 0;
 const CHANGED: u8 = 1;
 const OVERSIZED: u8 = 2;
+const OVER_WORK_LIMIT: u8 = 3;
 
 /// A key and its new image. Has no answer.
 const STORE: u8 = 0x80;
@@ -107,6 +109,20 @@ impl Runner {
         &self.answer
     }
 
+    /// Like [`Runner::run`], but fails if the transaction is over its work limit.
+    pub(super) fn run_metered(
+        &mut self,
+        partition: &mut Partition,
+        step: &[u8],
+        meter: &mut WorkMeter,
+    ) -> Result<&[u8], &'static str> {
+        let decoded = Step::decode(step).unwrap_or(Step::Known(b""));
+        meter.begin(partition, decoded)?;
+        let answer = self.run(partition, step);
+        meter.end(partition, decoded, answer.len());
+        Ok(answer)
+    }
+
     fn pop(&mut self, partition: &mut Partition, key: &[u8], pop: Operation<'_>) -> &[u8] {
         let now = partition.clock.now;
         self.answer.clear();
@@ -175,9 +191,13 @@ impl Data<'_> {
     /// Checks the watched keys, runs the probes, collects the fetched keys and runs the trials.
     fn vote(&mut self, keys: &[&[u8]], input: &[u8]) -> Option<Vec<u8>> {
         let (mut vote, mut trials) = (vec![READY], Vec::new());
+        let mut meter = WorkMeter::default();
         for (key, version) in Reader(input).list()?.pairs() {
             if is_trial(version) {
                 trials.push((key, version));
+                continue;
+            } else if let Some(work_max) = work_limit_of(version) {
+                meter = WorkMeter::new(Some(work_max));
                 continue;
             } else if version == ONE_PARTITION {
                 self.0.is_one_partition(keys).then_some(())?;
@@ -215,8 +235,8 @@ impl Data<'_> {
             }
             partition.pin_if_expiring(key);
         }
-        self.0.run_trials(&trials, &mut vote);
-        Some(vote)
+        let is_within = self.0.run_trials(&trials, meter, &mut vote);
+        Some(if is_within { vote } else { vec![OVER_WORK_LIMIT] })
     }
 
     /// Returns the work of each group, and the reply if the work cannot affect it. An error is the
@@ -226,14 +246,19 @@ impl Data<'_> {
         plan: &Plan<'_>,
         votes: &[Option<&[u8]>],
     ) -> Result<(Vec<Bytes>, Option<Vec<u8>>), &'static str> {
-        let mut work = vec![Vec::new(); votes.len()];
+        if votes.contains(&Some(&[OVER_WORK_LIMIT])) {
+            return Err(TOO_MUCH_WORK);
+        }
+        let (mut work, mut meter) = (vec![Vec::new(); votes.len()], WorkMeter::new(plan.work_max));
         let (mut decider, mut fetched, rest) =
             self.read_votes(plan, votes).ok_or(FETCHED_TOO_MUCH)?;
         let mut sizes = ReplySizes::new(rest, votes.len());
         let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
         for step in &plan.steps {
             let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
-                Some(fetched) => Some(runner.run(fetched.partition(), &step.encoded).to_vec()),
+                Some(fetched) => Some(
+                    runner.run_metered(fetched.partition(), &step.encoded, &mut meter)?.to_vec(),
+                ),
                 None => decider.decide(step).map(|(answer, halves)| {
                     for (key, entry) in halves {
                         let item = [&[HALF], &Step::Write(&entry).encode()[..]].concat();

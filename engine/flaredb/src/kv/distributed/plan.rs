@@ -24,12 +24,13 @@ use crate::kv::script::{is_check, is_verdict};
 use crate::kv::sessions::Numbered;
 use crate::kv::transaction::TAKEN;
 use crate::kv::types::Operation;
+use crate::kv::work::work_limit;
 use crate::kv::{ABSENT, Answer, List, Query, Write, query};
 use crate::plant::{CollectionPlant, Plant};
 use crate::slots::slot_of;
 
 /// The most keys that a distributed transaction may name, counting repetitions.
-pub(crate) const KEYS_MAX: usize = 10_000;
+pub(crate) const KEYS_MAX: usize = 100_000;
 
 /// In the input of a part, these stand in place of a watched key's version.
 pub(super) const FETCH_VALUE: &[u8] = b"v";
@@ -56,6 +57,8 @@ pub(crate) struct Plan<'a> {
     pub(super) once: Option<Numbered>,
     /// Set if the request is checked and its reply may be long. Its steps are then tried first.
     pub(super) limit: Option<ReplyLimit>,
+    /// Set if the request is metered. Each group then measures the work of its trials.
+    pub(super) work_max: Option<u32>,
     /// It has an excerpt query or a check, so its messages need command version 7.
     pub(super) needs_excerpts: bool,
     is_in_place: bool,
@@ -211,7 +214,7 @@ impl<'a> Plan<'a> {
     }
 
     fn add_request(&mut self, request: Envelope<'a>) -> Option<()> {
-        self.once = request.once();
+        (self.once, self.work_max) = (request.once(), work_limit(request.inner_bytes()));
         if let Some((_, steps)) = request.transaction() {
             (self.form, self.watched) = (Form::Exec, request.watched().collect());
             self.needs_excerpts = self.watched.iter().any(|(_, version)| is_check(version));
@@ -369,8 +372,8 @@ impl<'a> Plan<'a> {
         }
         let fetched = self.fetched.iter().map(|(key, wanted)| (*key, *wanted));
         let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
-        let trials = self.trials();
-        let trials = trials.iter().map(|(key, trial)| (*key, &trial[..]));
+        let (limits, trials) = (self.work_limits(), self.trials());
+        let trials = limits.iter().chain(&trials).map(|(key, trial)| (*key, &trial[..]));
         let place = self.first_key().filter(|_| self.is_in_place).map(|key| (key, ONE_PARTITION));
         let watched = place.into_iter().chain(self.watched.iter().copied());
         for (key, version) in watched.chain(probes).chain(fetched).chain(trials) {

@@ -8,9 +8,9 @@
 //! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian)
 //! and the list of answers. It is `Changed` if the request must take locks instead.
 //!
-//! A second form of the query starts with a [limit](super::budget), as a varint. If the answers
-//! exceed it, the reply is their size as an integer. That leaves out locked keys, whose values may
-//! be outdated.
+//! A second form of the query starts with a [limit](super::budget) on bytes and one on
+//! [work](crate::kv::work), as varints. If the answers exceed the first, the reply is their size as
+//! an integer. That leaves out locked keys, whose values may be outdated.
 
 use bytes::Bytes;
 use engine::Index;
@@ -18,10 +18,11 @@ use engine::Index;
 use super::budget::ReadBudget;
 use super::participant::{RESULT_BYTES_MAX, put_reroute};
 use super::plan::{Plan, READ_TOO_LONG};
-use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error, integer};
+use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error, integer, is_error};
 use crate::kv::codec::{Operand, Reader, header, listing, with_stamp};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
+use crate::kv::work::{BATCH_WORK_MAX, TOO_MUCH_WORK, TRANSACTION_WORK_MAX, WorkMeter};
 use crate::kv::{Answer, Kv, query};
 use crate::plant::Plant;
 use crate::slots::slot_of;
@@ -38,24 +39,38 @@ pub(super) const UNLIMITED: usize = usize::MAX;
 pub(super) fn encode_read<'q>(
     stamp: u64,
     limit: usize,
+    work_max: Option<u32>,
     queries: impl Iterator<Item = &'q [u8]> + Clone,
 ) -> Bytes {
-    match limit {
-        UNLIMITED => listing(query::READ_KEYS, stamp, &[], queries),
-        _ => listing(query::READ_KEYS_WITHIN, stamp, &[Operand::Varint(limit as u64)], queries),
+    if limit == UNLIMITED && work_max.is_none() {
+        return listing(query::READ_KEYS, stamp, &[], queries);
     }
+    let limits = [limit as u64, work_max.unwrap_or(TRANSACTION_WORK_MAX).into()];
+    listing(query::READ_KEYS_WITHIN, stamp, &limits.map(Operand::Varint), queries)
 }
 
-/// Returns the timestamp, the limit and the list of queries.
-pub(in crate::kv) fn decode_read(data: &[u8]) -> Option<(u64, usize, &[u8])> {
-    let (operation, stamp, operands) = header(data)?;
-    let mut reader = Reader(operands);
-    let limit = match operation {
-        query::READ_KEYS => UNLIMITED,
-        query::READ_KEYS_WITHIN => usize::try_from(reader.varint()?).ok()?,
-        _ => return None,
-    };
-    Some((stamp, limit, reader.rest()))
+/// A decoded query of either form.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kv) struct KeysQuery<'a> {
+    stamp: u64,
+    limit: usize,
+    work_max: u32,
+    queries: &'a [u8],
+}
+
+impl<'a> KeysQuery<'a> {
+    pub(in crate::kv) fn decode(data: &'a [u8]) -> Option<Self> {
+        let (operation, stamp, operands) = header(data)?;
+        let mut reader = Reader(operands);
+        let (limit, work_max) = match operation {
+            query::READ_KEYS => (UNLIMITED, TRANSACTION_WORK_MAX),
+            query::READ_KEYS_WITHIN => {
+                (reader.varint()?.try_into().ok()?, reader.varint()?.try_into().ok()?)
+            }
+            _ => return None,
+        };
+        Some(Self { stamp, limit, work_max, queries: reader.rest() })
+    }
 }
 
 /// Why a read has no answers.
@@ -64,6 +79,7 @@ enum NoAnswers {
     NeedsLocks,
     /// They have this many bytes.
     OverLimit(usize),
+    TooMuchWork,
 }
 
 /// When the slots of a replica were last written. Not replicated, and kept only while it is used.
@@ -96,31 +112,25 @@ impl WriteIndex {
 }
 
 impl Kv {
-    pub(in crate::kv) fn read_keys(
-        &mut self,
-        stamp: u64,
-        limit: usize,
-        queries: &[u8],
-        reply: &mut Vec<u8>,
-    ) {
+    pub(in crate::kv) fn read_keys(&mut self, query: KeysQuery<'_>, reply: &mut Vec<u8>) {
+        let KeysQuery { stamp, queries, .. } = query;
         if Reader(queries).list().is_some_and(|all| !self.reservations.admit(all, stamp, reply)) {
             return;
         }
         let start = reply.len();
-        let Err(cause) = self.try_read_keys(stamp, limit, queries, reply) else { return };
+        let Err(cause) = self.try_read_keys(query, reply) else { return };
         reply.truncate(start);
         match cause {
             NoAnswers::Moved => put_reroute(reply, self.group),
             NoAnswers::NeedsLocks => changed(reply),
+            NoAnswers::TooMuchWork => error(reply, TOO_MUCH_WORK),
             NoAnswers::OverLimit(bytes) => integer(reply, bytes as i64),
         }
     }
 
     fn try_read_keys(
         &mut self,
-        stamp: u64,
-        limit: usize,
-        queries: &[u8],
+        KeysQuery { stamp, limit, work_max, queries }: KeysQuery<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), NoAnswers> {
         // A replica that was just restored does not know its log index.
@@ -134,7 +144,7 @@ impl Kv {
         let (head, mut version, mut answer) = (out.len(), Index(0), Vec::new());
         out.extend_from_slice(&[0; 8]);
         let mut answers = ArrayWriter::answers(out);
-        let (mut read_bytes, mut answer_bytes) = (0, 0);
+        let (mut read_bytes, mut answer_bytes, mut meter) = (0, 0, WorkMeter::new(Some(work_max)));
         for query in Reader(queries).list().ok_or(NoAnswers::NeedsLocks)?.iter() {
             let key = Keys::of_read(query).first().ok_or(NoAnswers::NeedsLocks)?;
             let slot = slot_of(key);
@@ -153,9 +163,16 @@ impl Kv {
             if read_bytes <= RESULT_BYTES_MAX {
                 let partition = &mut self.partitions[index];
                 read_bytes += partition.fields_scanned_by(query).unwrap_or(0);
-                let query =
-                    partition.name_used_pages(query).unwrap_or_else(|| query.to_vec().into());
-                shared = partition.answer(&with_stamp(query, stamp), &mut answer);
+                meter.begin(partition, Step::Read(query)).or(Err(NoAnswers::TooMuchWork))?;
+                let stamped = partition.name_used_pages(query);
+                let stamped = with_stamp(stamped.unwrap_or_else(|| query.to_vec().into()), stamp);
+                if work_max != BATCH_WORK_MAX {
+                    shared = partition.answer(&stamped, &mut answer);
+                } else if partition.answer_step(&stamped, None, &mut answer).is_some() {
+                    // Alone, this read can run in steps.
+                    return Err(NoAnswers::TooMuchWork);
+                }
+                meter.end(partition, Step::Read(query), answer.len());
                 read_bytes += shared.as_ref().map_or(answer.len(), Bytes::len);
             }
             if read_bytes > RESULT_BYTES_MAX {
@@ -194,7 +211,14 @@ impl ReadRound {
             }
         }
         let limited = queries.iter().zip(&budget.limits);
-        limited.map(|(all, limit)| encode_read(stamp, *limit, all.iter().copied())).collect()
+        limited
+            .map(|(all, limit)| encode_read(stamp, *limit, plan.work_max, all.iter().copied()))
+            .collect()
+    }
+
+    /// Whether a group's reply refuses the whole request.
+    pub(crate) fn is_refusal(reply: &[u8]) -> bool {
+        is_error(reply, TOO_MUCH_WORK)
     }
 
     /// Returns `None` if the request must take locks.

@@ -5,8 +5,9 @@
 //! steps that will run, and aborts if a limit would cut the reply.
 //!
 //! A trial is one of the bytes below, followed by the step. Its part of the vote is a varint.
+//! The trials of a [metered](crate::kv::work) transaction follow an item with its limit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::participant::{RESULT_BYTES_MAX, Runner};
 use super::plan::{KeyStep, Merge, Plan, is_over_limit};
@@ -14,12 +15,15 @@ use super::probe::Probed;
 use crate::kv::checked::is_too_long;
 use crate::kv::codec::{Reader, put_varint};
 use crate::kv::keys::Keys;
-use crate::kv::{ABSENT, Kv};
+use crate::kv::work::WorkMeter;
+use crate::kv::{ABSENT, Kv, WORK_VERSION, versions};
 use crate::slots::slot_of;
 
 const TRY: u8 = 0x84;
 /// A further key of a pop. It is skipped if an earlier one in this group exists.
 const TRY_OTHERWISE: u8 = 0x85;
+/// Followed by the limit (8 bytes, little-endian).
+const WORK_LIMIT: u8 = 0x86;
 
 /// Added to each answer for its framing, and for numbers that gain digits before the commit.
 pub(super) const STEP_BYTES: usize = 32;
@@ -33,7 +37,27 @@ pub(super) fn is_trial(item: &[u8]) -> bool {
     item.len() > ABSENT.len() && matches!(item[0], TRY | TRY_OTHERWISE)
 }
 
+/// Returns the work limit, if an item of a part's input has it.
+pub(super) fn work_limit_of(item: &[u8]) -> Option<u32> {
+    u64::from_le_bytes(item.strip_prefix(&[WORK_LIMIT])?.try_into().ok()?).try_into().ok()
+}
+
 impl<'a> Plan<'a> {
+    /// Whether its messages need command version 8.
+    pub(super) fn needs_work_version(&self) -> bool {
+        let is_new = |step: &KeyStep<'_>| versions::of_step(&step.encoded) >= WORK_VERSION;
+        self.work_max.is_some() || self.steps.iter().any(is_new)
+    }
+
+    /// The work limit for each group with trials, with the key of one of them.
+    pub(super) fn work_limits(&self) -> Vec<(&'a [u8], Vec<u8>)> {
+        let Some(work_max) = self.work_max else { return Vec::new() };
+        let item = [&[WORK_LIMIT], &u64::from(work_max).to_le_bytes()[..]].concat();
+        let mut parts = BTreeSet::new();
+        let first = self.steps.iter().filter(|step| self.is_tried(step) && parts.insert(step.part));
+        first.map(|step| (step.key, item.clone())).collect()
+    }
+
     /// The coordinator itself has the answers to moves and to the steps on fetched keys.
     fn is_tried(&self, step: &KeyStep<'_>) -> bool {
         self.limit.is_some()
@@ -61,8 +85,14 @@ impl<'a> Plan<'a> {
 }
 
 impl Kv {
-    /// Runs the trials of a part whose slots this group serves, and appends their sizes.
-    pub(super) fn run_trials(&mut self, trials: &[(&[u8], &[u8])], vote: &mut Vec<u8>) {
+    /// Runs the trials of a part whose slots this group serves, and appends their sizes. Returns
+    /// whether they are within the limit of `meter`.
+    pub(super) fn run_trials(
+        &mut self,
+        trials: &[(&[u8], &[u8])],
+        mut meter: WorkMeter,
+        vote: &mut Vec<u8>,
+    ) -> bool {
         for (_, trial) in trials {
             Keys::of_step(&trial[1..]).for_each(&mut |key| {
                 if let Some(index) = self.owner(slot_of(key)) {
@@ -71,7 +101,7 @@ impl Kv {
             });
         }
         let (mut savepoints, mut runner, mut exists) = (BTreeMap::new(), Runner::default(), false);
-        for (key, trial) in trials {
+        let is_within = trials.iter().all(|(key, trial)| {
             let mut bytes = 0;
             let owner = self.owner(slot_of(key)).filter(|_| trial[0] == TRY || !exists);
             if let Some(index) = owner {
@@ -82,15 +112,19 @@ impl Kv {
                 });
                 exists = partition.live_record(key).is_some();
                 let before = runner.read_bytes();
-                let answer = runner.run(partition, &trial[1..]);
+                let Ok(answer) = runner.run_metered(partition, &trial[1..], &mut meter) else {
+                    return false;
+                };
                 let is_cut = is_over_limit(answer) || is_too_long(answer);
                 bytes = if is_cut { RESULT_BYTES_MAX } else { runner.read_bytes() - before };
             }
             put_varint(vote, bytes as u64);
-        }
+            true
+        });
         for (index, savepoint) in savepoints {
             self.partitions[index].roll_back(savepoint);
         }
+        is_within
     }
 }
 

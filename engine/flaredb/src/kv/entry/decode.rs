@@ -3,8 +3,8 @@
 use super::{
     ADD, ADD_FLOAT, ADVANCE, APPEND, CHECKED_ONCE, CHECKED_TRANSACTION, CLEAR, COPY, DELETE,
     DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
-    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, ONCE, PERSIST, Presence,
-    RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
+    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, METERED_TRANSACTION, ONCE,
+    PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
 };
 use crate::kv::codec::{Reader, header};
 
@@ -138,7 +138,10 @@ impl<'a> Write<'a> {
                 Self::Once { session, write, first: reader.varint()?, entry: reader.rest() }
             }
             FORGET => Self::Forget(reader.varint()?),
-            TRANSACTION | CHECKED_TRANSACTION => {
+            TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION => {
+                if operation == METERED_TRANSACTION {
+                    u32::try_from(reader.varint()?).ok()?;
+                }
                 let watched = Reader(reader.bytes()?).list()?;
                 let steps = reader.list()?;
                 let whole = watched.len() % 2 == 0;

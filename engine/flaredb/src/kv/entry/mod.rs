@@ -57,6 +57,10 @@ pub(super) const CHECKED_MAIL: u8 = 36;
 pub(super) const BOUNDED_JOB: u8 = 37;
 // `STAMPED_MAIL` that announces messages of command version 7.
 pub(super) const SCRIPT_MAIL: u8 = 38;
+// The form of `TRANSACTION` in `work.rs`. It decodes to the same `Write`.
+pub(super) const METERED_TRANSACTION: u8 = 39;
+// `STAMPED_MAIL` that announces messages of command version 8.
+pub(super) const WORK_MAIL: u8 = 40;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,6 +15,16 @@ const FIELD_ROUNDING: u64 = 999;
 /// So many fields are drawn with repetition at most: short ones would fill an answer for seconds.
 const DRAWN_MAX: u64 = 100_000;
 
+/// Appends the name of a field, its value or both.
+pub(super) fn put_field(array: &mut ArrayWriter<'_>, part: HashPart, record: &Record) {
+    if part != HashPart::Values {
+        array.item(Some(field(record)));
+    }
+    if part != HashPart::Names {
+        array.item(Some(record.value()));
+    }
+}
+
 impl Partition {
     pub(super) fn answer_hash(
         &self,
@@ -55,12 +65,7 @@ impl Partition {
                     if both { ArrayWriter::map(reply) } else { ArrayWriter::array(reply) };
                 let all = head.into_iter().flat_map(|head| self.fields.of(head.hash));
                 for record in all.filter(|record| record.lives_at(times.clock)) {
-                    if part != HashPart::Values {
-                        array.item(Some(field(record)));
-                    }
-                    if part != HashPart::Names {
-                        array.item(Some(record.value()));
-                    }
+                    put_field(&mut array, part, record);
                     check_length(&array)?;
                 }
             }
@@ -116,6 +121,7 @@ impl Partition {
                         search.go_on(page.bytes() <= PAGE_BYTES)
                     })
                 });
+                self.work.add(search.work());
                 search.end().ok_or(Stop::TooHard)?;
                 page.finish_page(next);
             }

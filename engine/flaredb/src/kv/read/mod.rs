@@ -2,6 +2,7 @@
 
 mod hashes;
 mod scan;
+mod steps;
 
 use std::ops::ControlFlow;
 
@@ -303,13 +304,24 @@ impl Partition {
         i64::try_from(shown).unwrap_or(i64::MAX)
     }
 
+    /// Whether a key or one of its fields expires between the group clock and a timestamp.
+    pub(super) fn is_behind(&self, key: &[u8], stamp: u64) -> bool {
+        let times = Times { clock: self.clock.now, stamp: self.clock.at(stamp) };
+        self.expires_between(times, self.table.find(self.table.place(key), key))
+    }
+
+    #[inline]
+    fn expires_between(&self, times: Times, record: Option<&Record>) -> bool {
+        let deadline = record.and_then(Record::deadline).unwrap_or(u64::MAX);
+        let ttl_hash = record.and_then(Record::head).filter(|head| head.has_ttl);
+        let loses = |h: Head| self.fields.ttl_index.expires(h.hash, times.clock, times.stamp);
+        (times.clock..times.stamp).contains(&deadline) || ttl_hash.is_some_and(loses)
+    }
+
     /// The record of a key that is alive by both clocks.
     fn live_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         let found = self.table.find(self.table.place(key), key);
-        let deadline = found.and_then(Record::deadline).unwrap_or(u64::MAX);
-        let ttl_hash = found.and_then(Record::head).filter(|head| head.has_ttl);
-        let loses = |h: Head| self.fields.ttl_index.expires(h.hash, times.clock, times.stamp);
-        if (times.clock..times.stamp).contains(&deadline) || ttl_hash.is_some_and(loses) {
+        if self.expires_between(times, found) {
             return Err(Stop::Behind);
         }
         let live = found.filter(|record| self.is_live(record, times.clock));

@@ -10,6 +10,7 @@ use super::verdict::Verdict;
 use crate::kv::checked::{checked, is_checked};
 use crate::kv::entry::{self, Step};
 use crate::kv::query;
+use crate::kv::work::{metered, work_limit};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -56,6 +57,9 @@ impl Effects {
         let watched = if is_watched { self.watched(first_key) } else { Vec::new() };
         let watched = watched.iter().flat_map(|(key, version)| [*key, version]);
         let entry = entry::transaction(stamp, watched, steps.map(Vec::as_slice));
+        // The work of the commands that run at the commit has not been measured.
+        let work_max = work_limit(request.envelope().inner_bytes()).filter(|_| self.is_copy);
+        let entry = work_max.map(|work_max| metered(&entry, work_max)).unwrap_or(entry);
         let once = request.envelope().once();
         Some(match once.filter(|_| !matches!(verdict, Verdict::NeedsKeys(_))) {
             Some(once) => once.wrap(&entry, stamp),

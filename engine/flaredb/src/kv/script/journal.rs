@@ -61,7 +61,7 @@ impl Partition {
     pub(in crate::kv) fn write_speculatively(&mut self, entry: &[u8], reply: &mut Vec<u8>) {
         match Mutation::decode(entry) {
             Some((_, Mutation::Write(Write::Clear | Write::Once { .. } | Write::Forget(_))))
-            | Some((_, Mutation::Checked(_)))
+            | Some((_, Mutation::Checked(..)))
             | None => error(reply, UNKNOWN_ENTRY),
             Some((_, mutation)) => self.mutate(mutation, reply),
         }

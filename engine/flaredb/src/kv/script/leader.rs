@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use engine::{Admission, EvaluationBatch, Op};
 
-use super::Runner;
 use super::journal::Savepoint;
 use super::request::{Request, is_evaluated};
 use super::store::{Scope, Store, TOO_LARGE};
 use super::verdict::Verdict;
+use super::{NAMED_KEYS_MAX, Runner};
 use crate::kv::checked::ReplyLimit;
 use crate::kv::codec::header;
-use crate::kv::distributed::{KEYS_MAX, Plan};
+use crate::kv::distributed::Plan;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::request::Envelope;
@@ -155,7 +155,7 @@ impl Kv {
         let (keys, slots) = Envelope::of_entry(&effects).slots();
         if slots.len() == 1 {
             return Ok((effects, true));
-        } else if keys > KEYS_MAX {
+        } else if keys > NAMED_KEYS_MAX {
             return Err(MANY_KEYS);
         }
         let op = Op::Write(effects);
@@ -189,7 +189,7 @@ impl Kv {
         let (inner, mut reply) = (request.inner_bytes(), Vec::new());
         partition.copied = 0;
         match ReplyLimit::of(write) {
-            Some(limit) => partition.try_write(inner, limit, &mut reply).then_some(())?,
+            Some(limit) => partition.try_write(inner, limit, &mut reply).ok()?,
             None => partition.write_speculatively(inner, &mut reply),
         }
         speculation.is_first_attempt(partition, request.once(), reply.len()).then_some(())

@@ -38,7 +38,7 @@ pub(super) use self::request::is_evaluated;
 pub(crate) use self::request::{Request, ScriptCall, is_call};
 pub(super) use self::reservations::Reservations;
 pub(crate) use self::reservations::{Claim, is_reserved};
-pub(crate) use self::scratch::{Evaluated, KEYS_MAX, Scratch};
+pub(crate) use self::scratch::{Evaluated, KEYS_MAX, NAMED_KEYS_MAX, Scratch};
 pub(crate) use self::store::Store;
 pub(crate) use self::verdict::{Message, Verdict};
 pub(super) use self::verdict::{is_conflict, is_verdict};

@@ -20,6 +20,7 @@ use crate::kv::partition::Partition;
 use crate::kv::query::Only;
 use crate::kv::request::Envelope;
 use crate::kv::transaction::GROWTH_MAX;
+use crate::kv::work::{TRANSACTION_WORK_MAX, WorkMeter};
 use crate::kv::{ABSENT, Answer, Query, hash, memory};
 use crate::slots::slot_of;
 
@@ -347,7 +348,7 @@ impl<'a> Store<'a> {
         if envelope.steps().any(is_refused) {
             return Verdict::aborted(memory::OUT_OF_MEMORY);
         }
-        let mut aborted = None;
+        let (mut aborted, mut meter) = (None, WorkMeter::new(Some(TRANSACTION_WORK_MAX)));
         let mut run = |store: &mut Self, step: Step<'_>, answer: &mut Vec<u8>| match step {
             _ if aborted.is_some() || store.failure.is_some() => {}
             Step::Write(call) if super::is_call(step) => {
@@ -361,7 +362,11 @@ impl<'a> Store<'a> {
                 store.record(step);
             }
             _ => {
+                if let Err(refusal) = meter.begin(store.partition, step) {
+                    return store.failure = Some(refusal);
+                }
                 store.execute(step, answer);
+                meter.end(store.partition, step, answer.len());
                 if is_too_long(answer) {
                     store.failure = Some(TRANSACTION_TOO_LONG);
                 }

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Error, Result, double};
+use super::{Error, Limits, Meter, Result, double};
 use crate::resp::number::parse_i64;
 
 /// Longer timeouts would overflow a deadline in Unix milliseconds.
@@ -13,11 +13,21 @@ const TIMEOUT_MS_MAX: f64 = 9e18;
 pub(crate) struct Args<'a> {
     words: SmallVec<[&'a [u8]; 16]>,
     seed: u64,
+    meter: Meter,
 }
 
 impl<'a> Args<'a> {
-    pub(crate) fn new(words: impl IntoIterator<Item = &'a [u8]>, seed: u64) -> Self {
-        Self { words: words.into_iter().collect(), seed }
+    pub(crate) fn new(
+        words: impl IntoIterator<Item = &'a [u8]>,
+        seed: u64,
+        limits: &'static Limits,
+    ) -> Self {
+        Self { words: words.into_iter().collect(), seed, meter: Meter::new(limits) }
+    }
+
+    /// Counts the work that is not proportional to the arguments or the reply.
+    pub(crate) fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     pub(crate) fn len(&self) -> usize {

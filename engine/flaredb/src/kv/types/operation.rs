@@ -1,23 +1,28 @@
 //! A collection command as a log entry or a query.
 //!
 //! Operands, with sizes in bytes: type (1), command number (1), RESP version (1), random seed
-//! (varint), then the length-prefixed arguments without the command's name.
+//! (varint), then the length-prefixed arguments without the command's name. Since command version
+//! 8, adding 4 to the RESP version selects the raised limits.
 
 use std::iter::once;
 
 use bytes::Bytes;
 
 use super::command::Run;
-use super::{Args, Command, CommandId, Db, DbMut, Error, Kind, Reply};
-use crate::kv::codec::{Reader, bytes_size, header, put_bytes, put_varint, start};
-use crate::kv::{COLLECTION_VERSION, List, Partition, entry, query};
+use super::{Args, Command, CommandId, Db, DbMut, Error, Kind, Limits, Reply, Suspended};
+use crate::kv::codec::{HEADER_BYTES, Reader, bytes_size, header, put_bytes, put_varint, start};
+use crate::kv::{COLLECTION_VERSION, List, Partition, WORK_VERSION, entry, query};
 use crate::spec::{Keys, RANDOM};
+
+/// The flag in the RESP version that selects [`Limits::RAISED`].
+const RAISED: u8 = 4;
 
 /// A decoded collection command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation<'a> {
     id: CommandId,
     is_resp3: bool,
+    has_raised_limits: bool,
     seed: u64,
     args: List<'a>,
 }
@@ -42,6 +47,13 @@ impl<'a> Operation<'a> {
         out.into()
     }
 
+    /// Gives an encoded command the raised limits. Every node must support them.
+    pub(crate) fn with_raised_limits(data: Bytes) -> Bytes {
+        let mut data = Vec::from(data);
+        data[HEADER_BYTES + 2] |= RAISED;
+        data.into()
+    }
+
     /// Decodes a log entry into its timestamp and command.
     pub(crate) fn of_entry(data: &'a [u8]) -> Option<(u64, Self)> {
         Self::decode(data, entry::COLLECTION).filter(|(_, it)| it.command().writes())
@@ -55,7 +67,11 @@ impl<'a> Operation<'a> {
     /// The command version that introduced the command, or `None` if this build does not have it.
     pub(in crate::kv) fn version(data: &[u8]) -> Option<u8> {
         match header(data) {
-            Some((_, _, [kind, number, ..])) => Some(id_of(*kind, *number)?.command().since()),
+            Some((_, _, [kind, number, rest @ ..])) => {
+                let since = id_of(*kind, *number)?.command().since();
+                let is_raised = rest.first().is_some_and(|resp| matches!(resp ^ RAISED, 2 | 3));
+                Some(if is_raised { since.max(WORK_VERSION) } else { since })
+            }
             _ => Some(COLLECTION_VERSION),
         }
     }
@@ -64,10 +80,11 @@ impl<'a> Operation<'a> {
         let (_, stamp, operands) = header(data).filter(|(operation, ..)| *operation == expected)?;
         let mut reader = Reader(operands);
         let id = id_of(reader.u8()?, reader.u8()?)?;
-        let is_resp3 = reader.u8().filter(|version| matches!(version, 2 | 3))? == 3;
+        let resp = reader.u8().filter(|resp| matches!(resp & !RAISED, 2 | 3))?;
+        let (is_resp3, has_raised_limits) = (resp & !RAISED == 3, resp & RAISED != 0);
         let (seed, args) = (reader.varint()?, reader.list()?);
         let is_valid = id.command().allows(args.len() + 1);
-        is_valid.then_some((stamp, Self { id, is_resp3, seed, args }))
+        is_valid.then_some((stamp, Self { id, is_resp3, has_raised_limits, seed, args }))
     }
 
     pub(crate) fn id(&self) -> CommandId {
@@ -83,7 +100,8 @@ impl<'a> Operation<'a> {
     }
 
     pub(crate) fn args(&self) -> Args<'a> {
-        Args::new(once(self.command().name.as_bytes()).chain(self.args.iter()), self.seed)
+        let limits = if self.has_raised_limits { Limits::RAISED } else { Limits::ORIGINAL };
+        Args::new(once(self.command().name.as_bytes()).chain(self.args.iter()), self.seed, limits)
     }
 
     /// The key of a command that always has exactly one.
@@ -126,14 +144,33 @@ impl<'a> Operation<'a> {
             reply.limit(room);
             run(&mut db, &args, reply)
         });
+        partition.work.add(args.meter().work());
     }
 
     /// Runs a read at a time of the partition's clock.
     pub(in crate::kv) fn answer(&self, partition: &Partition, time: u64, out: &mut Vec<u8>) {
-        Reply::build(out, self.is_resp3, |reply| match self.command().run {
-            Run::Read(run) => run(&Db::new(partition, time), &self.args(), reply),
-            Run::Write(_) => Err(Error::new("ERR a query cannot write")),
-        });
+        Reply::build(out, self.is_resp3, |reply| self.read(partition, time, reply));
+    }
+
+    /// Runs one step of a read at the partition's clock; see [`Reply::build_step`].
+    pub(in crate::kv) fn answer_step(
+        &self,
+        partition: &Partition,
+        from: Option<Suspended>,
+        out: &mut Vec<u8>,
+    ) -> Option<Suspended> {
+        let read = |reply: &mut Reply<'_>| self.read(partition, partition.clock.now, reply);
+        Reply::build_step(out, self.is_resp3, from, read)
+    }
+
+    fn read(&self, partition: &Partition, time: u64, reply: &mut Reply<'_>) -> super::Result<()> {
+        let Run::Read(run) = self.command().run else {
+            return Err(Error::new("ERR a query cannot write"));
+        };
+        let args = self.args();
+        let result = run(&Db::new(partition, time), &args, reply);
+        partition.work.add(args.meter().work());
+        result
     }
 }
 

@@ -153,7 +153,8 @@ impl Connection {
         let (ticket, is_batch) = (self.forwarded.commands[0].ticket, ops.len() > 1);
         let (op, writes) = if is_batch {
             self.now = later(self.now, context.unix_ms());
-            let (entry, layout) = merge(ops.iter(), shape, self.now);
+            let supports_metered = self.server.supports_work_limits(context.view());
+            let (entry, layout) = merge(ops.iter(), shape, self.now, supports_metered);
             self.forwarded.layout = Some(layout);
             slots.sort_unstable();
             slots.dedup();

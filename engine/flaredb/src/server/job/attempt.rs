@@ -196,8 +196,10 @@ impl Attempt {
         replies: Vec<Bytes>,
         cluster: Cluster<'_>,
     ) -> Next {
-        if let Some(refusal) = replies.iter().find(|reply| self.avoids_locks && is_reserved(reply))
-        {
+        let is_refusal = |reply: &&Bytes| {
+            self.avoids_locks && is_reserved(reply) || ReadRound::is_refusal(reply)
+        };
+        if let Some(refusal) = replies.iter().find(is_refusal) {
             return Next::Finish(Ok(refusal.clone()));
         }
         match self.budget.check(&replies) {

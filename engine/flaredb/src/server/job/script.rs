@@ -25,7 +25,8 @@ use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
 use crate::kv::script::{
-    Claim, Evaluated, KEYS_MAX, Message, Needs, Request, Scratch, Verdict, is_reserved,
+    Claim, Evaluated, KEYS_MAX, Message, NAMED_KEYS_MAX, Needs, Request, Scratch, Verdict,
+    is_reserved,
 };
 use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION, hash};
 use crate::server::script_runner::ScriptRunner;
@@ -406,7 +407,7 @@ impl ScriptJob {
             Evaluated::Commit { entry, .. } => Op::Write(entry),
         };
         match Envelope::of_op(&op).slots() {
-            (keys, slots) if keys <= distributed::KEYS_MAX => self.commit(op, slots, cluster),
+            (keys, slots) if keys <= NAMED_KEYS_MAX => self.commit(op, slots, cluster),
             _ => self.abort(MANY_KEYS, cluster),
         }
     }

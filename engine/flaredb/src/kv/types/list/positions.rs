@@ -6,7 +6,8 @@ use smallvec::SmallVec;
 
 use super::{TREE, remove_ranges};
 use crate::kv::types::set::parse::{at_least, signed_count};
-use crate::kv::types::{Args, Collection, Db, DbMut, Error, Kind, PagesMut, Reply, Result};
+use crate::kv::types::{Args, Collection, Db, DbMut, Error, Kind, Meter, PagesMut, Reply, Result};
+use crate::kv::work;
 
 /// The rank for an index, which counts from the right if it is negative.
 fn rank(index: i64, len: u64) -> Option<u64> {
@@ -28,12 +29,17 @@ fn matches<'a>(
     wanted: &'a [u8],
     from_right: bool,
     limit: u64,
+    meter: &'a Meter,
 ) -> impl Iterator<Item = u64> {
     let len = TREE.len(list);
     let mut elements = TREE.range(list, 0..len);
-    (0..len.min(limit)).filter_map(move |step| match from_right {
-        false => (elements.next()? == wanted).then_some(step),
-        true => (elements.next_back()? == wanted).then_some(len - 1 - step),
+    (0..len.min(limit)).filter_map(move |step| {
+        let (element, rank) = match from_right {
+            false => (elements.next()?, step),
+            true => (elements.next_back()?, len - 1 - step),
+        };
+        meter.charge(work::COMPARE + work::of_bytes(element.len()));
+        (element == wanted).then_some(rank)
     })
 }
 
@@ -61,7 +67,7 @@ pub(super) fn lrange(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Res
     };
     let ranks = ranks(start, stop, TREE.len(list));
     reply.array((ranks.end - ranks.start) as usize);
-    TREE.range(list, ranks).try_for_each(|element| reply.bulk(element))
+    reply.elements(|done| TREE.range(list, ranks.start + done..ranks.end), Reply::bulk)
 }
 
 pub(super) fn lpos(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
@@ -92,7 +98,8 @@ pub(super) fn lpos(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         }
     }
     let list = db.get(args.at(1), Kind::List)?;
-    let all = list.into_iter().flat_map(|list| matches(list, args.at(2), nth < 0, limit));
+    let all =
+        list.into_iter().flat_map(|list| matches(list, args.at(2), nth < 0, limit, args.meter()));
     let mut found = all.skip(nth.unsigned_abs() as usize - 1);
     let Some(count) = count else {
         match found.next() {
@@ -124,7 +131,7 @@ pub(super) fn linsert(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>
         reply.integer(0);
         return Ok(());
     };
-    let Some(pivot) = matches(list.view(), args.at(3), false, u64::MAX).next() else {
+    let Some(pivot) = matches(list.view(), args.at(3), false, u64::MAX, args.meter()).next() else {
         reply.integer(-1);
         return Ok(());
     };
@@ -151,7 +158,7 @@ pub(super) fn lrem(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let mut runs = SmallVec::<[Range<u64>; 2]>::new();
     if let Some(list) = db.view().get(args.at(1), Kind::List)? {
-        for rank in matches(list, args.at(3), count < 0, u64::MAX).take(limit) {
+        for rank in matches(list, args.at(3), count < 0, u64::MAX, args.meter()).take(limit) {
             match runs.last_mut() {
                 Some(run) if run.end == rank => run.end += 1,
                 Some(run) if run.start == rank + 1 => run.start -= 1,
@@ -159,6 +166,7 @@ pub(super) fn lrem(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             }
         }
     }
+    args.meter().charge(work::CHANGE * runs.len() as u64);
     if count >= 0 {
         runs.reverse();
     }

@@ -3,11 +3,14 @@
 //! Scores are aggregated from the smallest input to the largest, as in Redis, and inputs of equal
 //! size in argument order. Every replica therefore rounds in the same way. No result is NaN.
 
-use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
 
-use super::limits::Visits;
-use super::member::{Members, Scored};
-use crate::kv::types::Result;
+use hashbrown::HashTable;
+
+use super::batch::Batch;
+use super::member::Members;
+use crate::kv::types::{Meter, Result};
+use crate::kv::work;
 
 /// One input key.
 #[derive(Clone, Copy)]
@@ -25,14 +28,10 @@ impl<'a, M: Members<'a>> Input<M> {
     fn len(&self) -> u64 {
         self.members.map_or(0, M::len)
     }
-
-    fn iter(&self) -> impl Iterator<Item = Scored<'a>> {
-        self.members.map(M::iter).into_iter().flatten()
-    }
 }
 
 /// How the scores of one member in several inputs are combined.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Aggregate {
     Sum,
     Min,
@@ -62,109 +61,203 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Union,
     Intersection,
     Difference,
 }
 
-impl Operation {
-    /// Returns the members of the result, in an order that depends only on the inputs.
-    pub(crate) fn run<'a, M: Members<'a>>(
-        self,
-        inputs: &mut [Input<M>],
-        aggregate: Aggregate,
-    ) -> Result<Vec<Scored<'a>>> {
-        match self {
-            Self::Union => union(inputs, aggregate),
-            Self::Intersection => intersection(inputs, aggregate, None),
-            Self::Difference => difference(inputs),
+/// Distinct members in the order of their insertion.
+#[derive(Debug, Default)]
+struct Distinct {
+    members: Batch,
+    /// Only looked up, never iterated, so its random order cannot reach the result.
+    indexes: HashTable<u32>,
+    hasher: RandomState,
+}
+
+impl Distinct {
+    /// Growing the table would be one long step, so `capacity` should be an upper bound.
+    fn with_capacity(capacity: usize) -> Self {
+        let (members, indexes) =
+            (Batch::with_capacity(capacity), HashTable::with_capacity(capacity));
+        Self { members, indexes, hasher: RandomState::new() }
+    }
+
+    fn contains(&self, member: &[u8]) -> bool {
+        let is_equal = |index: &u32| self.members.get(*index as usize).0 == member;
+        !self.indexes.is_empty()
+            && self.indexes.find(self.hasher.hash_one(member), is_equal).is_some()
+    }
+
+    /// Adds a member, or returns its score if it is present.
+    fn insert(&mut self, member: &[u8], score: f64) -> Option<&mut f64> {
+        let Self { members, indexes, hasher } = self;
+        let (hash, name) = (hasher.hash_one(member), |index: &u32| members.get(*index as usize).0);
+        if let Some(index) = indexes.find(hash, |index| name(index) == member) {
+            return Some(members.score_mut(*index as usize));
         }
+        indexes.insert_unique(hash, members.len() as u32, |index| hasher.hash_one(name(index)));
+        members.push(member, score);
+        None
     }
 }
 
-fn union<'a, M: Members<'a>>(
-    inputs: &mut [Input<M>],
+/// A union, intersection or difference in progress. The order of its result depends only on the
+/// inputs. It borrows nothing, so a query can keep it between steps.
+#[derive(Debug)]
+pub(crate) struct Combination {
+    operation: Operation,
     aggregate: Aggregate,
-) -> Result<Vec<Scored<'a>>> {
-    Visits::check(inputs.iter().map(Input::len).sum())?;
-    inputs.sort_by_key(Input::len);
-    let largest = inputs.last().map_or(0, Input::len) as usize;
-    let mut result: Vec<Scored<'a>> = Vec::with_capacity(largest);
-    // Only looked up, never iterated, so its random order cannot reach the result.
-    let mut positions = HashMap::with_capacity(largest);
-    let mut visits = Visits::default();
-    for input in inputs {
-        for (member, score) in input.iter() {
-            visits.count(&member)?;
-            let score = zero_if_nan(aggregate.weigh(score, input.weight));
-            let position = *positions.entry(member).or_insert(result.len());
-            match result.get_mut(position) {
-                Some((_, total)) => *total = aggregate.merge(*total, score),
-                None => result.push((member, score)),
-            }
-        }
-    }
-    Ok(result)
-}
-
-/// Returns the intersection, or its first `limit` members.
-pub(crate) fn intersection<'a, M: Members<'a>>(
-    inputs: &mut [Input<M>],
-    aggregate: Aggregate,
+    /// An intersection ends with this many members.
     limit: Option<u64>,
-) -> Result<Vec<Scored<'a>>> {
-    inputs.sort_by_key(Input::len);
-    let mut result = Vec::new();
-    let Some((smallest, others)) = inputs.split_first() else { return Ok(result) };
-    // With a limit, the search may end early enough.
-    let candidates = smallest.len().min(limit.unwrap_or(u64::MAX));
-    Visits::check(candidates.saturating_mul(inputs.len() as u64))?;
-    let mut visits = Visits::default();
-    'members: for (member, score) in smallest.iter() {
-        visits.count(&member)?;
-        let mut total = zero_if_nan(aggregate.weigh(score, smallest.weight));
-        for other in others {
-            visits.count(&member)?;
-            let Some(score) = other.members.and_then(|members| members.score(&member)) else {
-                continue 'members;
-            };
-            total = aggregate.merge(total, aggregate.weigh(score, other.weight));
-        }
-        result.push((member, total));
-        if limit == Some(result.len() as u64) {
-            break;
-        }
-    }
-    Ok(result)
+    /// The indexes of the inputs that are read, the next one last.
+    unread: Vec<usize>,
+    /// The rank of the next member of that input.
+    rank: u64,
+    /// The indexes of the inputs in which members are looked up.
+    searched: Vec<usize>,
+    /// The result of a union, or the members that a difference excludes.
+    seen: Distinct,
+    /// The result of an intersection or a difference.
+    found: Batch,
+    visits: u64,
+    visited_bytes: u64,
 }
 
-fn difference<'a, M: Members<'a>>(inputs: &[Input<M>]) -> Result<Vec<Scored<'a>>> {
-    let Some((first, others)) = inputs.split_first() else { return Ok(Vec::new()) };
-    // Each other input is either searched for the first one's members or read, whichever is less.
-    let others = || others.iter().filter_map(|other| other.members);
-    Visits::check(first.len() + others().map(|other| other.len().min(first.len())).sum::<u64>())?;
-    let mut visits = Visits::default();
-    let (small, large): (Vec<M>, Vec<M>) = others().partition(|other| other.len() < first.len());
-    let mut excluded = HashSet::new();
-    for (member, _) in small.into_iter().flat_map(M::iter) {
-        visits.count(&member)?;
-        excluded.insert(member);
-    }
-    let mut result = Vec::new();
-    'members: for (member, score) in first.iter() {
-        visits.count(&member)?;
-        if excluded.contains(&member) {
-            continue;
+impl Combination {
+    /// Fails if the sizes of the inputs show that it would visit too many members.
+    pub(crate) fn new<'a, M: Members<'a>>(
+        operation: Operation,
+        inputs: &[Input<M>],
+        aggregate: Aggregate,
+        limit: Option<u64>,
+        meter: &Meter,
+    ) -> Result<Self> {
+        let len = |index: &usize| inputs[*index].len();
+        let mut read = Vec::from_iter(0..inputs.len());
+        if operation != Operation::Difference {
+            read.sort_by_key(len);
         }
-        for other in &large {
-            visits.count(&member)?;
-            if other.score(&member).is_some() {
-                continue 'members;
+        let (mut searched, first) = (Vec::new(), read.first().map_or(0, len));
+        let (visits, seen) = match operation {
+            Operation::Union => (read.iter().map(len).sum(), read.iter().map(len).sum()),
+            Operation::Intersection => {
+                searched = read.split_off(read.len().min(1));
+                // With a limit, the search may end early enough.
+                (first.min(limit.unwrap_or(u64::MAX)).saturating_mul(inputs.len() as u64), 0)
+            }
+            // Each other input is either searched for the first one's members or read, whichever
+            // is less.
+            Operation::Difference => {
+                let others = (1..inputs.len()).filter(|index| inputs[*index].members.is_some());
+                (read, searched) = others.partition(|index| len(index) < first);
+                let excluded: u64 = read.iter().map(len).sum();
+                read.extend((0..inputs.len()).next());
+                (first + excluded + first * searched.len() as u64, excluded)
+            }
+        };
+        meter.check_visits(visits, 0)?;
+        read.reverse();
+        let (seen, found) = (Distinct::with_capacity(seen as usize), Batch::default());
+        let (rank, visits, visited_bytes) = (0, 0, 0);
+        Ok(Self {
+            operation,
+            aggregate,
+            limit,
+            unread: read,
+            rank,
+            searched,
+            seen,
+            found,
+            visits,
+            visited_bytes,
+        })
+    }
+
+    /// Continues for about `work_max` units of work. Returns whether the result is complete.
+    pub(crate) fn advance<'a, M: Members<'a>>(
+        &mut self,
+        inputs: &[Input<M>],
+        work_max: u64,
+        meter: &Meter,
+    ) -> Result<bool> {
+        let end = meter.work().saturating_add(work_max);
+        while let Some(&index) = self.unread.last() {
+            let members = inputs[index].members.map(|members| members.iter_from(self.rank));
+            for (member, score) in members.into_iter().flatten() {
+                if meter.work() >= end {
+                    return Ok(false);
+                }
+                self.rank += 1;
+                self.process(inputs, index, &member, score, meter)?;
+                if self.limit == Some(self.found.len() as u64) {
+                    break;
+                }
+            }
+            self.rank = 0;
+            self.unread.pop();
+        }
+        Ok(true)
+    }
+
+    /// Runs to the end, and returns the result.
+    pub(crate) fn run<'a, M: Members<'a>>(
+        mut self,
+        inputs: &[Input<M>],
+        meter: &Meter,
+    ) -> Result<Batch> {
+        self.advance(inputs, u64::MAX, meter)?;
+        Ok(self.into_result())
+    }
+
+    pub(crate) fn into_result(self) -> Batch {
+        if self.operation == Operation::Union { self.seen.members } else { self.found }
+    }
+
+    /// Processes one member of input `index`.
+    fn process<'a, M: Members<'a>>(
+        &mut self,
+        inputs: &[Input<M>],
+        index: usize,
+        member: &[u8],
+        score: f64,
+        meter: &Meter,
+    ) -> Result<()> {
+        self.count_visit(member, meter)?;
+        let (operation, aggregate) = (self.operation, self.aggregate);
+        let mut total = zero_if_nan(aggregate.weigh(score, inputs[index].weight));
+        match operation {
+            Operation::Difference if index == 0 && self.seen.contains(member) => return Ok(()),
+            Operation::Difference if index == 0 => total = score,
+            Operation::Intersection => {}
+            Operation::Union | Operation::Difference => {
+                if let Some(earlier) = self.seen.insert(member, total) {
+                    *earlier = aggregate.merge(*earlier, total);
+                }
+                return Ok(());
             }
         }
-        result.push((member, score));
+        for other in 0..self.searched.len() {
+            self.count_visit(member, meter)?;
+            let Input { members, weight } = inputs[self.searched[other]];
+            match (operation, members.and_then(|members| members.score(member))) {
+                (Operation::Intersection, Some(score)) => {
+                    total = aggregate.merge(total, aggregate.weigh(score, weight));
+                }
+                (Operation::Difference, None) => {}
+                _ => return Ok(()),
+            }
+        }
+        self.found.push(member, total);
+        Ok(())
     }
-    Ok(result)
+
+    fn count_visit(&mut self, member: &[u8], meter: &Meter) -> Result<()> {
+        self.visits += 1;
+        self.visited_bytes += member.len() as u64;
+        meter.charge(work::VISIT + work::of_bytes(member.len()));
+        meter.check_visits(self.visits, self.visited_bytes)
+    }
 }

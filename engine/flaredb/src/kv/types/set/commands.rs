@@ -1,21 +1,17 @@
 //! The set commands.
 
-use super::algebra::{self, Aggregate, Input, Operation};
-use super::limits::{Batch, check_changes};
+use super::algebra::{Aggregate, Combination, Input, Operation};
 use super::member::{Members, Ranked, Scored};
 use super::storage::{self, Set};
-use super::{parse, random, scan};
+use super::{combined, parse, random, scan};
 use crate::kv::types::{Args, Db, DbMut, Error, Kind, PagesMut, Reply, Result};
 
 fn get<'a>(db: &Db<'a>, key: &[u8]) -> Result<Option<Set<'a>>> {
     Ok(db.get(key, Kind::Set)?.map(Set::new))
 }
 
-fn reply_members<'a>(
-    members: impl IntoIterator<Item = Scored<'a>>,
-    reply: &mut Reply<'_>,
-) -> Result<()> {
-    members.into_iter().try_for_each(|(member, _)| reply.bulk(&member))
+fn put_member(reply: &mut Reply<'_>, (member, _): Scored<'_>) -> Result<()> {
+    reply.bulk(&member)
 }
 
 pub(super) fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
@@ -81,7 +77,7 @@ pub(super) fn are_members(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
 pub(super) fn members(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
     let set = get(db, args.at(1))?;
     reply.set(set.map_or(0, Set::len) as usize);
-    set.map_or(Ok(()), |set| reply_members(set.iter(), reply))
+    set.map_or(Ok(()), |set| reply.elements(|done| set.iter_from(done), put_member))
 }
 
 pub(super) fn scan(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
@@ -101,7 +97,7 @@ pub(super) fn random_members(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>
     };
     let (size, sample) = random::sample(set, count, args.seed())?;
     reply.array(size as usize);
-    reply_members(sample, reply)
+    reply.elements(sample, put_member)
 }
 
 pub(super) fn pop(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
@@ -122,13 +118,13 @@ pub(super) fn pop(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) ->
     }
     let Some(set) = set else { return Ok(()) };
     if count == len {
-        reply_members(set.iter(), reply)?;
+        set.iter().try_for_each(|member| put_member(reply, member))?;
         db.delete(key);
         return Ok(());
     }
-    check_changes(count)?;
-    let mut ranks = random::distinct_ranks(args.seed(), count, len);
-    reply_members(ranks.iter().filter_map(|&rank| set.get(rank)), reply)?;
+    args.meter().charge_changes(count, 0)?;
+    let mut ranks = Vec::from_iter(random::shuffle(args.seed(), count, len));
+    ranks.iter().filter_map(|&rank| set.get(rank)).try_for_each(|it| put_member(reply, it))?;
     ranks.sort_unstable();
     if let Some(mut pages) = db.open(key, Kind::Set)? {
         ranks.into_iter().rev().for_each(|rank| storage::remove_at(&mut pages, rank));
@@ -147,9 +143,13 @@ pub(super) fn combine(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<()> {
-    let result = operation.run(&mut inputs(db, args.from(1))?, Aggregate::Sum)?;
-    reply.set(result.len());
-    reply_members(result, reply)
+    let (inputs, meter) = (inputs(db, args.from(1))?, args.meter());
+    let start = || Combination::new(operation, &inputs, Aggregate::Sum, None, meter);
+    let Some(result) = combined::compute(&inputs, None, start, meter, reply)? else {
+        return Ok(());
+    };
+    reply.set(result.len() as usize);
+    combined::write(result, None, reply, put_member)
 }
 
 /// SUNIONSTORE, SINTERSTORE and SDIFFSTORE.
@@ -159,8 +159,10 @@ pub(super) fn store(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<()> {
-    let result = operation.run(&mut inputs(&db.view(), args.from(2))?, Aggregate::Sum)?;
-    let batch = Batch::copy(result.len() as u64, result)?;
+    let (inputs, meter) = (inputs(&db.view(), args.from(2))?, args.meter());
+    let batch =
+        Combination::new(operation, &inputs, Aggregate::Sum, None, meter)?.run(&inputs, meter)?;
+    batch.charge(meter)?;
     if batch.len() == 0 {
         db.delete(args.at(1));
     } else {
@@ -185,7 +187,5 @@ pub(super) fn intersection_len(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'
             _ => return Err(Error::SYNTAX),
         }
     }
-    let result = algebra::intersection(&mut inputs(db, keys)?, Aggregate::Sum, limit)?;
-    reply.integer(result.len() as i64);
-    Ok(())
+    combined::reply_intersection_len(&inputs(db, keys)?, limit, args.meter(), reply)
 }

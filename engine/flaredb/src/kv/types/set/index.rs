@@ -43,6 +43,11 @@ impl<const VALUE: usize> Index<VALUE> {
         TREE.get(pages, rank).map(|entry| Self::split(entry).1)
     }
 
+    /// Returns the members from this rank on, in scan order.
+    pub(crate) fn members_from(pages: Collection<'_>, rank: u64) -> impl Iterator<Item = &[u8]> {
+        TREE.range(pages, rank..TREE.len(pages)).map(|entry| Self::split(entry).1)
+    }
+
     /// Returns the position, member and value of each entry from position `cursor` on.
     pub(crate) fn scan(
         pages: Collection<'_>,

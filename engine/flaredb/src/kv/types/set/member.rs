@@ -1,7 +1,6 @@
 //! Members as they are read from sets and sorted sets.
 
 use std::borrow::Cow;
-use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 
 use crate::resp::number::Decimal;
@@ -33,20 +32,6 @@ impl<'a> From<Member<'a>> for Cow<'a, [u8]> {
     }
 }
 
-impl PartialEq for Member<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        **self == **other
-    }
-}
-
-impl Eq for Member<'_> {}
-
-impl Hash for Member<'_> {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (**self).hash(state);
-    }
-}
-
 /// A member and its score. Members of a set have the score 1.
 pub(crate) type Scored<'a> = (Member<'a>, f64);
 
@@ -61,7 +46,12 @@ pub(crate) trait Members<'a>: Copy {
     fn score(self, member: &[u8]) -> Option<f64>;
 
     /// Returns all members in the order of their ranks.
-    fn iter(self) -> Iter<'a, Scored<'a>>;
+    fn iter(self) -> Iter<'a, Scored<'a>> {
+        self.iter_from(0)
+    }
+
+    /// Returns the members from this rank on.
+    fn iter_from(self, rank: u64) -> Iter<'a, Scored<'a>>;
 }
 
 /// Access by rank and by scan position.

@@ -3,10 +3,11 @@
 //! [`storage`] describes the page format.
 
 pub(super) mod algebra;
+pub(super) mod batch;
+pub(super) mod combined;
 mod commands;
 pub(super) mod index;
 mod integers;
-pub(super) mod limits;
 pub(super) mod member;
 pub(super) mod packed;
 pub(super) mod parse;
@@ -21,7 +22,7 @@ use self::commands::{combine, store};
 use self::member::Members;
 use self::storage::Set;
 use super::{AcrossSlots, Collection, Command, Contents, ExactForm, Id};
-use crate::spec::{DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
+use crate::spec::{BULK, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 pub(super) const STORES: &[&str] = &["OW update", "RO access"];
 pub(super) const POPS: &[&str] = &["RW access delete"];
@@ -72,30 +73,30 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .tips(&[tip::VARIES])
         .read(Id::new(9, 5), commands::scan),
-    Meta::new("sintercard", -3, Keys::counted(1), 0)
+    Meta::new("sintercard", -3, Keys::counted(1), BULK)
         .docs("numkeys key ... [LIMIT limit]", "Returns the size of the intersection of sets.")
         .read(Id::new(10, 5), commands::intersection_len),
-    Meta::new("sinter", -2, Keys::ALL, 0)
+    Meta::new("sinter", -2, Keys::ALL, BULK)
         .docs("key ...", "Returns the intersection of sets.")
         .tips(&[tip::UNORDERED])
         .read(Id::new(11, 5), |db, args, reply| combine(Intersection, db, args, reply)),
-    Meta::new("sinterstore", -3, Keys::ALL, DENY_OOM)
+    Meta::new("sinterstore", -3, Keys::ALL, DENY_OOM | BULK)
         .docs("destination key ...", "Stores the intersection of sets.")
         .key_use(STORES)
         .write(Id::new(12, 5), |db, args, reply| store(Intersection, db, args, reply)),
-    Meta::new("sunion", -2, Keys::ALL, 0)
+    Meta::new("sunion", -2, Keys::ALL, BULK)
         .docs("key ...", "Returns the union of sets.")
         .tips(&[tip::UNORDERED])
         .read(Id::new(13, 5), |db, args, reply| combine(Union, db, args, reply)),
-    Meta::new("sunionstore", -3, Keys::ALL, DENY_OOM)
+    Meta::new("sunionstore", -3, Keys::ALL, DENY_OOM | BULK)
         .docs("destination key ...", "Stores the union of sets.")
         .key_use(STORES)
         .write(Id::new(14, 5), |db, args, reply| store(Union, db, args, reply)),
-    Meta::new("sdiff", -2, Keys::ALL, 0)
+    Meta::new("sdiff", -2, Keys::ALL, BULK)
         .docs("key ...", "Returns the difference of sets.")
         .tips(&[tip::UNORDERED])
         .read(Id::new(15, 5), |db, args, reply| combine(Difference, db, args, reply)),
-    Meta::new("sdiffstore", -3, Keys::ALL, DENY_OOM)
+    Meta::new("sdiffstore", -3, Keys::ALL, DENY_OOM | BULK)
         .docs("destination key ...", "Stores the difference of sets.")
         .key_use(STORES)
         .write(Id::new(16, 5), |db, args, reply| store(Difference, db, args, reply)),

@@ -15,36 +15,38 @@ fn rank(seed: u64, draw: u64, bound: u64) -> u64 {
 }
 
 /// Returns `count` distinct ranks below `len` in random order. `count` must not exceed `len`.
-pub(super) fn distinct_ranks(seed: u64, count: u64, len: u64) -> Vec<u64> {
+pub(super) fn shuffle(seed: u64, count: u64, len: u64) -> impl Iterator<Item = u64> {
     // A Fisher-Yates shuffle that stores only the positions it has changed.
     let mut moved = HashMap::with_capacity(count as usize);
-    let shuffle = |draw| {
+    let draw = move |draw| {
         let chosen = draw + rank(seed, draw, len - draw);
         let displaced = moved.get(&draw).copied().unwrap_or(draw);
         moved.insert(chosen, displaced).unwrap_or(chosen)
     };
-    (0..count).map(shuffle).collect()
+    (0..count).map(draw)
 }
 
-/// Returns the size and the members of a sample. With a negative count, members may repeat.
+/// Returns the size of a sample, and a function for its members after the given number of them.
+/// With a negative count, members may repeat.
 pub(crate) fn sample<'a>(
     members: impl Ranked<'a> + 'a,
     count: i64,
     seed: u64,
-) -> Result<(u64, Iter<'a, Scored<'a>>)> {
+) -> Result<(u64, impl FnOnce(u64) -> Iter<'a, Scored<'a>>)> {
     let (size, len) = (count.unsigned_abs(), members.len());
-    if count > 0 && size >= len {
-        return Ok((len, members.iter()));
-    }
-    if size > SAMPLE_MAX {
+    let is_all = count > 0 && size >= len;
+    if size > SAMPLE_MAX && !is_all {
         return Err(Error::new("ERR a random sample may have at most 100000 members"));
     }
-    let ranks = if count < 0 {
-        (0..size).map(|draw| rank(seed, draw, len)).collect()
-    } else {
-        distinct_ranks(seed, size, len)
+    let from = move |done: u64| -> Iter<'a, Scored<'a>> {
+        let get = move |rank| members.get(rank);
+        match count {
+            _ if is_all => members.iter_from(done),
+            ..0 => Box::new((done..size).map(move |draw| rank(seed, draw, len)).filter_map(get)),
+            _ => Box::new(shuffle(seed, size, len).skip(done as usize).filter_map(get)),
+        }
     };
-    Ok((size, Box::new(ranks.into_iter().filter_map(move |rank| members.get(rank)))))
+    Ok((if is_all { len } else { size }, from))
 }
 
 /// Replies with one random member, or with nil if the key does not exist.

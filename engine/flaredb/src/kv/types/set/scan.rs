@@ -4,6 +4,7 @@
 //! same position, so a member that stays for the whole scan is returned exactly once.
 
 use super::member::Ranked;
+use crate::kv::glob::TOO_HARD;
 use crate::kv::search::Search;
 use crate::kv::types::{Args, Error, Reply, Result, double};
 use crate::resp::number::{Decimal, parse_u64};
@@ -42,10 +43,12 @@ pub(crate) fn reply_page<'a>(
             if search.finds(&member) {
                 found.push((member, score));
             }
-            search.end().ok_or(Error::new(
-                "ERR the pattern takes too long to match a name; use fewer stars",
-            ))?;
+            if search.end().is_none() {
+                break;
+            }
         }
+        args.meter().charge(search.work());
+        search.end().ok_or(Error::new(TOO_HARD))?;
     }
     reply.array(2);
     reply.bulk(Decimal::unsigned(next).as_bytes())?;

@@ -55,11 +55,11 @@ impl<'a> Members<'a> for Set<'a> {
         self.contains(member).then_some(1.0)
     }
 
-    fn iter(self) -> Iter<'a, Scored<'a>> {
+    fn iter_from(self, rank: u64) -> Iter<'a, Scored<'a>> {
         match self {
-            Self::Integers(set) => Box::new(set.iter().map(integer)),
-            Self::Packed(page) => Box::new(entries(page).map(|(_, member)| bytes(member))),
-            Self::Indexed(pages) => Box::new(SetIndex::scan(pages, 0).map(|entry| bytes(entry.1))),
+            Self::Integers(set) => Box::new(set.iter().skip(rank as usize).map(integer)),
+            Self::Packed(page) => Box::new(entries(page).skip(rank as usize).map(|it| bytes(it.1))),
+            Self::Indexed(pages) => Box::new(SetIndex::members_from(pages, rank).map(bytes)),
         }
     }
 }

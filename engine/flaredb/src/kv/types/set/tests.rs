@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use crate::kv::hash::hash;
-use crate::kv::types::{CommandId, Db, DbMut, Kind, Operation};
+use crate::kv::types::{CommandId, Db, DbMut, Kind, Limits, Meter, Operation};
 use crate::kv::{Answer, Partition};
 
 /// A partition that runs commands.
@@ -265,7 +265,8 @@ fn too_much_work_is_refused_without_a_change() {
     assert!(store.raw("srandmember k -100001", false).starts_with("-ERR a random sample"));
     assert_eq!(store.digest(), before);
 
-    let (member, copy) = (vec![0; 1 << 20], super::limits::Batch::copy);
+    let (member, meter) = (vec![0; 1 << 20], Meter::new(Limits::ORIGINAL));
+    let copy = |count, members| super::batch::Batch::copy(count, members, &meter);
     let members = |count| vec![(super::member::Member::Bytes(&member), 1.0); count];
     assert!(copy(64, members(64)).is_ok() && copy(65, members(65)).is_err());
     assert!(copy(100_001, members(0)).is_err());

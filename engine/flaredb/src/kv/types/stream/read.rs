@@ -70,11 +70,13 @@ fn put_range(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>, reverse: bool)
     }
     let (low, high) = (store::rank(stream, start), store::rank_after(stream, end));
     let count = count.min(high.saturating_sub(low));
-    if !reverse {
-        return put_entries(reply, stream, low..low + count);
-    }
     reply.array(count as usize);
-    store::range_rev(stream, high - count..high).try_for_each(|entry| put_entry(reply, entry))
+    match reverse {
+        false => reply.elements(|done| store::range(stream, low + done..low + count), put_entry),
+        true => {
+            reply.elements(|done| store::range_rev(stream, high - count..high - done), put_entry)
+        }
+    }
 }
 
 /// Replies at once: the connection does the waiting for BLOCK.

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::storage::{self, SortedSet};
-use crate::kv::types::set::limits::Batch;
+use crate::kv::types::set::batch::Batch;
 use crate::kv::types::set::member::{Members, Scored};
-use crate::kv::types::{Db, DbMut, Kind, PagesMut, Reply, Result};
+use crate::kv::types::{Db, DbMut, Kind, Meter, PagesMut, Reply, Result};
 
 pub(super) fn get<'a>(db: &Db<'a>, key: &[u8]) -> Result<Option<SortedSet<'a>>> {
     Ok(db.get(key, Kind::SortedSet)?.map(SortedSet::new))
@@ -23,13 +23,18 @@ pub(super) fn store(db: &mut DbMut<'_>, key: &[u8], batch: &Batch, reply: &mut R
 }
 
 /// Removes the members with these ranks, and the key if they are all of its members.
-pub(super) fn remove_ranks(db: &mut DbMut<'_>, key: &[u8], ranks: Range<u64>) -> Result<()> {
+pub(super) fn remove_ranks(
+    db: &mut DbMut<'_>,
+    key: &[u8],
+    ranks: Range<u64>,
+    meter: &Meter,
+) -> Result<()> {
     if ranks.is_empty() {
         return Ok(());
     }
     if let Some(mut pages) = db.open(key, Kind::SortedSet)? {
         if ranks != (0..SortedSet::new(pages.view()).len()) {
-            return storage::remove_range(&mut pages, ranks);
+            return storage::remove_range(&mut pages, ranks, meter);
         }
     }
     db.delete(key);
@@ -56,22 +61,28 @@ impl Layout {
         }
     }
 
-    /// Replies with an array of `count` members.
-    pub(super) fn reply<'a>(
+    /// Replies with an array of `count` members; see [`Reply::elements`].
+    pub(super) fn reply<'a, I: IntoIterator<Item = Scored<'a>>>(
         self,
         count: u64,
-        members: impl IntoIterator<Item = Scored<'a>>,
+        from: impl FnOnce(u64) -> I,
         reply: &mut Reply<'_>,
     ) -> Result<()> {
+        self.put_header(count, reply);
+        reply.elements(from, |reply, member| self.put(reply, member))
+    }
+
+    pub(super) fn put_header(self, count: u64, reply: &mut Reply<'_>) {
         reply.array(count as usize * if self == Self::Flat { 2 } else { 1 });
-        for (member, score) in members {
-            if self == Self::Pairs {
-                reply.array(2);
-            }
-            reply.bulk(&member)?;
-            if self != Self::Members {
-                reply.double(score);
-            }
+    }
+
+    pub(super) fn put(self, reply: &mut Reply<'_>, (member, score): Scored<'_>) -> Result<()> {
+        if self == Self::Pairs {
+            reply.array(2);
+        }
+        reply.bulk(&member)?;
+        if self != Self::Members {
+            reply.double(score);
         }
         Ok(())
     }

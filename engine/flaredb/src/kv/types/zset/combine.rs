@@ -1,13 +1,14 @@
 //! ZUNION, ZINTER, ZDIFF, their STORE forms and ZINTERCARD.
 
+use std::cmp::Ordering;
+
 use super::access::{self, Layout};
 use super::score::to_ordered;
 use super::storage::SortedSet;
-use crate::kv::types::set::algebra::{self, Aggregate, Input, Operation};
-use crate::kv::types::set::limits::{Batch, check_changes};
+use crate::kv::types::set::algebra::{Aggregate, Combination, Input, Operation};
 use crate::kv::types::set::member::{Iter, Members, Scored};
-use crate::kv::types::set::parse;
 use crate::kv::types::set::storage::Set;
+use crate::kv::types::set::{combined, parse};
 use crate::kv::types::{Args, Db, DbMut, Error, Kind, Reply, Result, double};
 
 /// An input key, which may be of either type.
@@ -41,10 +42,10 @@ impl<'a> Members<'a> for Source<'a> {
         }
     }
 
-    fn iter(self) -> Iter<'a, Scored<'a>> {
+    fn iter_from(self, rank: u64) -> Iter<'a, Scored<'a>> {
         match self {
-            Self::Set(set) => set.iter(),
-            Self::Sorted(set) => set.iter(),
+            Self::Set(set) => set.iter_from(rank),
+            Self::Sorted(set) => set.iter_from(rank),
         }
     }
 }
@@ -115,10 +116,8 @@ impl<'a> Request<'a> {
     }
 }
 
-fn sort(members: &mut [Scored<'_>]) {
-    members.sort_unstable_by(|(a, a_score), (b, b_score)| {
-        to_ordered(*a_score).cmp(&to_ordered(*b_score)).then_with(|| a[..].cmp(b))
-    });
+fn by_score((a, a_score): (&[u8], f64), (b, b_score): (&[u8], f64)) -> Ordering {
+    to_ordered(a_score).cmp(&to_ordered(b_score)).then_with(|| a.cmp(b))
 }
 
 pub(super) fn combine(
@@ -127,10 +126,15 @@ pub(super) fn combine(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<()> {
-    let mut request = Request::parse(operation, Output::Reply, db, args)?;
-    let mut result = operation.run(&mut request.inputs, request.aggregate)?;
-    sort(&mut result);
-    Layout::new(request.with_scores, reply).reply(result.len() as u64, result, reply)
+    let Request { inputs, aggregate, with_scores, .. } =
+        Request::parse(operation, Output::Reply, db, args)?;
+    let (meter, layout) = (args.meter(), Layout::new(with_scores, reply));
+    let start = || Combination::new(operation, &inputs, aggregate, None, meter);
+    let Some(result) = combined::compute(&inputs, Some(by_score), start, meter, reply)? else {
+        return Ok(());
+    };
+    layout.put_header(result.len(), reply);
+    combined::write(result, Some(by_score), reply, |reply, member| layout.put(reply, member))
 }
 
 pub(super) fn store(
@@ -139,19 +143,19 @@ pub(super) fn store(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<()> {
-    let mut request = Request::parse(operation, Output::Store, &db.view(), args)?;
-    let mut result = operation.run(&mut request.inputs, request.aggregate)?;
-    check_changes(result.len() as u64)?;
+    let Request { inputs, aggregate, .. } =
+        Request::parse(operation, Output::Store, &db.view(), args)?;
+    let meter = args.meter();
+    let mut batch =
+        Combination::new(operation, &inputs, aggregate, None, meter)?.run(&inputs, meter)?;
+    batch.charge(meter)?;
     // Appending to the order tree is faster than inserting at random ranks.
-    sort(&mut result);
-    let batch = Batch::copy(result.len() as u64, result)?;
+    batch.sort(0..batch.len(), by_score);
     access::store(db, args.at(1), &batch, reply);
     Ok(())
 }
 
 pub(super) fn intersection_len(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
-    let mut request = Request::parse(Operation::Intersection, Output::Count, db, args)?;
-    let result = algebra::intersection(&mut request.inputs, Aggregate::Sum, request.limit)?;
-    reply.integer(result.len() as i64);
-    Ok(())
+    let request = Request::parse(Operation::Intersection, Output::Count, db, args)?;
+    combined::reply_intersection_len(&request.inputs, request.limit, args.meter(), reply)
 }

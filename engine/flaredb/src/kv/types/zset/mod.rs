@@ -23,7 +23,7 @@ use super::set::algebra::Operation::{Difference, Intersection, Union};
 use super::set::member::Members;
 use super::set::{POPS, STORES};
 use super::{AcrossSlots, Collection, Command, Contents, Id};
-use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
+use crate::spec::{BLOCKING, BULK, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 const STORE_KEYS: Keys = Keys::Counted { destination: true, count_at: 2 };
 
@@ -92,7 +92,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Returns a range of a sorted set.",
         )
         .read(Id::new(12, 5), |db, args, reply| range(None, db, args, reply)),
-    Meta::new("zrangestore", -5, Keys::TWO, DENY_OOM)
+    Meta::new("zrangestore", -5, Keys::TWO, DENY_OOM | BULK)
         .docs(
             "destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
             "Stores a range of a sorted set.",
@@ -126,15 +126,15 @@ pub(super) const COMMANDS: &[Command] = &[
             "Returns the members in a lexicographical range, highest first.",
         )
         .read(Id::new(18, 5), |db, args, reply| range(Some((By::Lex, true)), db, args, reply)),
-    Meta::new("zremrangebyrank", 4, Keys::FIRST, 0)
+    Meta::new("zremrangebyrank", 4, Keys::FIRST, BULK)
         .docs("key start stop", "Removes the members in a range of ranks.")
         .key_use(&["RW delete"])
         .write(Id::new(19, 5), |db, args, reply| ranges::remove(By::Rank, db, args, reply)),
-    Meta::new("zremrangebyscore", 4, Keys::FIRST, 0)
+    Meta::new("zremrangebyscore", 4, Keys::FIRST, BULK)
         .docs("key min max", "Removes the members in a range of scores.")
         .key_use(&["RW delete"])
         .write(Id::new(20, 5), |db, args, reply| ranges::remove(By::Score, db, args, reply)),
-    Meta::new("zremrangebylex", 4, Keys::FIRST, 0)
+    Meta::new("zremrangebylex", 4, Keys::FIRST, BULK)
         .docs("key min max", "Removes the members in a lexicographical range.")
         .key_use(&["RW delete"])
         .write(Id::new(21, 5), |db, args, reply| ranges::remove(By::Lex, db, args, reply)),
@@ -172,30 +172,30 @@ pub(super) const COMMANDS: &[Command] = &[
         .key_use(POPS)
         .write(Id::new(27, 5), |db, args, reply| pop_many(true, db, args, reply))
         .across_slots(AcrossSlots::Pop),
-    Meta::new("zintercard", -3, Keys::counted(1), 0)
+    Meta::new("zintercard", -3, Keys::counted(1), BULK)
         .docs(
             "numkeys key ... [LIMIT limit]",
             "Returns the size of the intersection of sorted sets.",
         )
         .read(Id::new(28, 5), combine::intersection_len),
-    Meta::new("zinter", -3, Keys::counted(1), 0)
+    Meta::new("zinter", -3, Keys::counted(1), BULK)
         .docs(AGGREGATE_SYNTAX, "Returns the intersection of sorted sets.")
         .read(Id::new(29, 5), |db, args, reply| combine(Intersection, db, args, reply)),
-    Meta::new("zinterstore", -4, STORE_KEYS, DENY_OOM)
+    Meta::new("zinterstore", -4, STORE_KEYS, DENY_OOM | BULK)
         .docs(AGGREGATE_STORE_SYNTAX, "Stores the intersection of sorted sets.")
         .key_use(STORES)
         .write(Id::new(30, 5), |db, args, reply| store(Intersection, db, args, reply)),
-    Meta::new("zunion", -3, Keys::counted(1), 0)
+    Meta::new("zunion", -3, Keys::counted(1), BULK)
         .docs(AGGREGATE_SYNTAX, "Returns the union of sorted sets.")
         .read(Id::new(31, 5), |db, args, reply| combine(Union, db, args, reply)),
-    Meta::new("zunionstore", -4, STORE_KEYS, DENY_OOM)
+    Meta::new("zunionstore", -4, STORE_KEYS, DENY_OOM | BULK)
         .docs(AGGREGATE_STORE_SYNTAX, "Stores the union of sorted sets.")
         .key_use(STORES)
         .write(Id::new(32, 5), |db, args, reply| store(Union, db, args, reply)),
-    Meta::new("zdiff", -3, Keys::counted(1), 0)
+    Meta::new("zdiff", -3, Keys::counted(1), BULK)
         .docs("numkeys key ... [WITHSCORES]", "Returns the difference of sorted sets.")
         .read(Id::new(33, 5), |db, args, reply| combine(Difference, db, args, reply)),
-    Meta::new("zdiffstore", -4, STORE_KEYS, DENY_OOM)
+    Meta::new("zdiffstore", -4, STORE_KEYS, DENY_OOM | BULK)
         .docs("destination numkeys key ...", "Stores the difference of sorted sets.")
         .key_use(STORES)
         .write(Id::new(34, 5), |db, args, reply| store(Difference, db, args, reply)),

@@ -36,7 +36,7 @@ impl End {
         let ranks = self.ranks(set, count);
         layout.reply(
             ranks.end - ranks.start,
-            set.range(ranks.clone(), self == Self::Max),
+            |_| set.range(ranks.clone(), self == Self::Max),
             reply,
         )?;
         Ok(ranks)
@@ -60,7 +60,7 @@ pub(super) fn pop(
         return Ok(());
     };
     let ranks = end.reply(set, count, layout, reply)?;
-    remove_ranks(db, args.at(1), ranks)
+    remove_ranks(db, args.at(1), ranks, args.meter())
 }
 
 /// BZPOPMIN and BZPOPMAX.
@@ -81,7 +81,7 @@ pub(super) fn pop_first(
     reply.bulk(key)?;
     reply.bulk(&member)?;
     reply.double(score);
-    remove_ranks(db, key, ranks)
+    remove_ranks(db, key, ranks, args.meter())
 }
 
 /// ZMPOP, and BZMPOP if `has_timeout`.
@@ -122,7 +122,7 @@ pub(super) fn pop_many(
     reply.array(2);
     reply.bulk(key)?;
     let ranks = end.reply(set, count, Layout::Pairs, reply)?;
-    remove_ranks(db, key, ranks)
+    remove_ranks(db, key, ranks, args.meter())
 }
 
 fn first_existing<'a, 'k>(

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::access::{self, Layout, get};
 use super::bounds::{Bounds, By};
 use super::storage::SortedSet;
-use crate::kv::types::set::limits::Batch;
+use crate::kv::types::set::batch::Batch;
 use crate::kv::types::{Args, Db, DbMut, Error, Reply, Result};
 
 /// The arguments of ZRANGE, ZRANGESTORE and their older forms.
@@ -87,7 +87,11 @@ pub(super) fn range(
     };
     let ranks = selection.ranks(set);
     let layout = Layout::new(selection.with_scores, reply);
-    layout.reply(ranks.end - ranks.start, set.range(ranks, selection.reverse), reply)
+    let from = |done| match selection.reverse {
+        false => set.range(ranks.start + done..ranks.end, false),
+        true => set.range(ranks.start..ranks.end - done, true),
+    };
+    layout.reply(ranks.end - ranks.start, from, reply)
 }
 
 pub(super) fn store(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
@@ -95,7 +99,7 @@ pub(super) fn store(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     let batch = match get(&db.view(), args.at(2))? {
         Some(set) => {
             let ranks = selection.ranks(set);
-            Batch::copy(ranks.end - ranks.start, set.range(ranks, false))?
+            Batch::copy(ranks.end - ranks.start, set.range(ranks, false), args.meter())?
         }
         None => Batch::default(),
     };
@@ -123,5 +127,5 @@ pub(super) fn remove(
     reply: &mut Reply<'_>,
 ) -> Result<()> {
     let ranks = count(by, &db.view(), args, reply)?;
-    access::remove_ranks(db, args.at(1), ranks)
+    access::remove_ranks(db, args.at(1), ranks, args.meter())
 }

@@ -9,12 +9,12 @@ use std::ops::Range;
 
 use super::score;
 use super::small::{self, entries};
+use crate::kv::types::set::batch::Batch;
 use crate::kv::types::set::index::{Entry, Index};
-use crate::kv::types::set::limits::Batch;
 use crate::kv::types::set::member::{Iter, Member, Members, Ranked, Scored};
 use crate::kv::types::set::packed::{self, INDEXED};
 use crate::kv::types::tree::Tree;
-use crate::kv::types::{Collection, CollectionMut, Pages, PagesMut, Result};
+use crate::kv::types::{Collection, CollectionMut, Meter, Pages, PagesMut, Result};
 
 const SCORE_BYTES: usize = 8;
 const ORDER: Tree = Tree::at(2);
@@ -124,8 +124,8 @@ impl<'a> Members<'a> for SortedSet<'a> {
         }
     }
 
-    fn iter(self) -> Iter<'a, Scored<'a>> {
-        self.range(0..self.len(), false)
+    fn iter_from(self, rank: u64) -> Iter<'a, Scored<'a>> {
+        self.range(rank..self.len(), false)
     }
 }
 
@@ -191,7 +191,11 @@ pub(super) fn remove(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
 /// Removes the members with these ranks. Fails without a change if that is too much work.
 ///
 /// The work is proportional to the removed or the remaining members, whichever are fewer.
-pub(super) fn remove_range(pages: &mut CollectionMut<'_>, ranks: Range<u64>) -> Result<()> {
+pub(super) fn remove_range(
+    pages: &mut CollectionMut<'_>,
+    ranks: Range<u64>,
+    meter: &Meter,
+) -> Result<()> {
     let set = SortedSet::new(pages.view());
     let (len, count) = (set.len(), ranks.end - ranks.start);
     if let SortedSet::Packed(page) = set {
@@ -201,12 +205,12 @@ pub(super) fn remove_range(pages: &mut CollectionMut<'_>, ranks: Range<u64>) -> 
         return Ok(());
     }
     if count <= len - count {
-        for (member, score) in Batch::copy(count, set.range(ranks.clone(), false))?.iter() {
+        for (member, score) in Batch::copy(count, set.range(ranks.clone(), false), meter)?.iter() {
             ScoreIndex::remove(pages, member, encode(score));
         }
     } else {
         let kept = set.range(0..ranks.start, false).chain(set.range(ranks.end..len, false));
-        let kept = Batch::copy(len - count, kept)?;
+        let kept = Batch::copy(len - count, kept, meter)?;
         ScoreIndex::remove_range(pages, 0..len);
         for (member, score) in kept.iter() {
             ScoreIndex::insert(pages, member, encode(score));

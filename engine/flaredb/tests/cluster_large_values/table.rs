@@ -1,0 +1,135 @@
+//! Sends every data command of the command table against large values.
+
+use std::time::{Duration, Instant};
+
+use crate::invocations::{Values, field};
+use crate::support::resp::{Connection, Reply};
+use crate::{Servers, multi};
+
+/// The copies of a command in a pipeline or a transaction.
+const DEPTH: usize = 4;
+/// The group in `COMMAND DOCS`, the name in keys and the length command of each collection type.
+const TYPES: [(&str, &str, &str); 5] = [
+    ("list", "list", "LLEN"),
+    ("set", "set", "SCARD"),
+    ("sorted-set", "zset", "ZCARD"),
+    ("hash", "hash", "HLEN"),
+    ("stream", "stream", "XLEN"),
+];
+/// The groups whose commands use no values, or only those of other commands.
+const OTHER_GROUPS: [&str; 6] =
+    ["scripting", "pubsub", "transactions", "connection", "server", "cluster"];
+/// These need arguments that a syntax does not describe, or always fail.
+const NEVER_SERVED: [&str; 2] = ["restore", "move"];
+
+/// Returns the name and the description of each command and subcommand.
+fn commands(docs: &Reply) -> Vec<(String, &Reply)> {
+    let all = docs.list().chunks(2).flat_map(|pair| match field(&pair[1], "subcommands") {
+        Some(subcommands) => commands(subcommands),
+        None => vec![(pair[0].text().replace('|', " "), &pair[1])],
+    });
+    all.collect()
+}
+
+struct Run {
+    servers: Servers,
+    watcher: Connection,
+    elements: usize,
+    served: usize,
+    refused: usize,
+}
+
+impl Run {
+    /// Makes the keys have their original sizes, within a tenth.
+    fn restore(&mut self, keys: [&str; 2]) {
+        self.servers.call("DEL {t}target target");
+        for (key, first) in keys.into_iter().zip([0, self.elements / 2]) {
+            let kind = TYPES.iter().find(|(_, name, _)| key.starts_with(&format!("{{t}}{name}:")));
+            let Some((.., length)) = kind else {
+                let length = if key.contains("number") { 1 } else { self.elements };
+                self.servers.call(&format!("SET {key} {}", "1".repeat(length)));
+                continue;
+            };
+            let length = self.servers.call(&format!("{length} {key}")).integer() as usize;
+            if length.abs_diff(self.elements) > self.elements / 10 {
+                self.servers.call(&format!("DEL {key}"));
+                self.servers.fill(key, first..first + self.elements);
+            }
+        }
+    }
+
+    /// Sends commands, each of which must be served or refused. If all are refused, no key may have
+    /// changed. Returns their time unless they are.
+    fn send(&mut self, keys: [&str; 2], lines: &[String]) -> Option<Duration> {
+        self.restore(keys);
+        self.watcher.call(&["WATCH", keys[0], keys[1], "{t}target", "target"]).unwrap();
+        let (what, begun) = (lines.join("; "), Instant::now());
+        let mut replies = self.servers.assert_stable(&what, |servers| servers.pipeline(lines));
+        let time = begun.elapsed();
+        if lines[0] == "MULTI" {
+            replies.drain(..lines.len() - 1);
+        }
+        let is_refusal = |reply: &Reply| {
+            let Reply::Error(text) = reply else { return false };
+            let code = text.split(' ').next().unwrap();
+            assert!(["ERR", "WRONGTYPE", "OOM", "EXECABORT"].contains(&code), "{what}: {text}");
+            true
+        };
+        let is_served = replies.iter().filter(|reply| is_refusal(reply)).count() < replies.len();
+        crate::send(&mut self.watcher, &multi([format!("EXISTS {}", keys[0])]));
+        let exec = [(); 3].map(|()| self.watcher.receive().unwrap());
+        assert!(is_served || exec[2] != Reply::Nil, "{what} was refused, but has changed a key");
+        *(if is_served { &mut self.served } else { &mut self.refused }) += 1;
+        if time > Duration::from_secs(1) {
+            println!("{time:>8.2?} {} {what}", if is_served { "served " } else { "refused" });
+        }
+        is_served.then_some(time)
+    }
+
+    /// Sends each invocation alone, and the slowest one pipelined, in a transaction and in a script.
+    /// Returns whether any was served.
+    fn try_command(&mut self, name: &str, docs: &Reply, keys: [&str; 2]) -> bool {
+        let lines = Values { keys, elements: self.elements }.invocations(docs);
+        let lines = lines.into_iter().map(|arguments| format!("{name}{arguments}"));
+        let times =
+            lines.filter_map(|line| Some((self.send(keys, std::slice::from_ref(&line))?, line)));
+        let Some((_, line)) = times.max() else { return false };
+        let script = format!("EVAL return(redis.call(unpack(ARGV))) 1 {} {line}", keys[0]);
+        for lines in [vec![line.clone(); DEPTH], multi(vec![line; DEPTH]), vec![script]] {
+            self.send(keys, &lines);
+        }
+        true
+    }
+}
+
+#[test]
+fn every_command_is_served_or_refused_without_an_election() {
+    let elements = crate::elements();
+    let mut servers = Servers::start("command-table", (256 << 20) + 512 * elements as u64);
+    let (docs, watcher) = (servers.call("COMMAND DOCS"), servers.connect(2));
+    let mut run = Run { servers, watcher, elements, served: 0, refused: 0 };
+    let collections = TYPES.map(|(group, name, _)| (group, name));
+    let types =
+        Vec::from_iter(collections.into_iter().chain([("string", "text"), ("string", "number")]));
+    let mut tried = 0;
+    for (name, docs) in commands(&docs) {
+        let group = field(docs, "group").unwrap().text();
+        if OTHER_GROUPS.contains(&group) {
+            continue;
+        }
+        let mut is_served = false;
+        for (_, kind) in types.iter().filter(|(of, _)| *of == group || group == "generic") {
+            let keys = ["a", "b"].map(|name| format!("{{t}}{kind}:{name}"));
+            is_served |= run.try_command(&name, docs, [&keys[0], &keys[1]]);
+        }
+        assert_eq!(is_served, !NEVER_SERVED.contains(&&*name), "{name}");
+        tried += 1;
+    }
+    let flushed = run.servers.assert_stable("FLUSHALL", |servers| servers.call("FLUSHALL"));
+    assert_eq!(flushed.text(), "OK");
+    println!(
+        "{tried} commands on {elements} elements: {} served, {} refused",
+        run.served, run.refused
+    );
+    assert!(tried > 150);
+}
