@@ -23,7 +23,7 @@ const TRY: u8 = 0x84;
 /// A further key of a pop. It is skipped if an earlier one in this group exists.
 const TRY_OTHERWISE: u8 = 0x85;
 /// Followed by the limit (8 bytes, little-endian).
-const WORK_LIMIT: u8 = 0x86;
+const WORK_LIMIT: u8 = 0x87;
 
 /// Added to each answer for its framing, and for numbers that gain digits before the commit.
 pub(super) const STEP_BYTES: usize = 32;
