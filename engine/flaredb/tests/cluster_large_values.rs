@@ -154,6 +154,8 @@ fn other_groups_are_served_between_slow_commands() {
         let port = servers.cluster.client(leader % 3 + 1);
         let mut slow = Connection::open(port, TIMEOUT).unwrap();
         slow.call(&["READONLY"]).unwrap();
+        let staleness = TIMEOUT.as_millis().to_string();
+        slow.call(&["CONFIG", "SET", "readonly-staleness-max", &staleness]).unwrap().text();
         let before = info_number(port, "keyspace_hits");
         send(&mut slow, &vec!["LPOS {t}list missing".to_owned(); SLOW]);
         assert_eq!(slow.receive().unwrap(), Reply::Nil);

@@ -378,7 +378,7 @@ impl Cluster {
 
     /// Raft's time follows the node's clock, but after a stall only in steps.
     fn move_time(&self, host: &mut Host, clock: Nanos, slept: Nanos) {
-        // No lease may outlast time that is passed over, nor a sleep in which the clock stood still.
+        // No lease may outlast skipped time, nor a sleep in which the clock stood still.
         let woke = std::mem::replace(&mut host.slept, slept) < slept && self.plan.leases;
         let passed = if woke { u64::MAX } else { clock.saturating_sub(host.ticked) / TICK };
         let step = passed.min(ticks_per_turn(self.lease_ticks()));

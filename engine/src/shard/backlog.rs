@@ -182,7 +182,7 @@ impl<S: Storage> Shard<S> {
         self.now < self.backlog.overloaded_until
     }
 
-    /// Whether a follower must refuse entries, because it applies them more slowly than they arrive.
+    /// Whether a follower must refuse entries, because they arrive faster than it applies them.
     pub(super) fn is_apply_behind(&self, group: GroupId) -> bool {
         let share = 2 * self.limits.log_fill_bytes_max / self.backlog.parts.len().max(1);
         let replica = self.raft.replica(group).zip(self.replicas.get(group));

@@ -174,6 +174,20 @@ fn the_bytes_of_a_hello_do_not_change() {
 }
 
 #[test]
+fn the_bytes_of_a_busy_notice_do_not_change() {
+    let notice = hello(1).busy_notice();
+    #[rustfmt::skip]
+    let golden = [
+        0xEE, 0xFF, 0xC0, 0, 0, 0, 0, 0,  0, 0, 0, 0, 0, 0, 0, 0,
+        1, 0, 0, 0, 0, 0, 0, 0,  10, 0, 0, 0, 0, 0, 0, 0,
+        0, 0, 0, 0, 0, 0, 0, 0,  0, 0x10, 0, 0, 0, 0, 0, 0,
+    ];
+    assert_eq!(encoded(&notice)[16..], golden);
+    assert!(read_hello(&mut encoded(&notice)).unwrap().unwrap().is_busy_notice());
+    assert!(!Hello::inquiry(0xC0FFEE, NodeId(1)).is_busy_notice());
+}
+
+#[test]
 fn a_slow_handshake_is_refused() {
     assert_eq!(in_time(HANDSHAKE_TIMEOUT - Duration::from_millis(1)), Ok(()));
     assert_eq!(in_time(HANDSHAKE_TIMEOUT), Err(Refusal::Timeout));

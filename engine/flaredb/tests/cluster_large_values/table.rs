@@ -20,7 +20,7 @@ const TYPES: [(&str, &str, &str); 5] = [
 const OTHER_GROUPS: [&str; 6] =
     ["scripting", "pubsub", "transactions", "connection", "server", "cluster"];
 /// These need arguments that a syntax does not describe, or always fail.
-const NEVER_SERVED: [&str; 2] = ["restore", "move"];
+const NEVER_SERVED: [&str; 3] = ["move", "object freq", "restore"];
 
 /// Returns the name and the description of each command and subcommand.
 fn commands(docs: &Reply) -> Vec<(String, &Reply)> {
@@ -86,7 +86,7 @@ impl Run {
         is_served.then_some(time)
     }
 
-    /// Sends each invocation alone, and the slowest one pipelined, in a transaction and in a script.
+    /// Sends each invocation alone, and the slowest one pipelined, in MULTI and in a script.
     /// Returns whether any was served.
     fn try_command(&mut self, name: &str, docs: &Reply, keys: [&str; 2]) -> bool {
         let lines = Values { keys, elements: self.elements }.invocations(docs);
@@ -111,7 +111,7 @@ fn every_command_is_served_or_refused_without_an_election() {
     let collections = TYPES.map(|(group, name, _)| (group, name));
     let types =
         Vec::from_iter(collections.into_iter().chain([("string", "text"), ("string", "number")]));
-    let mut tried = 0;
+    let (mut tried, mut never_served) = (0, Vec::new());
     for (name, docs) in commands(&docs) {
         let group = field(docs, "group").unwrap().text();
         if OTHER_GROUPS.contains(&group) {
@@ -122,7 +122,9 @@ fn every_command_is_served_or_refused_without_an_election() {
             let keys = ["a", "b"].map(|name| format!("{{t}}{kind}:{name}"));
             is_served |= run.try_command(&name, docs, [&keys[0], &keys[1]]);
         }
-        assert_eq!(is_served, !NEVER_SERVED.contains(&&*name), "{name}");
+        if !is_served {
+            never_served.push(name);
+        }
         tried += 1;
     }
     let flushed = run.servers.assert_stable("FLUSHALL", |servers| servers.call("FLUSHALL"));
@@ -132,4 +134,6 @@ fn every_command_is_served_or_refused_without_an_election() {
         run.served, run.refused
     );
     assert!(tried > 150);
+    never_served.sort();
+    assert_eq!(never_served, NEVER_SERVED);
 }

@@ -128,7 +128,10 @@ fn released_commands_keep_their_entries_and_effects() {
     for expected in lines.chunk_by(|_, line| line.starts_with(' ')) {
         let transcript = transcribe(&mut host, &mut client, &expected[0]);
         if env::var_os("RECORD_ENTRIES").is_none() {
-            assert_eq!(Vec::from_iter(transcript.lines()), expected);
+            // A page of SCAN may end anywhere, so only its first query is fixed.
+            let fixed = if expected[0].starts_with("SCAN ") { 2 } else { usize::MAX };
+            let expected = Vec::from_iter(expected.iter().take(fixed));
+            assert_eq!(Vec::from_iter(transcript.lines().take(fixed)), expected);
         }
         recorded += &transcript;
     }

@@ -310,7 +310,7 @@ fn the_commands_beside_a_script_have_the_work_limit() {
     (0..20).for_each(|_| session.fill("RPUSH a", &"x".repeat(1 << 20), 1));
     // On the leader, and at the commit of a script that has run on copies.
     for key in ["a", "b"] {
-        let script = format!("EVAL return(redis.call('set',KEYS[1],1)) 1 {{{key}}}new\r\n");
+        let script = format!("EVAL \"return redis.call('set', KEYS[1], 1)\" 1 {{{key}}}new\r\n");
         let block = format!("MULTI\r\n{script}{}EXEC\r\n", "LREM a 0 y\r\n".repeat(310));
         session.client.feed(&session.host, block.as_bytes());
         while !session.client.requests.is_empty() {

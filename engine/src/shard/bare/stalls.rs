@@ -6,8 +6,8 @@ use super::BareShard;
 use crate::api::slice::SliceLength;
 
 impl<S: Storage> BareShard<S> {
-    /// Ends each time slice after `steps` entries and reads, and leaves the rest for later turns. By
-    /// default slices are unlimited.
+    /// Ends each time slice after `steps` entries and reads, and leaves the rest for later turns.
+    /// By default slices are unlimited.
     pub fn limit_slices(&mut self, steps: u32) {
         self.shard.limits = self.shard.limits.with_slice(SliceLength::Steps(steps));
     }

@@ -1,7 +1,9 @@
 //! Entries and reads that do not fit into one time slice.
 
 use super::*;
+use crate::api::read_progress::ReadProgress;
 use crate::api::slice::SliceLength;
+use crate::api::state_machine::ApplyBatch;
 
 /// A cluster that node 1 leads, in which each slice has room for one entry or read.
 fn sliced() -> Cluster {
@@ -148,7 +150,7 @@ fn a_request_outwaits_the_backlog_that_precedes_its_evaluation() {
 struct Stepped(u8);
 
 impl StateMachine for Stepped {
-    fn apply(&mut self, batch: &mut crate::ApplyBatch<'_>) {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while batch.next_entry().is_some() {
             self.0 += 1;
         }
@@ -159,7 +161,7 @@ impl StateMachine for Stepped {
     fn read_step(
         &mut self,
         _: &[u8],
-        progress: &mut crate::ReadProgress,
+        progress: &mut ReadProgress,
         reply: &mut Vec<u8>,
     ) -> Option<Bytes> {
         let step = progress.resume::<u8>().map_or(1, |step| *step + 1);
