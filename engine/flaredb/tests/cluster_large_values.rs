@@ -1,6 +1,7 @@
 //! Commands on large values, with three real processes. No group may lose its leader.
 //!
-//! `FLAREDB_LARGE_VALUE_ELEMENTS` sets the size of the values.
+//! `FLAREDB_LARGE_VALUE_ELEMENTS` sets the size of the values, and `FLAREDB_LARGE_VALUE_COMMANDS`
+//! selects commands of the table, separated by commas.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -88,7 +88,8 @@ impl Values<'_> {
             "last-id" | "max-deleted-id" | "entries-added" => ["99999999999999"; FILLINGS],
             "seconds" | "milliseconds" | "ttl" => ["100000000"; FILLINGS],
             "unix-time" => ["4102444800", "4102444800000", "4102444800", "4102444800"],
-            "subcommand" => ["STREAM"; FILLINGS],
+            "subcommand" => return format!("STREAM {}", self.keys[0]),
+            "argument" => ["FULL COUNT 0"; FILLINGS],
             "type" => ["hash"; FILLINGS],
             "value" | "score" | "weight" | "float" | "increment" | "decrement" | "numfields"
             | "rank" | "timeout" | "frequency" | "serialized-value" => ["1"; FILLINGS],

@@ -111,10 +111,13 @@ fn every_command_is_served_or_refused_without_an_election() {
     let collections = TYPES.map(|(group, name, _)| (group, name));
     let types =
         Vec::from_iter(collections.into_iter().chain([("string", "text"), ("string", "number")]));
+    let selected = std::env::var("FLAREDB_LARGE_VALUE_COMMANDS").ok();
+    let is_selected =
+        |name: &str| selected.as_ref().is_none_or(|all| all.split(',').any(|it| it == name));
     let (mut tried, mut never_served) = (0, Vec::new());
     for (name, docs) in commands(&docs) {
         let group = field(docs, "group").unwrap().text();
-        if OTHER_GROUPS.contains(&group) {
+        if OTHER_GROUPS.contains(&group) || !is_selected(&name) {
             continue;
         }
         let mut is_served = false;
@@ -133,7 +136,7 @@ fn every_command_is_served_or_refused_without_an_election() {
         "{tried} commands on {elements} elements: {} served, {} refused",
         run.served, run.refused
     );
-    assert!(tried > 150);
+    assert!(tried > if selected.is_some() { 0 } else { 150 });
     never_served.sort();
-    assert_eq!(never_served, NEVER_SERVED);
+    assert_eq!(never_served, Vec::from_iter(NEVER_SERVED.into_iter().filter(|it| is_selected(it))));
 }
