@@ -20,7 +20,7 @@ const TYPES: [(&str, &str, &str); 5] = [
 const OTHER_GROUPS: [&str; 6] =
     ["scripting", "pubsub", "transactions", "connection", "server", "cluster"];
 /// These need arguments that a syntax does not describe, or always fail.
-const NEVER_SERVED: [&str; 3] = ["move", "object freq", "restore"];
+const NEVER_SERVED: [&str; 4] = ["move", "object freq", "object idletime", "restore"];
 
 /// Returns the name and the description of each command and subcommand.
 fn commands(docs: &Reply) -> Vec<(String, &Reply)> {

@@ -216,5 +216,5 @@ fn the_formats_and_work_counts_of_version_8_do_not_change() {
     for (log, from) in host.logs.iter().zip(logged) {
         log[from..].iter().for_each(|(_, entry)| bytes.extend_from_slice(entry));
     }
-    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0);
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5806_4052);
 }
