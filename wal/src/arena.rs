@@ -175,7 +175,6 @@ impl Arena {
     }
 
     /// How many slabs hold batches.
-    #[cfg(test)]
     pub(crate) fn slabs(&self) -> usize {
         self.slabs.len()
     }

@@ -24,6 +24,11 @@ pub(super) struct Grow {
 }
 
 impl Grow {
+    /// Returns when [`Grow::turn`] will release the cache, if that has more than one slab.
+    pub(super) fn next_deadline(&self, arena: &Arena) -> Option<Instant> {
+        self.changed.filter(|_| arena.slabs() > 1).map(|at| at + REST_AFTER)
+    }
+
     /// Hands over what is ready, and begins the next one when the arena will want it. Where there
     /// is no thread the arena helps itself, as it does when it needs a slab sooner.
     pub(super) fn turn(&mut self, arena: &mut Arena, durable: Mark, now: Instant) {

@@ -108,7 +108,13 @@ fn a_log_that_is_left_alone_gives_memory_back() {
     let (many, now) = (slabs(&wal), Instant::now());
     assert!(many > 2, "{many}");
     wal.submit(now, &mut ring.submission());
-    wal.submit(now + grow::REST_AFTER, &mut ring.submission());
+    // An idle caller submits only after completions and deadlines.
+    while let Some(due) = wal.next_deadline() {
+        wal.submit(due, &mut ring.submission());
+        while wal.in_flight() > 0 {
+            reap(&mut wal, &mut ring, |result| result);
+        }
+    }
     assert_eq!(slabs(&wal), 1);
     let mut read = Vec::new();
     let reader = wal.reader();

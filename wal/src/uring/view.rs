@@ -22,11 +22,17 @@ impl Wal {
     }
 
     /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON, check
-    /// for a spare segment or remove unused spare files. `None` if nothing is scheduled.
+    /// for a spare segment, remove unused spare files or release the cache. `None` if nothing is
+    /// scheduled.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let trims = self.poisoned().is_none();
-        self.work_deadline().or_else(|| self.spares.next_deadline().filter(|_| trims))
+        self.work_deadline().or_else(|| {
+            let log = self.shared.log.borrow();
+            let writer = log.writer();
+            let release = self.grow.next_deadline(writer.arena()).filter(|_| !writer.is_closed());
+            let due = release.into_iter().chain(self.spares.next_deadline()).min();
+            due.filter(|_| writer.poisoned().is_none())
+        })
     }
 
     /// Whether nothing is left to write, now or later.
