@@ -15,6 +15,10 @@ use super::{Effects, Shard};
 use crate::api::read_progress::ReadProgress;
 use crate::api::slice::Slice;
 
+/// The suspended reads of a shard that continue at a time. Each holds a growing reply, so the later
+/// ones wait after their first step.
+const RUNNING_READS_MAX: usize = 4;
+
 /// A read between two of its steps.
 #[derive(Debug)]
 pub(super) struct SuspendedRead {
@@ -38,6 +42,8 @@ pub(super) struct Backlog {
     parts: BTreeMap<GroupId, VecDeque<Entries>>,
     /// Such a read ends before anything else of its group runs.
     suspended: BTreeMap<GroupId, SuspendedRead>,
+    /// The groups of these reads, oldest first.
+    read_order: Vec<GroupId>,
     overloaded_until: Tick,
 }
 
@@ -59,6 +65,18 @@ impl Backlog {
             self.queue.push_back(group);
             VecDeque::new()
         })
+    }
+
+    /// Whether the suspended read of this group is among those that may continue.
+    fn admit_read(&mut self, group: GroupId) -> bool {
+        if !self.read_order.contains(&group) {
+            self.read_order.push(group);
+        }
+        self.read_order.iter().take(RUNNING_READS_MAX).any(|running| *running == group)
+    }
+
+    fn finish_read(&mut self, group: GroupId) {
+        self.read_order.retain(|other| *other != group);
     }
 
     fn pop(&mut self) -> Option<(GroupId, VecDeque<Entries>)> {
@@ -133,6 +151,10 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replicas.get_mut(group) else {
             unreachable!("a replica finishes its suspended read before it stops");
         };
+        if !matches!(self.slice, Slice::Unlimited) && !self.backlog.admit_read(group) {
+            // Nothing else of the group may run either.
+            self.slice = Slice::Spent;
+        }
         let mut shared = None;
         while progress.is_suspended() && !self.slice.is_spent() {
             shared = replica.machine.read_step(&read.query, progress, answer);
@@ -144,6 +166,7 @@ impl<S: Storage> Shard<S> {
             let _ = self.raft.pause_apply(group, true);
             return;
         }
+        self.backlog.finish_read(group);
         self.answer_bytes += answer.len();
         self.metrics.reads.add(1);
         let answer = shared.unwrap_or_else(|| Bytes::from(suspended.answer));
@@ -190,5 +213,22 @@ impl<S: Storage> Shard<S> {
             && replica.is_some_and(|(core, replica)| {
                 replica.applied.index < core.commit() && core.cached_log_bytes() > share
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suspended_reads_continue_in_their_order_and_a_few_at_a_time() {
+        let mut backlog = Backlog::default();
+        let running = |backlog: &mut Backlog| {
+            Vec::from_iter((1..=6).rev().filter(|group| backlog.admit_read(GroupId(*group))))
+        };
+        assert_eq!(running(&mut backlog), [6, 5, 4, 3]);
+        // The next read of a group waits behind those of the others.
+        backlog.finish_read(GroupId(6));
+        assert_eq!(running(&mut backlog), [5, 4, 3, 2]);
     }
 }
