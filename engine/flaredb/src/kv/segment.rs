@@ -165,12 +165,13 @@ impl Segment {
     pub(crate) fn split(&mut self) -> Self {
         self.depth += 1;
         let bit = PLACE_BITS - self.depth;
-        let mut upper = Self::new(self.depth);
-        let slots = std::mem::replace(&mut self.slots, empty(SLOTS_MIN));
+        let moved = self.iter().filter(|(place, _)| place >> bit & 1 == 1).count();
+        let mut upper = Self { depth: self.depth, slots: empty(slots_for(moved)), len: 0 };
+        let slots = std::mem::replace(&mut self.slots, empty(slots_for(self.len - moved)));
         self.len = 0;
         for slot in slots.into_vec().into_iter().filter(|slot| slot.record.is_some()) {
             let side = if slot.place() >> bit & 1 == 1 { &mut upper } else { &mut *self };
-            side.put(slot);
+            side.seat(slot);
         }
         upper
     }
@@ -204,6 +205,11 @@ impl Segment {
         self.slots[at] = slot;
         self.len += 1;
     }
+}
+
+/// The fewest slots that hold this many records.
+fn slots_for(records: usize) -> usize {
+    (records * 8).div_ceil(7).next_power_of_two().max(SLOTS_MIN)
 }
 
 fn empty(slots: usize) -> Box<[Slot]> {
