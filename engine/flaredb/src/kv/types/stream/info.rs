@@ -1,6 +1,6 @@
 //! XINFO. There are no consumer groups, and no radix tree whose nodes could be counted.
 
-use super::read::{put_entries, put_entry, put_id};
+use super::read::{put_entry, put_id};
 use super::store::{self, Entry};
 use crate::kv::types::{Args, Collection, Db, Error, Kind, Reply, Result};
 use crate::rdb::StreamId;
@@ -81,7 +81,8 @@ fn describe(stream: Collection<'_>, full: Option<u64>, reply: &mut Reply<'_>) ->
     id(reply, "recorded-first-entry-id", first.map_or(StreamId::MIN, Entry::id))?;
     if let Some(count) = full {
         reply.bulk(b"entries")?;
-        put_entries(reply, stream, 0..len.min(count))?;
+        reply.array(len.min(count) as usize);
+        store::range(stream, 0..len.min(count)).try_for_each(|entry| put_entry(reply, entry))?;
         return reply.bulk(b"groups").map(|()| reply.array(0));
     }
     number(reply, "groups", 0)?;

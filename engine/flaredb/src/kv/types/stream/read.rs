@@ -1,11 +1,10 @@
 //! XLEN, XRANGE, XREVRANGE and XREAD.
 
 use std::io::Write as _;
-use std::ops::Range;
 
 use super::ids;
 use super::store::{self, Entry};
-use crate::kv::types::{Args, Collection, Db, Error, Kind, Reply, Result};
+use crate::kv::types::{Args, Db, Error, Kind, Reply, Result};
 use crate::rdb::StreamId;
 
 /// Two 20-digit numbers and a hyphen.
@@ -26,15 +25,6 @@ pub(super) fn put_entry(reply: &mut Reply<'_>, entry: Entry<'_>) -> Result<()> {
     let mut fields = entry.fields();
     reply.array(2 * fields.clone().count());
     fields.try_for_each(|(name, value)| reply.bulk(name).and_then(|()| reply.bulk(value)))
-}
-
-pub(super) fn put_entries(
-    reply: &mut Reply<'_>,
-    stream: Collection<'_>,
-    ranks: Range<u64>,
-) -> Result<()> {
-    reply.array((ranks.end - ranks.start) as usize);
-    store::range(stream, ranks).try_for_each(|entry| put_entry(reply, entry))
 }
 
 pub(super) fn len(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
@@ -106,14 +96,26 @@ pub(super) fn read(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         streams if reply.is_resp3() => reply.map(streams),
         streams => reply.array(streams),
     }
-    for (key, stream, ranks) in found {
-        if !reply.is_resp3() {
-            reply.array(2);
+    let from = |mut done: u64| {
+        found.iter().flat_map(move |(key, stream, ranks)| {
+            let count = ranks.end - ranks.start;
+            let skipped = done.min(count);
+            done -= skipped;
+            // The first entry of a stream brings the stream's header.
+            let headers = (skipped..).map(move |at| (at == 0).then_some((key, count)));
+            store::range(*stream, ranks.start + skipped..ranks.end).zip(headers)
+        })
+    };
+    reply.elements(from, |reply, (entry, header)| {
+        if let Some((key, count)) = header {
+            if !reply.is_resp3() {
+                reply.array(2);
+            }
+            reply.bulk(key)?;
+            reply.array(count as usize);
         }
-        reply.bulk(key)?;
-        put_entries(reply, stream, ranks)?;
-    }
-    Ok(())
+        put_entry(reply, entry)
+    })
 }
 
 /// Returns the most entries per stream, and the position of the first key.
