@@ -4,6 +4,7 @@ use engine::Op;
 
 use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::Answer;
+use crate::kv::BULK_VERSION;
 use crate::kv::types::{CommandId, Kind, Operation};
 use crate::resp::Version;
 use crate::spec::BULK;
@@ -27,8 +28,8 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
     let seed = || call.session.next_seed(call.micros);
     let mut data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
-    if call.spec.has(BULK) && call.server().supports_work_limits(call.view) {
-        data = Operation::with_raised_limits(data);
+    if call.spec.has(BULK) && call.server().command_version(call.view) >= BULK_VERSION {
+        data = Operation::with_bulk_limits(data);
     }
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));

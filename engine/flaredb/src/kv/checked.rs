@@ -6,7 +6,6 @@
 //! is [tried before the commit](super::distributed). A checked session write also records its slot.
 
 use bytes::Bytes;
-use engine::GroupId;
 
 use super::answer::{ArrayWriter, changed, error, is_error};
 use super::apply::UNKNOWN_ENTRY;
@@ -20,21 +19,13 @@ use super::request::Decoded;
 use super::sessions::{self, Numbered};
 use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
 use super::work::{WorkMeter, work_limit};
-use super::{Kv, List, Partition, Query, Write};
+use super::{List, Partition, Query, Write};
 use crate::spec::{FAST, RETURNS};
 
 /// A request of this size has a reply of less than 4 MiB, unless it returns stored data.
 const SHORT_REQUEST_BYTES: usize = 64 << 10;
 /// The expired hash fields that the reads of a transaction may pass.
 const SCANNED_MAX: usize = 4 << 20;
-
-/// A mailbox message without effect, which precedes those that need command version 6. The
-/// receiver's leader logs its packet with that version, so that an older replica stops there.
-pub(super) const ANNOUNCEMENT: &[u8] = &[126];
-/// The same for command version 7.
-pub(super) const SCRIPT_ANNOUNCEMENT: &[u8] = &[125];
-/// The same for command version 8.
-pub(super) const WORK_ANNOUNCEMENT: &[u8] = &[124];
 
 /// The outcome of a write under the journal. An error is the refusal after the rollback.
 type Tried = Result<(), &'static str>;
@@ -120,19 +111,6 @@ pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
 /// Whether a command was refused because its own reply would be too long.
 pub(super) fn is_too_long(answer: &[u8]) -> bool {
     is_error(answer, TOO_LONG)
-}
-
-impl Kv {
-    /// Call before mailing a trial or a session with slots.
-    pub(super) fn announce_checked_mail(&mut self, to: GroupId) {
-        self.send_announcement(to, ANNOUNCEMENT);
-    }
-
-    pub(super) fn send_announcement(&mut self, to: GroupId, announcement: &[u8]) {
-        self.use_mail();
-        // Fails only if the group was destroyed, and then the other messages are dropped too.
-        let _ = self.mailbox.send(to, announcement);
-    }
 }
 
 impl Partition {

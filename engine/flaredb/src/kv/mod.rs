@@ -21,6 +21,7 @@
 //! Cached replies are part of snapshots and the digest, and count towards size limits. Rewording
 //! such an error would make replicas of different versions diverge.
 
+mod announcement;
 mod answer;
 mod apply;
 pub(crate) mod batch;
@@ -95,8 +96,8 @@ pub(crate) use transaction::{ABSENT, restored};
 pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
-    CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION,
-    WORK_VERSION,
+    BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, HANDOFF_VERSION,
+    TRANSACTION_VERSION, WORK_VERSION,
 };
 
 use crate::plant::Plant;

@@ -14,7 +14,7 @@ use super::script::{ExcerptQuery, is_check, is_verdict};
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 8;
+pub const COMMAND_VERSION: u8 = 9;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -35,9 +35,11 @@ pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
 /// run in place.
 pub(crate) const EXCERPT_VERSION: u8 = 7;
 
-/// The command version that introduced [metered transactions](super::work), and raised the limits
-/// of set commands.
+/// The command version that introduced [metered transactions](super::work).
 pub(crate) const WORK_VERSION: u8 = 8;
+
+/// The command version that introduced bulk changes of sets and sorted sets, with raised limits.
+pub(crate) const BULK_VERSION: u8 = 9;
 
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
@@ -53,6 +55,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::BOUNDED_JOB, query::COLLECTION),
     (entry::SCRIPT_MAIL, query::EXCERPT),
     (entry::WORK_MAIL, query::EXCERPT),
+    (entry::BULK_MAIL, query::EXCERPT),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {

@@ -4,7 +4,7 @@
 //! a step is due after the limit is exceeded, the transaction is rolled back. Its operands are the
 //! limit as a varint, and then those of a plain transaction. It needs command version 8.
 //!
-//! Work is counted from elements and bytes, never from time or pages. The counts decide the outcome
+//! Work is counted from replicated sizes, and never from time. The counts decide the outcome
 //! of log entries, so changing one needs a new command version. A unit is roughly 10 ns.
 
 use bytes::Bytes;

@@ -29,7 +29,7 @@ pub(crate) const RANDOM: Flags = 1 << 15;
 pub(crate) const KEYSPACE: Flags = 1 << 16;
 /// May use collections or scripts, so it waits until the versions of all nodes are known.
 pub(crate) const COLLECTIONS: Flags = 1 << 17;
-/// Combines, stores or removes members without naming them. Command version 8 raised its limits.
+/// Combines, stores or removes members without naming them. Command version 9 raised its limits.
 pub(crate) const BULK: Flags = 1 << 18;
 
 /// The flags that COMMAND shows, in the order Redis shows them.

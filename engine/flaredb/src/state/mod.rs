@@ -252,8 +252,7 @@ impl Server {
         self.command_version(view) >= CHECKED_VERSION
     }
 
-    /// Whether every node is known to support [metered transactions](crate::kv::work), and the
-    /// raised limits of set commands.
+    /// Whether every node is known to support [metered transactions](crate::kv::work).
     pub(crate) fn supports_work_limits(&self, view: &NodeView) -> bool {
         self.command_version(view) >= WORK_VERSION
     }

@@ -122,7 +122,9 @@ fn every_command_is_served_or_refused_without_an_election() {
         }
         let mut is_served = false;
         for (_, kind) in types.iter().filter(|(of, _)| *of == group || group == "generic") {
-            let keys = ["a", "b"].map(|name| format!("{{t}}{kind}:{name}"));
+            // Commands such as DEL would make the test fill both values again and again.
+            let names = ["a", if group == "generic" { "a" } else { "b" }];
+            let keys = names.map(|name| format!("{{t}}{kind}:{name}"));
             is_served |= run.try_command(&name, docs, [&keys[0], &keys[1]]);
         }
         if !is_served {

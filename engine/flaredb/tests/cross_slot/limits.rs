@@ -71,6 +71,21 @@ fn a_read_past_the_limit_is_refused_before_its_values_are_sent() {
 }
 
 #[test]
+fn a_read_only_transaction_past_a_limit_fails_as_a_whole() {
+    let (mut host, mut client, tags) = many_groups();
+    for tag in &tags[..3] {
+        client.raw(&mut host, &[b"SET", tag.as_bytes(), &[b'x'; MIB]]);
+    }
+    // The limit of one group, and that of the whole reply.
+    for (counts, limit) in [([14, 1, 0], "12 MiB"), ([11, 11, 11], "32 MiB")] {
+        let gets =
+            tags.iter().zip(counts).map(|(tag, count)| format!("GET {tag}\r\n").repeat(count));
+        let commands = format!("MULTI\r\n{}EXEC", String::from_iter(gets));
+        assert_refused(measure(&mut host, &mut client, &commands), limit, usize::MAX);
+    }
+}
+
+#[test]
 fn a_read_within_the_limit_is_served_however_its_values_are_spread() {
     let (mut host, mut client, tags) = many_groups();
     for (index, tag) in tags.iter().enumerate() {

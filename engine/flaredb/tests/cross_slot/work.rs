@@ -50,18 +50,18 @@ fn a_transaction_over_the_work_limit_has_no_effect() {
 }
 
 #[test]
-fn version_8_is_written_only_once_every_node_is_upgraded() {
+fn versions_8_and_9_are_written_only_once_every_node_is_upgraded() {
     let (mut host, mut client) = two_groups();
     fill(&mut host, &mut client, "SADD foo", "m#", 100_001);
-    for version in [7, 8] {
+    for version in [7, 8, 9] {
         host.view.note_command_version(OTHER, version);
         host.logs.iter_mut().flatten().for_each(|(_, entry)| entry.clear());
         let stored = client.text(&mut host, "SUNIONSTORE {foo}copy foo");
-        assert_eq!(stored == ":100001", version == 8, "{stored}");
-        exec(&mut host, &mut client, &["LREM bar 0 x", "LREM {foo}list 0 x"]);
+        assert_eq!(stored == ":100001", version == 9, "{stored}");
+        exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK {foo}z 0 1"]);
         for (kv, log) in host.groups.iter().zip(&host.logs) {
             let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
-            assert_eq!(needed == Some(8), version == 8);
+            assert_eq!(needed.max(Some(7)), Some(version));
         }
     }
 }
@@ -147,6 +147,7 @@ fn a_long_read_takes_steps_and_has_the_reply_of_a_whole_one() {
         "ZDIFF 2 {t}zset {t}other WITHSCORES",
         "XRANGE {t}stream - +",
         "XREVRANGE {t}stream + - COUNT 19000",
+        "XREAD COUNT 8192 STREAMS {t}stream {t}none {t}stream {t}stream 0 0 + 0",
         "HGETALL {t}hash",
         "HVALS {t}hash",
     ] {
@@ -167,6 +168,30 @@ fn a_read_in_steps_is_refused_when_it_reaches_the_reply_limit() {
         client.raw(&mut host, &[b"RPUSH", b"foo", &[b'x'; 1 << 20]]);
     }
     assert!(client.text(&mut host, "LRANGE foo 0 -1").contains("longer than 32 MiB"));
+}
+
+#[test]
+fn the_formats_of_version_9_do_not_change() {
+    let (mut host, mut client) = two_groups();
+    exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK foo 0 1"]);
+    assert!(host.logs[1].iter().any(|(_, entry)| entry[1] == 41), "mail of version 9");
+    client.text(&mut host, "ZREMRANGEBYRANK foo 0 1");
+    let (_, entry) = host.logs[1].last().unwrap();
+    assert_eq!(entry[10], 0x82, "earlier versions stop only at an unknown type or command");
+    let bytes = Vec::from_iter(host.logs.concat().into_iter().flat_map(|(_, entry)| entry));
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5552_d5c9);
+}
+
+/// Gives the set commands of a transaction the flag of version 8, which is no longer written.
+fn of_version_8(mut entry: Vec<u8>) -> bytes::Bytes {
+    for at in 0..entry.len() {
+        if let [1, 28 | 33, _, _, _, _, _, _, _, _, kind @ 0x81..=0x82, _, resp @ 2, ..] =
+            &mut entry[at..]
+        {
+            (*kind, *resp) = (*kind - 0x80, 6);
+        }
+    }
+    entry.into()
 }
 
 /// The transactions have a work limit of 1,000. Each command is repeated until it is refused, which
@@ -194,7 +219,8 @@ fn the_formats_and_work_counts_of_version_8_do_not_change() {
             client.settle(&host, ticket, Err(engine::RequestError::TooLarge));
             let Some((_, Op::Write(entry), _)) = client.requests.front_mut() else { panic!() };
             let at = entry.windows(4).position(|it| it == [0x80, 0xc2, 0xd7, 0x2f]).unwrap();
-            *entry = [&entry[..at], &[0xe8, 0x87, 0x80, 0], &entry[at + 4..]].concat().into();
+            *entry =
+                of_version_8([&entry[..at], &[0xe8, 0x87, 0x80, 0], &entry[at + 4..]].concat());
             client.send(&mut host, b"").starts_with(b"*")
         };
         (1..).take_while(is_served).count()

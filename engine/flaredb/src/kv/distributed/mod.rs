@@ -8,9 +8,7 @@
 //! |---|---|
 //! | begin | The request as a length-prefixed step, slot and group ID varints, an optional flag |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
-//! | checked mail | The same, if the packet announces messages of command version 6 |
-//! | script mail | The same for command version 7 |
-//! | work mail | The same for command version 8 |
+//! | announced mail | The same, if the packet has an [announcement](super::announcement) |
 //! | logged read | A query that has to wait for locks |
 //! | timer | None |
 
@@ -41,10 +39,9 @@ pub(crate) use self::read::ReadRound;
 pub(super) use self::read::{KeysQuery, WriteIndex};
 use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
-use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT, WORK_ANNOUNCEMENT};
 use super::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 use super::keys::Keys;
-use super::{Kv, Query, entry};
+use super::{CHECKED_VERSION, EXCERPT_VERSION, Kv, Query, announcement, entry};
 use crate::plant::{Plant, ScriptPlant};
 use crate::slots::{SlotSet, slot_of};
 
@@ -60,10 +57,7 @@ pub(super) fn is_distributed(data: &[u8]) -> bool {
 
 #[inline]
 fn is_stamped_mail(operation: u8) -> bool {
-    matches!(
-        operation,
-        entry::STAMPED_MAIL | entry::CHECKED_MAIL | entry::SCRIPT_MAIL | entry::WORK_MAIL
-    )
+    operation == entry::STAMPED_MAIL || announcement::is_announced_mail(operation)
 }
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {
@@ -166,12 +160,8 @@ impl Kv {
         let mut operation = None;
         for (_, message) in self.mailbox.peek(packet).into_iter().flatten() {
             // A later command version has a higher operation code.
-            operation = operation.max(match &message[..] {
-                WORK_ANNOUNCEMENT => Some(entry::WORK_MAIL),
-                SCRIPT_ANNOUNCEMENT => Some(entry::SCRIPT_MAIL),
-                ANNOUNCEMENT => Some(entry::CHECKED_MAIL),
-                _ => message.starts_with(TAG).then_some(entry::STAMPED_MAIL),
-            });
+            let tagged = message.starts_with(TAG).then_some(entry::STAMPED_MAIL);
+            operation = operation.max(announcement::operation_of(&message).or(tagged));
         }
         operation.map_or_else(Admission::default, stamped)
     }
@@ -232,16 +222,15 @@ impl Kv {
                     return Some(());
                 };
                 self.advance_clocks(stamp);
+                let versions = [
+                    plan.limit.map(|_| CHECKED_VERSION),
+                    plan.needs_excerpts.then_some(EXCERPT_VERSION),
+                    plan.work_version(),
+                ];
                 let own = self.group;
-                for group in plan.groups().iter().filter(|g| plan.limit.is_some() && **g != own) {
-                    self.announce_checked_mail(*group);
-                }
-                for group in plan.groups().iter().filter(|g| plan.needs_excerpts && **g != own) {
-                    self.send_announcement(*group, SCRIPT_ANNOUNCEMENT);
-                }
-                if plan.needs_work_version() {
+                for version in versions.into_iter().flatten() {
                     for group in plan.groups().iter().filter(|group| **group != own) {
-                        self.send_announcement(*group, WORK_ANNOUNCEMENT);
+                        self.announce_version(*group, version);
                     }
                 }
                 let parts = plan.parts(&operands);

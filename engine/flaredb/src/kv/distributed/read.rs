@@ -17,13 +17,14 @@ use engine::Index;
 
 use super::budget::ReadBudget;
 use super::participant::{RESULT_BYTES_MAX, put_reroute};
-use super::plan::{Plan, READ_TOO_LONG};
+use super::plan::{Plan, READ_TOO_LONG, is_over_limit};
+use super::trial::GROUP_TOO_LONG;
 use crate::kv::answer::{ArrayWriter, VERSIONED, changed, error, integer, is_error};
 use crate::kv::codec::{Operand, Reader, header, listing, with_stamp};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::work::{BATCH_WORK_MAX, TOO_MUCH_WORK, TRANSACTION_WORK_MAX, WorkMeter};
-use crate::kv::{Answer, Kv, query};
+use crate::kv::{Answer, Kv, failure, query};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
@@ -166,10 +167,10 @@ impl Kv {
                 meter.begin(partition, Step::Read(query)).or(Err(NoAnswers::TooMuchWork))?;
                 let stamped = partition.name_used_pages(query);
                 let stamped = with_stamp(stamped.unwrap_or_else(|| query.to_vec().into()), stamp);
-                if work_max != BATCH_WORK_MAX {
+                if work_max > BATCH_WORK_MAX {
                     shared = partition.answer(&stamped, &mut answer);
                 } else if partition.answer_step(&stamped, None, &mut answer).is_some() {
-                    // Alone, this read can run in steps.
+                    // So low a limit allows no long read. Alone, this one can run in steps.
                     return Err(NoAnswers::TooMuchWork);
                 }
                 meter.end(partition, Step::Read(query), answer.len());
@@ -241,7 +242,16 @@ impl ReadRound {
 
     /// The reply to the request.
     pub(crate) fn reply(&self, plan: &Plan<'_>) -> Bytes {
-        plan.merge_results(&Vec::from_iter(self.0.iter().map(|reply| Some(&reply[HEADER_BYTES..]))))
-            .into()
+        let results = Vec::from_iter(self.0.iter().map(|reply| Some(&reply[HEADER_BYTES..])));
+        let reply = plan.merge_results(&results);
+        let (Some(Answer::Answers(all)), Some(_)) = (Answer::decode(&reply), plan.limit) else {
+            return reply.into();
+        };
+        let cut = all.iter().flatten().find(|answer| is_over_limit(answer));
+        match cut.map(|answer| is_error(answer, READ_TOO_LONG)) {
+            Some(true) => failure(GROUP_TOO_LONG),
+            Some(false) => failure(plan.too_long()),
+            None => reply.into(),
+        }
     }
 }

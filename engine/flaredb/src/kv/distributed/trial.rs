@@ -29,7 +29,7 @@ const WORK_LIMIT: u8 = 0x87;
 pub(super) const STEP_BYTES: usize = 32;
 
 // Sessions cache this reply, so the text is replicated state and must not change.
-const GROUP_TOO_LONG: &str = "ERR the replies from one group would exceed 12 MiB; nothing was \
+pub(super) const GROUP_TOO_LONG: &str = "ERR the replies from one group would exceed 12 MiB; nothing was \
                               changed. Ask for less at once";
 
 /// Whether an item of a part's input is a trial, which is longer than a watched key's version.
@@ -43,10 +43,10 @@ pub(super) fn work_limit_of(item: &[u8]) -> Option<u32> {
 }
 
 impl<'a> Plan<'a> {
-    /// Whether its messages need command version 8.
-    pub(super) fn needs_work_version(&self) -> bool {
-        let is_new = |step: &KeyStep<'_>| versions::of_step(&step.encoded) >= WORK_VERSION;
-        self.work_max.is_some() || self.steps.iter().any(is_new)
+    /// The command version that its messages need, if that is 8 or later.
+    pub(super) fn work_version(&self) -> Option<u8> {
+        let versions = self.steps.iter().map(|step| versions::of_step(&step.encoded));
+        versions.chain(self.work_max.map(|_| WORK_VERSION)).max().filter(|it| *it >= WORK_VERSION)
     }
 
     /// The work limit for each group with trials, with the key of one of them.

@@ -61,6 +61,8 @@ pub(super) const SCRIPT_MAIL: u8 = 38;
 pub(super) const METERED_TRANSACTION: u8 = 39;
 // `STAMPED_MAIL` that announces messages of command version 8.
 pub(super) const WORK_MAIL: u8 = 40;
+// `STAMPED_MAIL` that announces messages of command version 9.
+pub(super) const BULK_MAIL: u8 = 41;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

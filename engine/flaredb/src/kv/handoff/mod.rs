@@ -44,7 +44,7 @@ pub(crate) use report::{Inspect, NodeOwnership};
 pub(super) use snapshot::GroupSnapshot;
 
 use super::Kv;
-use super::checked::{ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT, WORK_ANNOUNCEMENT};
+use super::announcement;
 use super::codec::{put_value, take_value};
 use super::partition::{Descriptor, Partition};
 use crate::slots::{Assignment, SlotSet};
@@ -104,8 +104,7 @@ impl Kv {
         // Even a packet without a complete message changes the mailbox.
         self.use_mail();
         for (from, bytes) in messages {
-            let is_announcement =
-                [ANNOUNCEMENT, SCRIPT_ANNOUNCEMENT, WORK_ANNOUNCEMENT].contains(&&bytes[..]);
+            let is_announcement = announcement::operation_of(&bytes).is_some();
             if is_announcement || self.receive_transaction_message(from, &bytes) {
                 continue;
             }

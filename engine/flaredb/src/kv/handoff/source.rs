@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::Tracker;
 use super::control::{Job, slots_of};
 use super::message::{Batch, Failure, Message, Offer, Release, item};
-use crate::kv::Kv;
+use crate::kv::{CHECKED_VERSION, Kv};
 use crate::plant::Plant;
 use crate::slots::{Assignment, SlotSet};
 
@@ -188,7 +188,7 @@ impl Kv {
             out.catch_up_batches = out.catch_up_batches.saturating_add(catching_up.into());
             out.throttled = out.lag >= LAG_MAX || out.catch_up_batches >= CATCH_UP_BATCHES_MAX;
             if item::has_kind(&items, item::SESSION_WITH_SLOTS) {
-                self.announce_checked_mail(out.to());
+                self.announce_version(out.to(), CHECKED_VERSION);
             }
             self.send(out.to(), &Message::Batch(Batch { counts, release }), &items);
             if release.is_some() {

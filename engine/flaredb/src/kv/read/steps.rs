@@ -12,12 +12,10 @@ use crate::kv::codec::header;
 use crate::kv::keys::Keys;
 use crate::kv::query::{self, HashPart, Query};
 use crate::kv::record::Head;
-use crate::kv::types::{Operation, STEP_ELEMENTS, Suspended};
+use crate::kv::types::{FRAMING_BYTES, Operation, STEP_ELEMENTS, Suspended};
 use crate::kv::{Kv, Partition};
 use crate::slots::slot_of;
 
-/// In RESP, a string takes at least this many bytes besides its own.
-const FRAMING_BYTES: u64 = 6;
 /// In a hash that is over the reply limit, the distinct names average at least this many bytes.
 const NAME_BYTES_MIN: u64 = 2;
 
@@ -108,8 +106,9 @@ impl Partition {
         reply: &mut Vec<u8>,
     ) -> Result<Option<Position>, ()> {
         self.gauges.hits.add(1);
-        let name = (FRAMING_BYTES + NAME_BYTES_MIN) * u64::from(part != HashPart::Values);
-        let value = FRAMING_BYTES * u64::from(part != HashPart::Names);
+        let framing = FRAMING_BYTES as u64;
+        let name = (framing + NAME_BYTES_MIN) * u64::from(part != HashPart::Values);
+        let value = framing * u64::from(part != HashPart::Names);
         // Fields with a deadline may have expired.
         if !head.has_ttl && head.fields * (name + value) > ANSWER_BYTES_MAX as u64 {
             return Err(());

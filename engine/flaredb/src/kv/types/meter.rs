@@ -11,6 +11,9 @@ use crate::kv::work;
 /// The most bytes of the members that a union, intersection or difference visits.
 const VISITED_BYTES_MAX: u64 = 256 << 20;
 
+/// Fewer members are not changed in bulk. A set of this size has no small encoding.
+const BULK_MEMBERS_MIN: usize = 1024;
+
 /// The limits of a set or sorted-set command.
 #[derive(Debug)]
 pub(crate) struct Limits {
@@ -20,6 +23,8 @@ pub(crate) struct Limits {
     changes: u64,
     /// The most bytes of these members.
     changed_bytes: usize,
+    /// Whether many members are changed in bulk, which leaves other pages.
+    has_bulk_changes: bool,
     too_many_visits: &'static str,
     too_many_changes: &'static str,
 }
@@ -30,6 +35,7 @@ impl Limits {
         visits: 1_000_000,
         changes: 100_000,
         changed_bytes: 64 << 20,
+        has_bulk_changes: false,
         too_many_visits: "ERR the command would read more than 1000000 members or 256 MiB; combine \
                           smaller keys",
         too_many_changes: "ERR the command would store or remove more than 100000 members or 64 \
@@ -41,11 +47,15 @@ impl Limits {
         visits: 4_000_000,
         changes: 2_000_000,
         changed_bytes: 256 << 20,
+        has_bulk_changes: false,
         too_many_visits: "ERR the command would read more than 4000000 members or 256 MiB; combine \
                           smaller keys",
         too_many_changes: "ERR the command would store or remove more than 2000000 members or 256 \
                            MiB; nothing was changed; use several smaller commands",
     };
+
+    /// Those of command version 9.
+    pub(crate) const BULK: &'static Self = &Self { has_bulk_changes: true, ..*Self::RAISED };
 }
 
 /// The work of a command so far, and its limits.
@@ -67,6 +77,11 @@ impl Meter {
 
     pub(crate) fn work(&self) -> u64 {
         self.work.get()
+    }
+
+    /// Whether this many members are stored or removed in bulk, and not one by one.
+    pub(super) fn is_bulk(&self, members: usize) -> bool {
+        self.limits.has_bulk_changes && members >= BULK_MEMBERS_MIN
     }
 
     /// Fails if this number of visits, with this many bytes, is over the limit.

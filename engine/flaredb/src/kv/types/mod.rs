@@ -34,7 +34,7 @@ pub(crate) use meter::{Limits, Meter};
 pub(crate) use operation::Operation;
 pub(crate) use pages::{Collection, CollectionMut, Pages, PagesMut};
 pub(super) use pages::{FIXED_PAGES, PREFIX_BYTES};
-pub(crate) use reply::{Reply, STEP_ELEMENTS, Suspended};
+pub(crate) use reply::{FRAMING_BYTES, Reply, STEP_ELEMENTS, Suspended};
 pub(super) use rewrite::{first_token, is_null};
 pub use stream::StreamFields;
 

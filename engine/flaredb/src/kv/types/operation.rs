@@ -1,8 +1,11 @@
 //! A collection command as a log entry or a query.
 //!
 //! Operands, with sizes in bytes: type (1), command number (1), RESP version (1), random seed
-//! (varint), then the length-prefixed arguments without the command's name. Since command version
-//! 8, adding 4 to the RESP version selects the raised limits.
+//! (varint), then the length-prefixed arguments without the command's name.
+//!
+//! Since command version 9, the top bit of the type selects [`Limits::BULK`]. Earlier versions do
+//! not know such a type, so their replicas stop there. Version 8 added 4 to the RESP version for
+//! [`Limits::RAISED`]. That form is only read, because earlier versions would skip the entry.
 
 use std::iter::once;
 
@@ -11,18 +14,20 @@ use bytes::Bytes;
 use super::command::Run;
 use super::{Args, Command, CommandId, Db, DbMut, Error, Kind, Limits, Reply, Suspended};
 use crate::kv::codec::{HEADER_BYTES, Reader, bytes_size, header, put_bytes, put_varint, start};
-use crate::kv::{COLLECTION_VERSION, List, Partition, WORK_VERSION, entry, query};
+use crate::kv::{BULK_VERSION, COLLECTION_VERSION, List, Partition, WORK_VERSION, entry, query};
 use crate::spec::{Keys, RANDOM};
 
-/// The flag in the RESP version that selects [`Limits::RAISED`].
+/// The flag of command version 8, in the RESP version.
 const RAISED: u8 = 4;
+/// The flag of command version 9, in the type.
+const BULK: u8 = 0x80;
 
 /// A decoded collection command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation<'a> {
     id: CommandId,
     is_resp3: bool,
-    has_raised_limits: bool,
+    limits: &'static Limits,
     seed: u64,
     args: List<'a>,
 }
@@ -47,10 +52,10 @@ impl<'a> Operation<'a> {
         out.into()
     }
 
-    /// Gives an encoded command the raised limits. Every node must support them.
-    pub(crate) fn with_raised_limits(data: Bytes) -> Bytes {
+    /// Gives an encoded command the limits of command version 9. Every node must support them.
+    pub(crate) fn with_bulk_limits(data: Bytes) -> Bytes {
         let mut data = Vec::from(data);
-        data[HEADER_BYTES + 2] |= RAISED;
+        data[HEADER_BYTES] |= BULK;
         data.into()
     }
 
@@ -69,8 +74,7 @@ impl<'a> Operation<'a> {
         match header(data) {
             Some((_, _, [kind, number, rest @ ..])) => {
                 let since = id_of(*kind, *number)?.command().since();
-                let is_raised = rest.first().is_some_and(|resp| matches!(resp ^ RAISED, 2 | 3));
-                Some(if is_raised { since.max(WORK_VERSION) } else { since })
+                Some(since.max(limits_of(*kind, rest.first().copied().unwrap_or(0)).0))
             }
             _ => Some(COLLECTION_VERSION),
         }
@@ -79,12 +83,13 @@ impl<'a> Operation<'a> {
     fn decode(data: &'a [u8], expected: u8) -> Option<(u64, Self)> {
         let (_, stamp, operands) = header(data).filter(|(operation, ..)| *operation == expected)?;
         let mut reader = Reader(operands);
-        let id = id_of(reader.u8()?, reader.u8()?)?;
+        let (kind, number) = (reader.u8()?, reader.u8()?);
         let resp = reader.u8().filter(|resp| matches!(resp & !RAISED, 2 | 3))?;
-        let (is_resp3, has_raised_limits) = (resp & !RAISED == 3, resp & RAISED != 0);
+        let (id, is_resp3) = (id_of(kind, number)?, resp & !RAISED == 3);
+        let (_, limits) = limits_of(kind, resp);
         let (seed, args) = (reader.varint()?, reader.list()?);
         let is_valid = id.command().allows(args.len() + 1);
-        is_valid.then_some((stamp, Self { id, is_resp3, has_raised_limits, seed, args }))
+        is_valid.then_some((stamp, Self { id, is_resp3, limits, seed, args }))
     }
 
     pub(crate) fn id(&self) -> CommandId {
@@ -100,8 +105,8 @@ impl<'a> Operation<'a> {
     }
 
     pub(crate) fn args(&self) -> Args<'a> {
-        let limits = if self.has_raised_limits { Limits::RAISED } else { Limits::ORIGINAL };
-        Args::new(once(self.command().name.as_bytes()).chain(self.args.iter()), self.seed, limits)
+        let words = once(self.command().name.as_bytes()).chain(self.args.iter());
+        Args::new(words, self.seed, self.limits)
     }
 
     /// The key of a command that always has exactly one.
@@ -174,6 +179,17 @@ impl<'a> Operation<'a> {
     }
 }
 
+/// Returns the limits that the flags select, after the command version that introduced them.
+fn limits_of(kind: u8, resp: u8) -> (u8, &'static Limits) {
+    if kind & BULK != 0 {
+        (BULK_VERSION, Limits::BULK)
+    } else if matches!(resp ^ RAISED, 2 | 3) {
+        (WORK_VERSION, Limits::RAISED)
+    } else {
+        (COLLECTION_VERSION, Limits::ORIGINAL)
+    }
+}
+
 fn id_of(kind: u8, number: u8) -> Option<CommandId> {
-    CommandId::new(Kind::from_number(kind)?, number)
+    CommandId::new(Kind::from_number(kind & !BULK)?, number)
 }

@@ -12,7 +12,7 @@ use crate::resp::{Version, Writer};
 /// The elements that one step of a query reads or writes.
 pub(crate) const STEP_ELEMENTS: u64 = 4096;
 /// In RESP, a string takes at least this many bytes besides its own.
-const FRAMING_BYTES: usize = 6;
+pub(crate) const FRAMING_BYTES: usize = 6;
 
 /// What a query keeps between two steps.
 #[derive(Debug, Default)]

@@ -166,10 +166,7 @@ pub(super) fn store(
     if batch.len() == 0 {
         db.delete(args.at(1));
     } else {
-        let mut pages = db.replace(args.at(1), Kind::Set);
-        for (member, _) in batch.iter() {
-            storage::insert(&mut pages, member);
-        }
+        storage::fill(&mut db.replace(args.at(1), Kind::Set), &batch, meter);
     }
     reply.integer(batch.len() as i64);
     Ok(())

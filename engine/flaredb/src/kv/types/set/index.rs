@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use super::batch::Batch;
 use crate::kv::hash::hash;
 use crate::kv::types::tree::Tree;
 use crate::kv::types::{Collection, CollectionMut};
@@ -71,6 +72,43 @@ impl<const VALUE: usize> Index<VALUE> {
         TREE.remove(pages, &entry)
     }
 
+    /// Fills an empty index with distinct members. `value` encodes a score.
+    pub(crate) fn load(
+        pages: &mut CollectionMut<'_>,
+        batch: &Batch,
+        value: fn(f64) -> [u8; VALUE],
+    ) {
+        let entries = Self::sorted(pages.seed(), batch, value);
+        TREE.load(pages, entries);
+    }
+
+    /// Removes members in scan order, so that each page is read from memory once.
+    pub(crate) fn remove_all(
+        pages: &mut CollectionMut<'_>,
+        batch: &Batch,
+        value: fn(f64) -> [u8; VALUE],
+    ) {
+        for entry in Self::sorted(pages.seed(), batch, value) {
+            TREE.remove(pages, &entry);
+        }
+    }
+
+    /// Returns the entries of these members in ascending order.
+    fn sorted(
+        seed: u64,
+        batch: &Batch,
+        value: fn(f64) -> [u8; VALUE],
+    ) -> impl Iterator<Item = Entry> {
+        let entry_of = move |&(prefix, index): &(u32, u32)| {
+            let (member, score) = batch.get(index as usize);
+            with_prefix(prefix, member, &value(score))
+        };
+        let mut order =
+            Vec::from_iter(batch.iter().map(|(member, _)| prefix(seed, member)).zip(0..));
+        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| entry_of(a).cmp(&entry_of(b))));
+        order.into_iter().map(move |it| entry_of(&it))
+    }
+
     /// Removes the entries with these ranks in scan order.
     pub(crate) fn remove_range(pages: &mut CollectionMut<'_>, ranks: Range<u64>) {
         TREE.remove_range(pages, ranks);
@@ -83,9 +121,17 @@ impl<const VALUE: usize> Index<VALUE> {
     }
 }
 
+fn prefix(seed: u64, member: &[u8]) -> u32 {
+    (hash(seed, member) >> 32) as u32
+}
+
 fn entry(seed: u64, member: &[u8], value: &[u8]) -> Entry {
+    with_prefix(prefix(seed, member), member, value)
+}
+
+fn with_prefix(prefix: u32, member: &[u8], value: &[u8]) -> Entry {
     let mut entry = Entry::with_capacity(PREFIX_BYTES + member.len() + value.len());
-    entry.extend_from_slice(&hash(seed, member).to_be_bytes()[..PREFIX_BYTES]);
+    entry.extend_from_slice(&prefix.to_be_bytes());
     entry.extend_from_slice(member);
     entry.extend_from_slice(value);
     entry

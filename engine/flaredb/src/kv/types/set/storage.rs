@@ -6,11 +6,12 @@
 
 use std::ops::Range;
 
+use super::batch::Batch;
 use super::index::{Entry, Index};
 use super::integers::{self, Integers};
 use super::member::{Iter, Member, Members, Ranked, Scored};
 use super::packed::{self, INDEXED, PACKED};
-use crate::kv::types::{Collection, CollectionMut, Pages, PagesMut};
+use crate::kv::types::{Collection, CollectionMut, Meter, Pages, PagesMut};
 use crate::resp::number::{Decimal, parse_i64};
 
 type SetIndex = Index<0>;
@@ -106,6 +107,17 @@ pub(super) fn insert(pages: &mut CollectionMut<'_>, member: &[u8]) -> bool {
         Set::Packed(_) => convert_to_index(pages, member),
     }
     true
+}
+
+/// Fills a new set with distinct members.
+pub(super) fn fill(pages: &mut CollectionMut<'_>, batch: &Batch, meter: &Meter) {
+    if meter.is_bulk(batch.len()) {
+        packed::reset(pages, &[INDEXED]);
+        return SetIndex::load(pages, batch, |_| []);
+    }
+    for (member, _) in batch.iter() {
+        insert(pages, member);
+    }
 }
 
 /// Removes a member and returns whether it existed.

@@ -6,17 +6,22 @@ use proptest::prelude::*;
 
 use crate::kv::hash::hash;
 use crate::kv::types::{CommandId, Db, DbMut, Kind, Limits, Meter, Operation};
-use crate::kv::{Answer, Partition};
+use crate::kv::{Answer, COLLECTION_VERSION, Partition};
 
 /// A partition that runs commands.
 pub(crate) struct Store {
     partition: Partition,
     seed: u64,
+    version: u8,
 }
 
 impl Store {
     pub(crate) fn new() -> Self {
-        Self { partition: Partition::scratch(7, 0), seed: 0 }
+        Self::of_version(COLLECTION_VERSION)
+    }
+
+    fn of_version(version: u8) -> Self {
+        Self { partition: Partition::scratch(7, 0), seed: 0, version }
     }
 
     /// Returns the RESP reply to a command whose words are separated by single spaces.
@@ -25,6 +30,12 @@ impl Store {
         let id = CommandId::named(words.next().unwrap()).unwrap();
         self.seed += 1;
         let data = Operation::encode(id, is_resp3, || self.seed, 0, words.map(str::as_bytes));
+        let data = match self.version {
+            9 => Operation::with_bulk_limits(data),
+            8 => [&data[..12], &[data[12] + 4], &data[13..]].concat().into(),
+            _ => data,
+        };
+        assert_eq!(Operation::version(&data), Some(self.version));
         let (_, operation) = Operation::of_entry(&data).or(Operation::of_query(&data)).unwrap();
         let mut out = Vec::new();
         operation.apply(&mut self.partition, &mut out);
@@ -250,6 +261,36 @@ fn samples_are_uniform_and_equal_on_replicas() {
         (draws, store.run("spop k 50"), store.run("sunionstore u k k"), store.digest())
     };
     assert_eq!(run(), run());
+}
+
+/// The digests pin the pages that each version writes.
+#[test]
+fn bulk_changes_of_version_9_have_the_results_of_version_8() {
+    let run = |version| {
+        let mut store = Store::of_version(version);
+        store.run("sadd d 1");
+        let [first, second] = store.colliding_members("d", Kind::Set);
+        store.run(&format!("sadd s {second} {first} {} {}", words(0..4000), "long".repeat(900)));
+        store.run(&format!("zadd z {}", words((0..6000).map(|n| format!("{} m{n}", n % 50)))));
+        let replies = [
+            "sunionstore d s",
+            "sadd d added",
+            &format!("smismember d {first} {second} 3999 4000"),
+            "smembers d",
+            "zunionstore d 2 s z",
+            "zscan d 0 count 20000",
+            "zremrangebyrank d 100 2100",
+            "zscan d 0 count 20000",
+            "zremrangebyrank d 1000 -1000",
+            "zscan d 0 count 20000",
+            "zrangestore z d 5 -5",
+            "zrange z 0 -1 withscores",
+        ];
+        (replies.map(|command| store.run(command)), store.digest())
+    };
+    let ((old, old_digest), (new, new_digest)) = (run(8), run(9));
+    assert!(old == new && new[2] == ["1", "1", "1", "0"] && new[10] == ["1990"]);
+    assert_eq!((old_digest, new_digest), (0, 0));
 }
 
 #[test]

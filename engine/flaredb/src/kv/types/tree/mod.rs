@@ -6,6 +6,7 @@
 //! never exceeds the page size; an absent root is an empty tree. [`node`] describes the format.
 
 mod change;
+mod load;
 mod node;
 mod search;
 #[cfg(test)]
@@ -115,6 +116,17 @@ impl Tree {
             path.insert(pages, entry, Order::Sorted);
         }
         !found
+    }
+
+    /// Fills an empty sorted tree with ascending, distinct entries. This is several times faster
+    /// than inserting them, and leaves other pages.
+    pub(crate) fn load(
+        self,
+        pages: &mut impl PagesMut,
+        entries: impl Iterator<Item = impl AsRef<[u8]>>,
+    ) {
+        debug_assert_eq!(self.len(pages.view()), 0);
+        load::load(pages, self.root, entries);
     }
 
     /// Removes an entry from a sorted tree. Returns whether it was there.

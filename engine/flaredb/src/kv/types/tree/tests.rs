@@ -120,6 +120,8 @@ enum Op {
         len: usize,
     },
     AddShort(Vec<u8>),
+    /// Builds a sorted tree again in bulk.
+    Reload,
     /// Replaces an entry of a positional tree, or removes it by value from a sorted one.
     Change {
         at: u32,
@@ -144,6 +146,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (at(), prefix())
             .prop_map(|(at, prefix)| Op::Add { at, stride: 1, count: 2, prefix, len: 70_000 }),
         1 => prop::collection::vec(prop_oneof![Just(0), Just(b'p')], 0..3).prop_map(Op::AddShort),
+        2 => Just(Op::Reload),
         3 => (at(), 1..60u32, len()).prop_map(|(at, count, len)| Op::Change { at, count, len }),
         3 => (at(), prop_oneof![0..4u32, 0..500u32])
             .prop_map(|(at, count)| Op::Remove { at, count }),
@@ -179,6 +182,11 @@ fn run(ops: Vec<Op>, sorted: bool) {
                 }
             }
             Op::AddShort(entry) => add(&mut store, &mut model, sorted, 0, entry),
+            Op::Reload if sorted => {
+                TREE.remove_range(&mut store, 0..u64::MAX);
+                TREE.load(&mut store, model.iter());
+            }
+            Op::Reload => {}
             Op::Change { at, count, len } => {
                 for step in 0..count.min(model.len() as u32) {
                     let rank = (at as usize + step as usize) % model.len();
@@ -255,6 +263,19 @@ fn appends_and_prepends_leave_full_pages() {
         (0..3000).for_each(|id| TREE.insert_at(&mut store, rank, &entry(0, id, 26)));
         let partial = store.pages.values().filter(|page| page.len() + 32 <= PAGE_BYTES).count();
         assert!(partial <= 3, "{partial} of {} pages are not full", store.pages.len());
+    }
+}
+
+#[test]
+fn a_load_writes_each_page_once_and_fills_it() {
+    for (count, len, height) in [(0, 0, 0), (1, 0, 0), (1, 3000, 1), (64, 26, 1), (9000, 26, 2)] {
+        let (mut store, model) = (Store::default(), (0..count).map(|id| entry(0, id, len)));
+        TREE.load(&mut store, model.clone());
+        store.check(&Vec::from_iter(model), true);
+        assert_eq!(store.height(), height);
+        assert_eq!(store.edited_bytes, store.pages.values().map(Vec::len).sum::<usize>());
+        let partial = store.pages.values().filter(|page| page.len() + 32 <= PAGE_BYTES).count();
+        assert!(partial <= 1 + usize::from(height), "{partial} pages are not full");
     }
 }
 

@@ -5,19 +5,18 @@ use std::ops::Range;
 use super::storage::{self, SortedSet};
 use crate::kv::types::set::batch::Batch;
 use crate::kv::types::set::member::{Members, Scored};
-use crate::kv::types::{Db, DbMut, Kind, Meter, PagesMut, Reply, Result};
+use crate::kv::types::{Args, Db, DbMut, Kind, Meter, PagesMut, Reply, Result};
 
 pub(super) fn get<'a>(db: &Db<'a>, key: &[u8]) -> Result<Option<SortedSet<'a>>> {
     Ok(db.get(key, Kind::SortedSet)?.map(SortedSet::new))
 }
 
-/// Replaces `key` with a sorted set of distinct members, and replies with their number.
-pub(super) fn store(db: &mut DbMut<'_>, key: &[u8], batch: &Batch, reply: &mut Reply<'_>) {
+/// Replaces the destination with distinct members in their order, and replies with their number.
+pub(super) fn store(db: &mut DbMut<'_>, args: &Args<'_>, batch: &Batch, reply: &mut Reply<'_>) {
     if batch.len() == 0 {
-        db.delete(key);
+        db.delete(args.at(1));
     } else {
-        let mut pages = db.replace(key, Kind::SortedSet);
-        batch.iter().for_each(|(member, score)| storage::insert(&mut pages, member, score));
+        storage::fill(&mut db.replace(args.at(1), Kind::SortedSet), batch, args.meter());
     }
     reply.integer(batch.len() as i64);
 }

@@ -149,9 +149,8 @@ pub(super) fn store(
     let mut batch =
         Combination::new(operation, &inputs, aggregate, None, meter)?.run(&inputs, meter)?;
     batch.charge(meter)?;
-    // Appending to the order tree is faster than inserting at random ranks.
     batch.sort(0..batch.len(), by_score);
-    access::store(db, args.at(1), &batch, reply);
+    access::store(db, args, &batch, reply);
     Ok(())
 }
 

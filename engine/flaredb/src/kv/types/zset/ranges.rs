@@ -103,7 +103,7 @@ pub(super) fn store(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
         }
         None => Batch::default(),
     };
-    access::store(db, args.at(1), &batch, reply);
+    access::store(db, args, &batch, reply);
     Ok(())
 }
 

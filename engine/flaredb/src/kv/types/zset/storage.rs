@@ -173,6 +173,16 @@ fn insert_indexed(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
     debug_assert!(indexed && ordered);
 }
 
+/// Fills a new sorted set with distinct members, which are in its order.
+pub(super) fn fill(pages: &mut CollectionMut<'_>, batch: &Batch, meter: &Meter) {
+    if !meter.is_bulk(batch.len()) {
+        return batch.iter().for_each(|(member, score)| insert(pages, member, score));
+    }
+    packed::reset(pages, &[INDEXED]);
+    ScoreIndex::load(pages, batch, encode);
+    ORDER.load(pages, batch.iter().map(|(member, score)| order_entry(member, score)));
+}
+
 /// Removes a member that the sorted set has with this score.
 pub(super) fn remove(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
     match SortedSet::new(pages.view()) {
@@ -205,15 +215,24 @@ pub(super) fn remove_range(
         return Ok(());
     }
     if count <= len - count {
-        for (member, score) in Batch::copy(count, set.range(ranks.clone(), false), meter)?.iter() {
-            ScoreIndex::remove(pages, member, encode(score));
+        let removed = Batch::copy(count, set.range(ranks.clone(), false), meter)?;
+        if meter.is_bulk(removed.len()) {
+            ScoreIndex::remove_all(pages, &removed, encode);
+        } else {
+            for (member, score) in removed.iter() {
+                ScoreIndex::remove(pages, member, encode(score));
+            }
         }
     } else {
         let kept = set.range(0..ranks.start, false).chain(set.range(ranks.end..len, false));
         let kept = Batch::copy(len - count, kept, meter)?;
         ScoreIndex::remove_range(pages, 0..len);
-        for (member, score) in kept.iter() {
-            ScoreIndex::insert(pages, member, encode(score));
+        if meter.is_bulk(kept.len()) {
+            ScoreIndex::load(pages, &kept, encode);
+        } else {
+            for (member, score) in kept.iter() {
+                ScoreIndex::insert(pages, member, encode(score));
+            }
         }
     }
     ORDER.remove_range(pages, ranks);
