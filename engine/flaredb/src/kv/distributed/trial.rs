@@ -29,8 +29,8 @@ const WORK_LIMIT: u8 = 0x87;
 pub(super) const STEP_BYTES: usize = 32;
 
 // Sessions cache this reply, so the text is replicated state and must not change.
-pub(super) const GROUP_TOO_LONG: &str = "ERR the replies from one group would exceed 12 MiB; nothing was \
-                              changed. Ask for less at once";
+pub(super) const GROUP_TOO_LONG: &str =
+    "ERR the replies from one group would exceed 12 MiB; nothing was changed. Ask for less at once";
 
 /// Whether an item of a part's input is a trial, which is longer than a watched key's version.
 pub(super) fn is_trial(item: &[u8]) -> bool {

@@ -290,7 +290,7 @@ fn bulk_changes_of_version_9_have_the_results_of_version_8() {
     };
     let ((old, old_digest), (new, new_digest)) = (run(8), run(9));
     assert!(old == new && new[2] == ["1", "1", "1", "0"] && new[10] == ["1990"]);
-    assert_eq!((old_digest, new_digest), (0, 0));
+    assert_eq!((old_digest, new_digest), (0xe985_2dde_7156_0d14, 0x5475_674a_8f54_66c0));
 }
 
 #[test]
