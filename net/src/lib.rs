@@ -52,6 +52,7 @@ mod pairing;
 mod tls;
 mod uring;
 mod versions;
+mod watchdog;
 
 pub use backoff::{BACKOFF_FIRST, BACKOFF_MAX, Backoff};
 pub use beats::{FEATURE_BEATS, decode_node_message, seal_node_message};
@@ -77,3 +78,4 @@ pub use uring::{
     bind_listener,
 };
 pub use versions::{FEATURE_VERSIONS, NodeVersions, VERSIONS_TAG, next_incarnation};
+pub use watchdog::{BUSY_GRACE_TIMEOUTS, BusyNotifier, LoopProgress, Watchdog};

@@ -12,7 +12,7 @@ use super::client::Client;
 use super::inquiry;
 use super::listeners::Listeners;
 use super::prometheus::Metrics;
-use super::watchdog::Watchdog;
+use super::watchdog;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::messenger::{MessageHandler, Messenger};
@@ -37,7 +37,7 @@ pub struct Engine {
     view: Arc<NodeView>,
     mesh: Mesh,
     threads: Vec<ShardThread>,
-    _watchdog: Option<Watchdog>,
+    _watchdog: Option<net::Watchdog>,
 }
 
 /// Configures and starts a node. Created by [`Engine::builder`].
@@ -386,7 +386,7 @@ impl Engine {
             reports.recv().map_err(|_| StartError::Thread("it exited early".into()))??;
         }
         let (own, view) = (own_hello(0, &config, identity), Arc::clone(&self.view));
-        let watchdog = Watchdog::start(&config, &own, tls, view, self.mesh.clone());
+        let watchdog = watchdog::start(&config, &own, tls, view, self.mesh.clone());
         self._watchdog = Some(watchdog.map_err(|error| StartError::Thread(error.to_string()))?);
         Ok(())
     }

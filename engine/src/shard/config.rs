@@ -11,8 +11,6 @@ use crate::api::slice::SliceLength;
 
 /// Maximum concurrent elections per shard.
 const ELECTIONS_MAX: u64 = 256;
-/// How much longer than usual a group waits for a busy node, in election timeouts.
-pub(crate) const BUSY_GRACE_TIMEOUTS: u32 = 10;
 
 /// The limits of a shard, with times in ticks.
 #[derive(Clone, Copy, Debug)]

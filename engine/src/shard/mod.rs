@@ -44,10 +44,8 @@ use std::time::Duration;
 use multi_raft::{MultiRaft, MultiReady};
 use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 
-pub(crate) use self::config::{
-    BUSY_GRACE_TIMEOUTS, core_config, limits, ticks_asleep, ticks_per_turn,
-};
 use self::config::{ShardLimits, beat_config};
+pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
 use self::cut::Cuts;
 use self::deferred::Deferred;
 pub(crate) use self::effects::{Effects, Persisted};

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use multi_raft::PeerShard;
+use net::BUSY_GRACE_TIMEOUTS;
 use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term, Tick};
 
-use super::{BUSY_GRACE_TIMEOUTS, ControlMessage, Effects, Shard};
+use super::{ControlMessage, Effects, Shard};
 use crate::plant::Plant;
 
 impl ControlMessage {

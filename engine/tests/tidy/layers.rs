@@ -63,7 +63,8 @@ const IMPURE: &[&str] = &[
 ];
 
 /// Plain data under those prefixes.
-const PLAIN_DATA: &[&str] = &["net::Piece", "std::net::SocketAddr", "wal::NOTES"];
+const PLAIN_DATA: &[&str] =
+    &["net::BUSY_GRACE_TIMEOUTS", "net::Piece", "std::net::SocketAddr", "wal::NOTES"];
 
 /// The facts about one source file that the rules need.
 #[derive(Default)]
