@@ -3,6 +3,7 @@
 //! Each iteration drains the inputs, issues one WAL write and sends one batch per peer. While a
 //! write is in flight, the next iteration collects the following batch.
 
+mod busy;
 mod greeting;
 mod health;
 mod query;
@@ -43,7 +44,8 @@ use super::snapshots::{
 };
 use super::state_machine::StateMachine;
 use super::status::{NodeStatus, StatusPublisher};
-use super::transport::{Inbound, Transport};
+use super::transport::{Inbound, Transport, own_hello};
+use busy::Stalls;
 use health::HealthMonitor;
 pub(crate) use query::AnswerFn;
 use query::Queries;
@@ -108,6 +110,7 @@ pub(crate) struct Host<M: StateMachine> {
     health: HealthMonitor,
     queries: Queries<M>,
     scrub: Scrub,
+    stalls: Stalls,
     replica: Replica<WalStorage, M>,
     io: HostIo<M>,
     newest: SnapshotTable,
@@ -173,6 +176,7 @@ impl<M: StateMachine> Host<M> {
         started.map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
         let scrub = Scrub::start(log.wal(), snapshot_dir.path(), options.scrub);
         let scrub = scrub.map_err(StartError::Thread)?;
+        let stalls = Stalls::start(&config, &own_hello(&identity)).map_err(StartError::Thread)?;
         let (transport, inbound) =
             Transport::open(&identity, config.group, config.tls.clone(), listener);
         transport.set_versions(versions);
@@ -211,6 +215,7 @@ impl<M: StateMachine> Host<M> {
             greeted: BTreeSet::new(),
             health,
             scrub,
+            stalls,
             newest,
             requests,
             inbound,
@@ -274,7 +279,8 @@ impl<M: StateMachine> Host<M> {
     }
 
     fn poll(&mut self) -> Result<(), DriverError> {
-        self.replica.handle_time(self.now());
+        self.stalls.set_awake(true);
+        self.advance_time();
         for _ in 0..INPUTS_MAX {
             let Ok(event) = self.inbound.try_recv() else { break };
             self.handle_inbound(event);
@@ -301,6 +307,7 @@ impl<M: StateMachine> Host<M> {
         if self.refresh_at <= Instant::now() {
             self.refresh_at = Instant::now() + REFRESH_INTERVAL;
             self.refresh_addresses();
+            self.publish_peers();
             self.check_removal();
             self.check_health();
             self.record_redundancy();
@@ -325,10 +332,17 @@ impl<M: StateMachine> Host<M> {
         let due = self.replica.next_deadline().map(tick).into_iter().chain(snapshot_due);
         let due = due.chain(self.io.log.next_deadline()).chain([self.refresh_at]).min();
         let due = due.unwrap_or(self.refresh_at);
+        self.stalls.set_awake(false);
         tokio::select! {
             biased;
-            Some(event) = self.inbound.recv() => self.handle_inbound(event),
-            Some(request) = self.requests.recv() => self.handle_request(request),
+            Some(event) = self.inbound.recv() => {
+                self.stalls.set_awake(true);
+                self.handle_inbound(event);
+            }
+            Some(request) = self.requests.recv() => {
+                self.stalls.set_awake(true);
+                self.handle_request(request);
+            }
             Some(event) = self.snapshot_events.recv() => self.handle_snapshot_event(event),
             // If the readiness wait fails, the timer below still polls the WAL.
             Ok(()) = self.io.log.ready() => {}
@@ -341,7 +355,9 @@ impl<M: StateMachine> Host<M> {
             Inbound::Message(from, message) => self.handle_message(from, message),
             Inbound::Rpc(from, rpc) => self.handle_rpc(from, rpc),
             Inbound::Bulk(from, bulk) => self.io.snapshots.handle_bulk(from, bulk),
+            Inbound::Busy(peer) => self.peer_busy(peer),
             Inbound::Reset(peer) => {
+                self.publish_peers();
                 self.replica.unreachable(peer);
                 self.io.snapshots.cancel_transfers(peer);
                 self.replica.snapshot_status(peer, SnapshotStatus::Failed);
@@ -357,7 +373,7 @@ impl<M: StateMachine> Host<M> {
     fn handle_message(&mut self, from: NodeId, message: Message) {
         if !self.awaits_greeting(from, &message) {
             self.replica.handle_message(from, message);
-            self.observe_leader(from);
+            self.observe_leader_at(from, self.replica.core().now());
         }
     }
 

@@ -39,6 +39,14 @@ impl PeerAddresses {
         self.preferred.get() == Some(address)
     }
 
+    /// Returns the addresses and names as `host:port`, in the order to try them.
+    pub(super) fn unresolved(&self) -> Vec<String> {
+        let mut all = Vec::from_iter(self.preferred.get().map(|address| address.to_string()));
+        all.extend(self.names.borrow().iter().cloned());
+        all.extend(self.addresses.borrow().iter().map(SocketAddr::to_string));
+        all
+    }
+
     /// Resolves the names on a blocking thread, and returns the addresses in the order to try them.
     pub(super) async fn resolve(&self) -> Vec<SocketAddr> {
         let (names, mut all) = (self.names.borrow().clone(), Vec::new());

@@ -142,6 +142,16 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.core.next_deadline().into_iter().chain(submit).chain([self.expire_at]).min()
     }
 
+    /// See [`RaftCore::excuse_busy`].
+    pub(crate) fn excuse_busy(
+        &mut self,
+        now: Tick,
+        grace: u64,
+        at: impl Fn(NodeId) -> Option<Tick>,
+    ) {
+        self.core.excuse_busy(now, grace, at);
+    }
+
     pub(crate) fn handle_time(&mut self, now: Tick) {
         self.core.handle_time(now);
         if now >= self.expire_at {

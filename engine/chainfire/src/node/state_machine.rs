@@ -20,6 +20,9 @@ pub trait StateMachine: Send + 'static {
     /// Applies a committed command and returns its reply. After a restart, the commands that follow
     /// the newest snapshot are applied again.
     ///
+    /// A slow command delays all requests, but the group keeps its leader for up to ten election
+    /// timeouts.
+    ///
     /// A panic stops the node, because a replica that skipped a command would diverge.
     fn apply(&mut self, id: LogId, command: &Bytes) -> Self::Reply;
 

@@ -45,6 +45,8 @@ pub(crate) enum Inbound {
     Message(NodeId, Message),
     Rpc(NodeId, Rpc),
     Bulk(NodeId, Bulk),
+    /// The peer is alive, but its event loop is stalled.
+    Busy(NodeId),
     /// The connection opened or closed. Messages in flight in either direction are lost.
     Reset(NodeId),
 }
@@ -208,6 +210,13 @@ impl Transport {
 
     pub(crate) fn is_up(&self, to: NodeId) -> bool {
         self.0.connections.borrow().get(&to).is_some_and(|conn| conn.up.get())
+    }
+
+    /// Returns the connected peers, with their addresses as `host:port`.
+    pub(crate) fn connected_peers(&self) -> Vec<(NodeId, Vec<String>)> {
+        let connections = self.0.connections.borrow();
+        let connected = connections.values().filter(|conn| conn.up.get());
+        connected.map(|conn| (conn.peer, conn.addresses.unresolved())).collect()
     }
 
     /// Returns the version that `peer` announced when it last connected, or zero.

@@ -11,5 +11,6 @@ mod library;
 mod repair;
 mod resources;
 mod restarts;
+mod stalls;
 #[path = "../support/mod.rs"]
 mod support;

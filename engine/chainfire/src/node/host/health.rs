@@ -84,10 +84,10 @@ impl HealthMonitor {
 }
 
 impl<M: StateMachine> Host<M> {
-    /// Records that a message has arrived from `from`, which may be the leader.
-    pub(super) fn observe_leader(&mut self, from: NodeId) {
+    /// Records that `from`, which may be the leader, was alive at tick `at`.
+    pub(super) fn observe_leader_at(&mut self, from: NodeId, at: Tick) {
         if self.replica.core().leader() == Some(from) {
-            self.health.leader_heard = self.replica.core().now();
+            self.health.leader_heard = at;
         }
     }
 

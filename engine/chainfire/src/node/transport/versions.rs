@@ -5,7 +5,7 @@ use std::io;
 use net::{FEATURE_VERSIONS, Hello, NodeVersions};
 use raft_core::ConfState;
 
-use super::{PeerConnection, Shared, Transport};
+use super::{Inbound, PeerConnection, Shared, Transport};
 use crate::node::rpc::{Rpc, VERSION};
 use crate::node::stream::PeerStream;
 
@@ -20,7 +20,7 @@ impl Shared {
         }
     }
 
-    /// If `theirs` is an inquiry, replies and fails, so that the connection is closed.
+    /// If `theirs` is an inquiry or a busy notice, replies and fails, so that the connection is closed.
     pub(super) async fn end_inquiry(
         &self,
         theirs: &Hello,
@@ -28,6 +28,11 @@ impl Shared {
     ) -> io::Result<()> {
         let reply = self.own.reply_to_inquiry(theirs, &self.versions.borrow());
         let Some(mut reply) = reply else { return Ok(()) };
+        let is_known = self.peers.borrow().incarnation(theirs.node) == Some(theirs.incarnation);
+        if theirs.is_busy_notice() && is_known {
+            // With a full queue, the next notice follows soon.
+            let _ = self.inbound.try_send(Inbound::Busy(theirs.node));
+        }
         stream.write(&mut reply)?;
         while !stream.is_flushed() {
             stream.ready().await?;
