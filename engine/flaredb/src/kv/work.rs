@@ -5,7 +5,7 @@
 //! limit as a varint, and then those of a plain transaction. It needs command version 8.
 //!
 //! Work is counted from replicated sizes, and never from time. The counts decide the outcome
-//! of log entries, so changing one needs a new command version. A unit is roughly 10 ns.
+//! of log entries, so changing one needs a new command version. A unit takes 10 to 40 ns.
 
 use bytes::Bytes;
 
