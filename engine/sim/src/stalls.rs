@@ -238,6 +238,8 @@ impl Cluster {
 
     /// Checks that the groups of a hung shard have other leaders, if they have a quorum without it.
     fn judge_hung(&mut self, hung: usize) {
+        // Slower clients might send some group no request after the faults end.
+        self.plan.think_ms = 20;
         for group in self.groups().into_iter().filter(|_| self.plan.replicas >= 3) {
             let places = (0..self.plan.nodes).map(|node| self.plan.place_of(node, group));
             let mut hosts = places.filter(|p| *p != hung).flat_map(|p| &self.nodes[p].host);
