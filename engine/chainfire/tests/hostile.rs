@@ -132,6 +132,8 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
     let _node = Node(command.arg(&config).stdout(quiet).stderr(said).spawn().unwrap());
     until("the node serves", async || answers(all[0]).await).await;
     let client = Client::connect(all[0]).await.unwrap();
+    // Until its first request, a connection can be evicted like those below.
+    client.put("a", "first").await.unwrap();
     // More than there is room for.
     let strangers = [vec![all[0]; 600], vec![all[1]; 140]].concat();
     let connect = |at| TcpStream::connect_timeout(at, Duration::from_secs(5));

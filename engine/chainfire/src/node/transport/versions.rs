@@ -20,7 +20,7 @@ impl Shared {
         }
     }
 
-    /// If `theirs` is an inquiry or a busy notice, replies and fails, so that the connection is closed.
+    /// If `theirs` is an inquiry or a busy notice, replies and fails, which closes the connection.
     pub(super) async fn end_inquiry(
         &self,
         theirs: &Hello,
