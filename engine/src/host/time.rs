@@ -33,7 +33,7 @@ impl Host {
             self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
         };
         let tick = Tick(self.shard.now().0 + step);
-        // A sleep is no stall, even if the election timeout is very short.
+        // Time spent asleep does not count as a stall, even with a very short election timeout.
         if passed > ticks_asleep(self.lease_ticks) + 1 && self.shard.is_stall(passed) {
             // The peers had nothing to reply to, and their busy notices may be unread.
             self.excuse_peers(None, tick);

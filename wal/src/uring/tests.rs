@@ -109,7 +109,7 @@ fn a_log_that_is_left_alone_gives_memory_back() {
     assert!(many > 2, "{many}");
     wal.submit(now, &mut ring.submission());
     // An idle caller submits only after completions and deadlines.
-    while let Some(due) = wal.next_deadline() {
+    while let Some(due) = wal.next_deadline().filter(|due| *due <= now + super::grow::REST_AFTER) {
         wal.submit(due, &mut ring.submission());
         while wal.in_flight() > 0 {
             reap(&mut wal, &mut ring, |result| result);

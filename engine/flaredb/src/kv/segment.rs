@@ -87,10 +87,6 @@ impl Segment {
     pub(crate) fn insert(&mut self, place: u64, record: Record, snapshot: u16) {
         let mut slot = Slot { word: place, record: Some(record) };
         slot.set_mark(snapshot);
-        self.put(slot);
-    }
-
-    fn put(&mut self, slot: Slot) {
         if self.is_crowded() {
             self.resize(self.slots.len() * 2);
         }

@@ -170,7 +170,7 @@ impl Kv {
                 if work_max > BATCH_WORK_MAX {
                     shared = partition.answer(&stamped, &mut answer);
                 } else if partition.answer_step(&stamped, None, &mut answer).is_some() {
-                    // So low a limit allows no long read. Alone, this one can run in steps.
+                    // A long read exceeds the limit of a batch. Sent alone, it can run in steps.
                     return Err(NoAnswers::TooMuchWork);
                 }
                 meter.end(partition, Step::Read(query), answer.len());

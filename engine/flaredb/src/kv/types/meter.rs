@@ -23,7 +23,7 @@ pub(crate) struct Limits {
     changes: u64,
     /// The most bytes of these members.
     changed_bytes: usize,
-    /// Whether many members are changed in bulk, which leaves other pages.
+    /// Whether many members are changed in bulk, which gives a different page layout.
     has_bulk_changes: bool,
     too_many_visits: &'static str,
     too_many_changes: &'static str,

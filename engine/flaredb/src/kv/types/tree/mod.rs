@@ -119,7 +119,7 @@ impl Tree {
     }
 
     /// Fills an empty sorted tree with ascending, distinct entries. This is several times faster
-    /// than inserting them, and leaves other pages.
+    /// than inserting them, and gives a different page layout.
     pub(crate) fn load(
         self,
         pages: &mut impl PagesMut,
