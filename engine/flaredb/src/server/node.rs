@@ -61,6 +61,7 @@ impl Node {
                 Box::new(Connection::standalone(info, Arc::clone(&server)))
             });
         }
+        server.expect_peers();
         let engine = builder.start()?;
         server.set_client(engine.client());
         let source = Source {

@@ -131,6 +131,10 @@ pub struct Server {
     sessions: AtomicU64,
     /// The local replicas may not have replayed their handoffs yet.
     is_starting: AtomicBool,
+    /// An engine will connect the peers to the messenger.
+    expects_peers: AtomicBool,
+    /// When a command first waited for the peers to connect, in Unix milliseconds.
+    peers_awaited_ms: OnceLock<u64>,
 }
 
 impl Server {
@@ -166,6 +170,8 @@ impl Server {
             announced_full_ms: Mutex::default(),
             sessions: AtomicU64::new(0),
             is_starting: AtomicBool::new(true),
+            expects_peers: AtomicBool::new(false),
+            peers_awaited_ms: OnceLock::new(),
             settings,
         })
     }

@@ -1,15 +1,15 @@
 //! Best-effort messages between the nodes. The first byte of a message selects its receiver.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use engine::{Messenger, NodeId};
+use engine::{Messenger, NodeId, NodeView};
 
 use super::{Server, memory, pubsub, scripts};
 use crate::kv::blocking;
 
 /// How long a peer that is up may take to connect to a node that has started. Covers a redial.
-const FIRST_CONNECTION: Duration = Duration::from_secs(2);
+const FIRST_CONNECTION_MS: u64 = 2000;
 
 impl Server {
     /// Returns the queues of outgoing node messages. Pass a clone to the engine builder's
@@ -25,12 +25,18 @@ impl Server {
         self.messenger.send(node, message.into())
     }
 
-    /// Returns whether this node has only just started, and some peer has yet to connect.
-    pub(crate) fn awaits_first_connections(&self) -> bool {
-        self.client.get().map(|client| client.view()).is_some_and(|view| {
-            view.uptime() < FIRST_CONNECTION
-                && self.messenger.generation() + 1 < view.nodes().len() as u64
-        })
+    /// Call it before the engine starts: clients can connect sooner than the peers.
+    pub(crate) fn expect_peers(&self) {
+        self.expects_peers.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this node has only just started, and some peer has yet to connect. The time
+    /// counts from the first call, because the uptime includes the recovery of the WAL.
+    pub(crate) fn awaits_first_connections(&self, view: &NodeView, unix_ms: u64) -> bool {
+        self.is_starting()
+            && self.expects_peers.load(Ordering::Relaxed)
+            && self.messenger.generation() + 1 < view.nodes().len() as u64
+            && self.peers_awaited_ms.get_or_init(|| unix_ms).abs_diff(unix_ms) < FIRST_CONNECTION_MS
     }
 
     /// Processes a node message. Unknown and malformed ones are ignored, because a later version

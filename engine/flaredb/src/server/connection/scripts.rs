@@ -43,7 +43,7 @@ impl Connection {
         }
         let (server, now_ms) = (&self.server, context.unix_ms());
         if self.script_barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
-            let is_starting = server.awaits_first_connections();
+            let is_starting = server.awaits_first_connections(context.view(), now_ms);
             self.script_barrier = self.notify_peers(spec, args, context).then(|| Barrier {
                 server: Arc::clone(server),
                 survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),

@@ -95,3 +95,12 @@ fn a_connection_collects_the_names_of_one_pubsub_at_a_time() {
     Client::new(1, &server, true).send(&"PUBSUB CHANNELS\r\n".repeat(100));
     assert_eq!(std::iter::from_fn(|| server.messenger().take(NodeId(2))).count(), 1);
 }
+
+#[test]
+fn an_unknown_script_waits_for_the_peers_while_the_engine_starts() {
+    let server = server();
+    server.expect_peers();
+    let mut client = Client::new(1, &server, true);
+    assert_eq!(client.send(&format!("EVALSHA {} 0\r\n", "0".repeat(40))), "");
+    assert!(!server.awaits_first_connections(&view(NodeId(1)), 2001));
+}
