@@ -95,17 +95,19 @@ struct Piece {
 impl Fetched {
     /// The bytes from a place on, at least the whole record. `Some(None)` when they cannot be read.
     pub(crate) fn find(&self, segment: SegmentId, place: Place) -> Option<Option<&[u8]>> {
-        let upto = ..=(segment, place.offset());
-        let (&(found, start), piece) = self.pieces.range(upto).next_back()?;
-        if found != segment {
-            return None;
+        let (offset, len) = (place.offset(), record_bytes(place.data_len_min() as usize));
+        // The reads of different groups overlap, so a short one may start within a long one.
+        for (&(_, start), piece) in self.pieces.range((segment, 0)..=(segment, offset)).rev() {
+            let at = (offset - start) as usize;
+            let found = match &piece.bytes {
+                Some(bytes) => bytes.get(at..).filter(|rest| rest.len() >= len).map(Some),
+                None => (at < BLOCK_BYTES).then_some(None),
+            };
+            if found.is_some() || at as u64 >= READ_BYTES_MAX {
+                return found;
+            }
         }
-        let at = (place.offset() - start) as usize;
-        let len = record_bytes(place.data_len_min() as usize);
-        match &piece.bytes {
-            Some(bytes) => bytes.get(at..).filter(|rest| rest.len() >= len).map(Some),
-            None => (at < BLOCK_BYTES).then_some(None),
-        }
+        None
     }
 
     fn add(&mut self, fetch: u64, start: Start, bytes: Option<Vec<u8>>) {
@@ -283,6 +285,12 @@ impl Fetching {
         while let Some(&Wish { group, from, to, bytes_max }) = self.wishes.front() {
             let entries = log.index().group(group);
             let places = (from.0..=to.0).map_while(|index| entries?.place(Index(index)));
+            // Entries that are in memory count too, or each fetch could examine the whole cache.
+            let places = places.scan(0, |bytes, place| {
+                let fits = *bytes <= bytes_max;
+                *bytes += record_bytes(place.data_len_min() as usize) as u64;
+                fits.then_some(place)
+            });
             let todo = plan(log, held, places, bytes_max);
             let wanted: u64 = todo.iter().map(Range::len).sum();
             let under_way: u64 = self.fetches.values().map(|fetch| fetch.bytes).sum();
@@ -412,4 +420,18 @@ fn open(
     }
     files.push_back((segment, Rc::clone(&file)));
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_read_does_not_hide_the_rest_of_a_long_one() {
+        let (mut held, segment, block) = (Fetched::default(), SegmentId(1), BLOCK_BYTES as u64);
+        held.add(1, (segment, 0), Some(vec![0; 8 * BLOCK_BYTES]));
+        held.add(2, (segment, block), Some(vec![0; BLOCK_BYTES]));
+        let is_held = |blocks| held.find(segment, Place::new(0, blocks * block, 10)).is_some();
+        assert_eq!([0, 1, 2, 7, 8].map(is_held), [true, true, true, true, false]);
+    }
 }
