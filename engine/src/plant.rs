@@ -29,6 +29,8 @@ pub enum Plant {
     RebuildNotPublished,
     /// A group waits for a busy node without limit.
     UnboundedGrace,
+    /// A replica with many entries left to apply accepts a leadership transfer.
+    LaggingReplicaAccepts,
 }
 
 /// Enables one bug, or none, on the calling thread.

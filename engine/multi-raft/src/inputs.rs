@@ -2,7 +2,7 @@
 
 use raft_core::{
     Applied, Bytes, ConfChange, GroupId, Index, LogId, Message, NodeId, RaftCore, ReadId,
-    SnapshotStatus, Storage, Tick,
+    SnapshotStatus, Storage, Tick, TimeoutNow,
 };
 
 use crate::error::{
@@ -70,6 +70,19 @@ impl<S: Storage> MultiRaft<S> {
     /// [`TransferError`] if the transfer cannot start. State is unchanged.
     pub fn transfer_leader(&mut self, group: GroupId, to: NodeId) -> Result<(), TransferError> {
         self.touch(group, |core| core.handle_transfer(to))?.map_err(TransferError::Refused)
+    }
+
+    /// Declines a leadership transfer to this node; see [`RaftCore::decline_transfer`].
+    ///
+    /// # Errors
+    /// [`UnknownGroup`] if the group has no local replica.
+    pub fn decline_transfer(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        request: TimeoutNow,
+    ) -> Result<(), UnknownGroup> {
+        self.tell(group, |core| core.decline_transfer(from, request))
     }
 
     /// Starts an election in `group`; see [`RaftCore::handle_campaign`].

@@ -208,6 +208,9 @@ impl<S: Storage> RaftCore<S> {
         } else if self.role == Role::PreCandidate && m.asked == self.term.next() {
             self.votes.record(position, m.granted);
             self.count_votes();
+        } else if self.role == Role::Leader && !m.granted && m.asked == self.term.next() {
+            // A leader has requested no pre-vote for that term.
+            self.on_transfer_declined(self.members.id(position));
         }
     }
 

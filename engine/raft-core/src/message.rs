@@ -44,7 +44,8 @@ pub struct PreVote {
     pub last: LogId,
 }
 
-/// The reply to a [`PreVote`].
+/// The reply to a [`PreVote`], or the [refusal](crate::RaftCore::decline_transfer) of a
+/// [`TimeoutNow`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreVoteReply {
     /// The voter's current term: a refused candidate that is behind learns it here.

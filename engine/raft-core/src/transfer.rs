@@ -3,7 +3,7 @@
 use crate::error::TransferError;
 use crate::event::Event;
 use crate::ids::NodeId;
-use crate::message::{Message, TimeoutNow};
+use crate::message::{Message, PreVoteReply, TimeoutNow};
 use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
@@ -45,6 +45,26 @@ impl<S: Storage> RaftCore<S> {
         }
         self.settle();
         Ok(())
+    }
+
+    /// Declines a leadership transfer. Call it instead of [`RaftCore::handle_message`] for a
+    /// [`TimeoutNow`] that arrives while this replica could not serve requests.
+    ///
+    /// The reply denies a pre-vote for the next term. The leader then aborts the transfer at once
+    /// instead of after an election timeout. Does nothing unless `from` is the current leader.
+    pub fn decline_transfer(&mut self, from: NodeId, request: TimeoutNow) {
+        let term = self.term;
+        if self.role == Role::Follower && self.leader == Some(from) && request.term == term {
+            let reply = PreVoteReply { term, asked: term.next(), granted: false };
+            self.send(from, Message::PreVoteReply(reply));
+        }
+    }
+
+    /// The lease stays void: a duplicate of the request could still be accepted.
+    pub(crate) fn on_transfer_declined(&mut self, from: NodeId) {
+        if self.lead.transfer.is_some_and(|transfer| transfer.asked && transfer.to == from) {
+            self.abort_transfer();
+        }
     }
 
     /// Asks the successor to campaign once it has the whole log: then nobody can refuse it.

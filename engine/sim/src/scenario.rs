@@ -190,8 +190,8 @@ impl Scenario {
         if let Some(plant) = self.repair_plant {
             engine::plant::set(plant.in_engine());
         }
-        if self.stall_plant == Some(crate::StallPlant::UnboundedGrace) {
-            engine::plant::set(Some(engine::plant::Plant::UnboundedGrace));
+        if let Some(plant) = self.stall_plant.and_then(crate::StallPlant::in_engine) {
+            engine::plant::set(Some(plant));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         engine::plant_switch::clear();

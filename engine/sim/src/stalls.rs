@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use raft_core::{Message, NodeId, Role, Tick};
+use raft_core::{GroupId, Message, NodeId, Role, Tick};
 
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
@@ -41,11 +41,21 @@ pub enum StallPlant {
     UnreadNoticesIgnored,
     /// A hung shard counts as busy for ever.
     UnboundedGrace,
+    /// A replica with many entries left to apply accepts a leadership transfer.
+    LaggingReplicaAccepts,
 }
 
 impl StallPlant {
     /// The seed budget: a seed in `0..SEEDS` must detect each bug.
     pub const SEEDS: u64 = 400;
+
+    pub(crate) fn in_engine(self) -> Option<engine::plant::Plant> {
+        match self {
+            Self::UnboundedGrace => Some(engine::plant::Plant::UnboundedGrace),
+            Self::LaggingReplicaAccepts => Some(engine::plant::Plant::LaggingReplicaAccepts),
+            _ => None,
+        }
+    }
 }
 
 /// An event of the stall scenario.
@@ -141,6 +151,21 @@ impl Cluster {
         }
     }
 
+    /// Checks a replica that was a follower before it received `TimeoutNow`.
+    pub(crate) fn check_transfer_target(&mut self, host: &Host, group: GroupId) {
+        let Some(stalls) = &self.stalls else { return };
+        let Some(status) = host.shard.raft().status(group) else { return };
+        let unapplied = status.hard.commit.0.saturating_sub(status.applied.0);
+        let is_lagging = unapplied > stalls.slice_steps.into() && host.shard.has_backlog(group);
+        if is_lagging && status.soft.role == Role::Candidate {
+            self.fail(format!(
+                "Lagging Replicas Decline: node {} accepted group {group} with {unapplied} \
+                 entries left to apply",
+                status.id
+            ));
+        }
+    }
+
     pub(crate) fn stall_event(&mut self, event: StallEvent) {
         if self.healed.is_some() {
             return;
@@ -154,7 +179,11 @@ impl Cluster {
                 self.queue.push(at, Event::Stall(StallEvent::Notice { from, node }));
             }
             StallEvent::Notice { from, node } => self.tell_busy(node, Some(from)),
-            StallEvent::Judge { place } => self.judge_hung(place),
+            StallEvent::Judge { place } => {
+                // Slower clients might send some group no request after the faults end.
+                self.plan.think_ms = 20;
+                self.judge_hung(place);
+            }
         }
     }
 
@@ -238,8 +267,6 @@ impl Cluster {
 
     /// Checks that the groups of a hung shard have other leaders, if they have a quorum without it.
     fn judge_hung(&mut self, hung: usize) {
-        // Slower clients might send some group no request after the faults end.
-        self.plan.think_ms = 20;
         for group in self.groups().into_iter().filter(|_| self.plan.replicas >= 3) {
             let places = (0..self.plan.nodes).map(|node| self.plan.place_of(node, group));
             let mut hosts = places.filter(|p| *p != hung).flat_map(|p| &self.nodes[p].host);

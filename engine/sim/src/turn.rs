@@ -303,7 +303,12 @@ impl Cluster {
         if let Some(other) = other.filter(|_| again) {
             host.shard.step(group, other, message.clone());
         }
+        let is_transfer = matches!(message, Message::TimeoutNow(_))
+            && host.shard.raft().replica(group).is_some_and(|core| core.leader() == Some(from));
         host.shard.step(group, from, message);
+        if is_transfer {
+            self.check_transfer_target(host, group);
+        }
     }
 
     /// Starts the writes that may start, and orders segments ahead of need. Whether a write or a

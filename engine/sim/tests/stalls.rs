@@ -27,6 +27,7 @@ fn stall_bugs_are_found() {
         (StallPlant::NoBusyNotices, "Stalls Keep Leaders"),
         (StallPlant::UnreadNoticesIgnored, "Stalls Keep Leaders"),
         (StallPlant::UnboundedGrace, "Hung Shards Lose Leaders"),
+        (StallPlant::LaggingReplicaAccepts, "Lagging Replicas Decline"),
     ] {
         let mut scenario = Scenario::from(Options { leases: true, ..Options::default() });
         scenario.stall_plant = Some(plant);

@@ -91,8 +91,10 @@ pub enum AdminError {
     /// The transfer target is giving up leadership itself.
     #[error("cannot transfer leadership: node {0} is draining or its disk is full")]
     Unwilling(NodeId),
-    /// The leadership transfer timed out.
-    #[error("leadership transfer to node {0} timed out; check that it is up and caught up")]
+    /// The leadership transfer timed out, or its target declined it.
+    #[error(
+        "leadership transfer to node {0} timed out or was declined; check that it is up and caught up"
+    )]
     NotTaken(NodeId),
     /// The group, or another generation of its number, already exists.
     #[error("group already exists with other members or another generation; check its status")]

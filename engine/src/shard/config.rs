@@ -43,6 +43,8 @@ pub(crate) struct ShardLimits {
     pub(super) command_version: u8,
     /// How long the shard applies entries and serves reads before it takes input again.
     pub(super) slice: SliceLength,
+    /// A replica with more committed entries left to apply may count as lagging.
+    pub(super) lag_entries_max: u64,
 }
 
 impl ShardLimits {
@@ -66,6 +68,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         has_log_budget: config.log_space_bytes_max != u64::MAX,
         command_version: config.command_version,
         slice: SliceLength::Unlimited,
+        lag_entries_max: super::replay::REPLAY_ENTRIES,
         entry_bytes_max: core_config(config, GroupId(0)).entry_bytes_max,
         packet_bytes_max: packet_bytes_max(core_config(config, GroupId(0)).entry_bytes_max),
     }

@@ -17,6 +17,7 @@ mod effects;
 mod evaluation;
 mod forward;
 mod health;
+mod lag;
 pub(crate) mod layout;
 mod mail;
 mod membership;
@@ -123,6 +124,7 @@ pub(crate) struct Shard<S: Storage> {
     mail: Mail,
     cuts: Cuts,
     replays: Replays,
+    lagging_leaders: lag::LaggingLeaders,
     snapshots: Snapshots,
     membership: Membership<S>,
     balance: Balance,
@@ -177,6 +179,7 @@ impl<S: Storage> Shard<S> {
             mail: Mail::default(),
             cuts: Cuts::default(),
             replays: Replays::default(),
+            lagging_leaders: lag::LaggingLeaders::default(),
             snapshots: Snapshots::new(limits.snapshot_log_bytes),
             membership: Membership::new(),
             // Half the outcome timeout is one election timeout.
@@ -317,6 +320,7 @@ impl<S: Storage> Shard<S> {
             outcome_deadlines,
             log,
             balance,
+            self.lagging_leaders.next_deadline(),
             self.next_forwarding(),
             self.mail.next_deadline(),
             self.deferred.next_deadline(),

@@ -80,6 +80,13 @@ impl<S: Storage> Shard<S> {
             tracing::debug!(%group, %from, "rejected InstallSnapshot without snapshot data");
             return false;
         }
+        if let Message::TimeoutNow(request) = message {
+            if self.is_lagging(group) && !Plant::LaggingReplicaAccepts.is_enabled() {
+                // Cannot fail: the group exists.
+                let _ = self.raft.decline_transfer(group, from, *request);
+                return false;
+            }
+        }
         if (self.is_disk_behind() || self.is_apply_behind(group))
             && matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
         {

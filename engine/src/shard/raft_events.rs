@@ -56,7 +56,8 @@ impl<S: Storage> Shard<S> {
                     self.publish_group(group);
                 }
                 Event::TransferAborted { to } => {
-                    tracing::info!(%group, %to, "leadership transfer aborted");
+                    tracing::debug!(%group, %to, "leadership transfer aborted");
+                    self.balance.note_aborted(to, group);
                     self.finish_transfer(group, Some(to), io);
                     self.unpark(group, io);
                 }
@@ -135,6 +136,7 @@ impl<S: Storage> Shard<S> {
         if leading && !led {
             self.metrics.elections_won.add(1);
             self.check_mailbox(group);
+            self.watch_new_leader(group, term);
             tracing::info!(%group, %term, "became leader");
         }
         if leading || leader.is_some_and(|l| l != self.node) {

@@ -46,6 +46,7 @@ impl<S: Storage> Shard<S> {
         self.expire_deferred(io);
         self.expire_stalled(io);
         self.expire_fences();
+        self.transfer_lagging_leaders();
         self.balance_leaders();
         self.flush_control(io);
         more || !self.reads_open.is_empty()

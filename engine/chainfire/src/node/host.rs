@@ -405,7 +405,7 @@ impl<M: StateMachine> Host<M> {
             Request::Stop if self.stop_deadline.is_some() => {}
             Request::Stop => {
                 self.stop_deadline = Some(Tick(self.now().0 + self.config.election_timeout_ticks));
-                self.transfer_before_shutdown();
+                self.replica.begin_shutdown();
             }
         }
     }

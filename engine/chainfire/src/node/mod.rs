@@ -4,6 +4,7 @@ mod bootstrap;
 mod config;
 mod error;
 mod export;
+mod handover;
 mod health;
 mod host;
 mod identity;

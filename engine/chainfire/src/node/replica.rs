@@ -14,6 +14,7 @@ use raft_core::{
 };
 
 use super::error::WriteError;
+use super::handover::Handover;
 use super::joining::JoiningNode;
 use super::pending_proposals::{PendingProposal, PendingProposals, Responder};
 use super::pending_reads::{PendingReads, ReadBatch, ReadFn};
@@ -80,6 +81,7 @@ pub(crate) struct Replica<S: Storage, M: StateMachine> {
     retry_at: Tick,
     expire_at: Tick,
     fault: Option<raft_core::Fault>,
+    handover: Handover,
     /// Present while this node must not vote.
     pub(super) joining: Option<JoiningNode>,
     pub(super) quorum_check: Option<QuorumCheck>,
@@ -109,6 +111,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             retry_at: Tick(0),
             expire_at: Tick(0),
             fault: None,
+            handover: Handover::default(),
             joining: None,
             quorum_check: None,
         }
@@ -169,6 +172,11 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         if let Some(check) = self.quorum_check.as_mut().filter(|_| message.is_reply()) {
             check.record_reply(from, self.core.now());
         }
+        if let Message::TimeoutNow(request) = message {
+            if self.handover.is_replaying(self.applied.index) {
+                return self.core.decline_transfer(from, request);
+            }
+        }
         if let Err(error) = self.core.handle_message(from, message) {
             tracing::debug!(peer = %from, %error, "Raft message rejected");
         }
@@ -215,6 +223,12 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     pub(crate) fn transfer(&mut self, to: NodeId) -> Result<(), TransferError> {
         self.core.handle_transfer(to)
+    }
+
+    /// From now on, offers leadership to the other voters until one accepts.
+    pub(crate) fn begin_shutdown(&mut self) {
+        self.handover.begin_shutdown();
+        self.handover.poll(&mut self.core, self.applied.index);
     }
 
     pub(crate) fn propose(
@@ -308,6 +322,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     pub(crate) fn poll(&mut self, io: &mut impl ReplicaIo) {
         let leader = self.core.leader();
         self.poll_joining(io);
+        self.handover.poll(&mut self.core, self.applied.index);
         self.submit(io);
         self.drain(io);
         let commit = self.core.commit();
@@ -444,7 +459,13 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                 self.awaited.clear();
                 self.quorum_check = None;
             }
-            Event::Fetch { from, to } => io.fetch(from, to),
+            Event::Fetch { from, to } => {
+                // Only a follower can need entries that are already applied here.
+                if from > self.applied.index {
+                    self.handover.note_replay(to.min(self.core.commit()));
+                }
+                io.fetch(from, to);
+            }
             Event::Fault(fault) => {
                 tracing::error!(?fault, "replica stopped after a fatal fault");
                 self.fault = Some(fault);

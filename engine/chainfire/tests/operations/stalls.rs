@@ -1,6 +1,7 @@
 //! Slow commands and reads in `RaftNode`.
 
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, mpsc};
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -65,4 +66,48 @@ async fn a_hung_leader_is_replaced() {
     assert_eq!(nodes[0].propose("served").await, Ok(1));
     release.send(()).unwrap();
     assert_eq!(read.await.unwrap(), Ok(Ok(())));
+}
+
+/// Applies commands slowly while its flag is set.
+struct Throttled(Arc<AtomicBool>);
+
+impl StateMachine for Throttled {
+    type Reply = ();
+
+    fn apply(&mut self, _: LogId, _: &Bytes) {
+        if self.0.load(Relaxed) {
+            sleep(Duration::from_millis(30));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_replaying_leader_transfers_to_a_member_that_has_caught_up() {
+    let (dir, members) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), members(3));
+    let is_slow = Arc::new(AtomicBool::new(false));
+    let start_all = async || {
+        let mut nodes = Vec::new();
+        // Only node 1 times out.
+        for (id, timeout, flag) in
+            [(3, 6000, Arc::default()), (2, 6000, Arc::default()), (1, 100, Arc::clone(&is_slow))]
+        {
+            let mut config = config(id, &members, dir.path());
+            (config.election_timeout_ticks, config.snapshot_log_bytes) = (timeout, u64::MAX);
+            nodes.push(RaftNode::start(config, move || Throttled(flag.clone())).await.unwrap());
+        }
+        nodes
+    };
+    let (nodes, command) = (start_all().await, Bytes::from(vec![0; 150 << 10]));
+    for _ in 0..500 {
+        nodes[2].propose(command.clone()).await.unwrap();
+    }
+    for node in nodes {
+        node.shutdown().await;
+    }
+    is_slow.store(true, Relaxed);
+    let nodes = start_all().await;
+    until("another node leads", async || nodes[0].status().leader.is_some_and(|it| it.0 != 1))
+        .await;
+    is_slow.store(false, Relaxed);
+    nodes[0].propose("served").await.unwrap();
 }

@@ -1,6 +1,8 @@
 //! Rules 8 and 9: who may campaign, and what a request to campaign may do that comes late.
 
-use raft_core::{Config, Event, Index, Message, NodeId, ReadOutcome, Role, Tick};
+use raft_core::{
+    Config, Event, Index, Message, NodeId, PreVoteReply, ReadOutcome, Role, Term, Tick, TimeoutNow,
+};
 
 use crate::common::disk::Disk;
 use crate::common::id;
@@ -158,4 +160,29 @@ fn after_a_transfer_in_vain_pre_votes_come_first_again() {
     f.step(3, vote(2, false));
     f.ticks(2 * TIMEOUT);
     assert_eq!((f.core.role(), f.term()), (Role::PreCandidate, 2));
+}
+
+#[test]
+fn a_declined_transfer_ends_at_once_and_restores_no_lease() {
+    let mut follower = Solo::new(&[1, 2, 3]);
+    follower.step(2, append_entries(1, id(0, 0), 0, vec![entry(1, 1)]));
+    follower.take();
+    // Only the request of the current leader gets a reply.
+    for (from, term) in [(3, 1), (2, 2), (2, 1)] {
+        follower.core.decline_transfer(NodeId(from), TimeoutNow { term: Term(term) });
+    }
+    follower.turn();
+    let refusal = PreVoteReply { term: Term(1), asked: Term(2), granted: false };
+    assert_eq!(follower.take_for(2), [Message::PreVoteReply(refusal)]);
+    assert_eq!(follower.core.role(), Role::Follower);
+
+    let mut leader = leading();
+    leader.core.handle_transfer(NodeId(2)).unwrap();
+    leader.step(3, Message::PreVoteReply(refusal));
+    leader.step(2, Message::PreVoteReply(PreVoteReply { asked: Term(1), ..refusal }));
+    assert_eq!(leader.core.status().transfer, Some(NodeId(2)));
+    leader.step(2, Message::PreVoteReply(refusal));
+    assert_eq!(leader.core.status().transfer, None);
+    beat(&mut leader, 2);
+    assert_eq!(leader.core.lease_until(), None);
 }

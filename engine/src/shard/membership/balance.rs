@@ -26,7 +26,12 @@ const SHORT_TICKS: u64 = 5;
 /// The load reported by a shard of a peer.
 #[derive(Clone, Copy, Debug)]
 struct Load {
+    /// Its reported leader count plus `unreported`.
     led: u64,
+    /// The transfers to it that have begun since its last report, and were not aborted.
+    unreported: u64,
+    /// When a transfer to it was last aborted.
+    aborted_at: Option<Tick>,
     draining: bool,
     /// When the peer became available.
     since: Tick,
@@ -73,7 +78,32 @@ impl Balance {
         // A peer that stops draining counts as newly connected.
         let known = self.peers.get(&from).filter(|load| draining || !load.draining);
         let since = known.map_or(self.now, |load| load.since);
-        self.peers.insert(from, Load { led, draining, since });
+        let aborted_at = known.and_then(|load| load.aborted_at);
+        self.peers.insert(from, Load { led, unreported: 0, aborted_at, draining, since });
+    }
+
+    /// Estimates a peer's load until its next report.
+    fn note_transfers(&mut self, to: PeerShard, count: u64) {
+        if let Some(load) = self.peers.get_mut(&to) {
+            load.led += count;
+            load.unreported += count;
+        }
+    }
+
+    /// Corrects that estimate. No report will, because the peer's load has not changed.
+    pub(in crate::shard) fn note_aborted(&mut self, to: NodeId, group: GroupId) {
+        if let Some((peer, mut load)) = self.load_of(to, group) {
+            let count = load.unreported.min(1);
+            load.led -= count;
+            load.unreported -= count;
+            load.aborted_at = Some(self.now);
+            self.peers.insert(peer, load);
+        }
+    }
+
+    /// Orders the targets of a drain: by load, but last those whose transfers have just failed.
+    fn drain_rank(&self, load: &Load) -> (Option<Tick>, u64) {
+        (load.aborted_at.filter(|at| self.now.0 < at.0 + self.interval), load.led)
     }
 
     /// Whether the node's last report said that it is draining.
@@ -216,14 +246,11 @@ impl<S: Storage> Shard<S> {
         if transferred > 0 {
             tracing::debug!(%node, transferred, "transferring leaders to balance the load");
         }
-        if let Some(load) = self.balance.peers.get_mut(&peer) {
-            // An estimate until the peer's next report.
-            load.led += transferred;
-        }
+        self.balance.note_transfers(peer, transferred);
         transferred + pending
     }
 
-    fn is_transferring(&self, group: GroupId) -> bool {
+    pub(in crate::shard) fn is_transferring(&self, group: GroupId) -> bool {
         self.raft.status(group).is_some_and(|status| status.transfer.is_some())
     }
 
@@ -241,18 +268,19 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let loads = self.successors(group).filter_map(|id| self.balance.load_of(id, group));
-            let Some((peer, _)) = loads.min_by_key(|(_, load)| load.led) else { continue };
+            let Some((peer, _)) = loads.min_by_key(|(_, load)| self.balance.drain_rank(load))
+            else {
+                continue;
+            };
             if self.raft.transfer_leader(group, peer.node()).is_ok() {
                 transferred += 1;
-                if let Some(load) = self.balance.peers.get_mut(&peer) {
-                    load.led += 1;
-                }
+                self.balance.note_transfers(peer, 1);
             }
         }
     }
 
     /// Returns the eligible transfer targets of a group that this node leads.
-    fn successors(&self, group: GroupId) -> impl Iterator<Item = NodeId> + '_ {
+    pub(in crate::shard) fn successors(&self, group: GroupId) -> impl Iterator<Item = NodeId> + '_ {
         let core = self.raft.replica(group).filter(|core| core.status().established);
         let last = core.map_or(0, |core| core.status().last.index.0);
         let peers = core.into_iter().flat_map(RaftCore::peers);

@@ -295,6 +295,7 @@ impl Member {
             snapshot_log_bytes: 1 << 20,
             command_version: 0,
             slice: SliceLength::Unlimited,
+            lag_entries_max: 4096,
         };
         let synced = std::time::Duration::ZERO;
         let view = NodeView::new(NodeId(id), 1, nodes.collect(), groups, 1, Some(synced));

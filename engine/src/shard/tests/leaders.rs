@@ -18,6 +18,8 @@ struct Nodes {
     /// The most transfers that one node has started in one tick.
     burst: usize,
     transfers: usize,
+    /// This node declines every transfer.
+    declining: Option<NodeId>,
 }
 
 impl Nodes {
@@ -63,7 +65,12 @@ impl Nodes {
             self.transfers += transfers;
             for (node, (shard, world)) in &mut self.running {
                 for (_, group, message) in sent.iter().filter(|m| m.0 == *node) {
-                    shard.step(*group, from, message.clone());
+                    match message {
+                        Message::TimeoutNow(request) if self.declining == Some(*node) => {
+                            shard.raft.decline_transfer(*group, from, *request).unwrap();
+                        }
+                        _ => shard.step(*group, from, message.clone()),
+                    }
                 }
                 for (_, beat) in beats.iter().filter(|m| m.0 == *node) {
                     shard.step_node(from.into(), beat.clone());
@@ -133,4 +140,20 @@ fn a_late_node_gets_its_share_promptly_in_small_batches() {
         nodes.transfers
     );
     assert!(nodes.running.values().all(|(shard, _)| shard.next_balance().is_none()));
+}
+
+#[test]
+fn failed_transfers_are_repeated() {
+    let mut nodes = Nodes::default();
+    (1..=2).for_each(|id| nodes.start(id));
+    nodes.pass(6 * TIMEOUT);
+    nodes.start(3);
+    // Its leader count does not change, so it sends no further report.
+    nodes.declining = Some(NodeId(3));
+    nodes.pass(20 * TIMEOUT);
+    assert_eq!(nodes.led()[2], 0);
+    let before = nodes.transfers;
+    nodes.declining = None;
+    nodes.pass(TIMEOUT);
+    assert!(nodes.transfers - before > 10 * BATCH_MAX, "{}", nodes.transfers - before);
 }

@@ -85,3 +85,70 @@ fn a_replica_that_stops_has_nothing_to_replay() {
     shard.stop_replica(GROUP, world);
     assert_eq!(replays(&cluster, 0).0, 0);
 }
+
+/// After the restart, only the `replaying` members have not applied their log. Node 1 campaigns.
+fn elected_during_replay(replaying: &[usize]) -> Cluster {
+    let mut cluster = restarted();
+    for (place, member) in cluster.members.iter_mut().enumerate() {
+        member.shard.raft.pause_apply(GROUP, replaying.contains(&place)).unwrap();
+        let peers = (1..=3).filter(|node| *node != place as u64 + 1);
+        peers.for_each(|node| member.shard.balance.heard(NodeId(node), 0, false));
+    }
+    cluster.members[0].shard.campaign_where_preferred(|_| true);
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(0));
+    cluster
+}
+
+fn finish_replay(cluster: &mut Cluster, place: usize) {
+    cluster.members[place].shard.raft.pause_apply(GROUP, false).unwrap();
+    cluster.settle();
+}
+
+#[test]
+fn a_replaying_follower_declines_a_transfer_without_delaying_writes() {
+    let mut cluster = elected_during_replay(&[1]);
+    let transfer = || Op::Admin(Box::new(crate::AdminOp::Transfer(NodeId(2))));
+    cluster.ask(0, 1, transfer());
+    cluster.write(0, 2);
+    cluster.settle();
+    let declined = RequestError::Refused(crate::AdminError::NotTaken(NodeId(2)));
+    assert_eq!(cluster.outcome(0, 1), Some(&Err(declined)));
+    assert!(matches!(cluster.outcome(0, 2), Some(Ok(_))));
+    finish_replay(&mut cluster, 1);
+    cluster.ask(0, 3, transfer());
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(1));
+}
+
+#[test]
+fn a_replaying_leader_transfers_to_the_first_follower_that_has_caught_up() {
+    for first in [1, 2] {
+        let mut cluster = elected_during_replay(&[0, 1, 2]);
+        cluster.pass(200);
+        assert_eq!(cluster.members[0].shard.metrics.elections_won.read(), 1);
+        assert_eq!(cluster.leader(), Some(0));
+        finish_replay(&mut cluster, first);
+        cluster.pass(60);
+        assert_eq!(cluster.leader(), Some(first));
+    }
+}
+
+#[test]
+fn a_leader_that_finishes_its_replay_first_stays_leader() {
+    let mut cluster = elected_during_replay(&[0, 1, 2]);
+    cluster.pass(200);
+    (0..3).for_each(|place| finish_replay(&mut cluster, place));
+    cluster.pass(200);
+    assert_eq!(cluster.leader(), Some(0));
+    assert_eq!(cluster.members[0].shard.lagging_leaders.next_deadline(), None);
+}
+
+#[test]
+fn a_draining_leader_passes_over_a_replaying_follower() {
+    let mut cluster = elected_during_replay(&[1]);
+    cluster.members[0].shard.balance.heard(NodeId(3), 1000, false);
+    cluster.members[0].shard.drain_leaders();
+    cluster.pass(120);
+    assert_eq!(cluster.leader(), Some(2));
+}

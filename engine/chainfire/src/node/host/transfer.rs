@@ -39,16 +39,6 @@ impl<M: StateMachine> Host<M> {
         });
     }
 
-    /// Transfers leadership to the active voter with the highest match index.
-    pub(super) fn transfer_before_shutdown(&mut self) {
-        let core = self.replica.core();
-        let voters = core.peers().filter(|peer| peer.voter && peer.active);
-        if let Some(target) = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id) {
-            // If the transfer fails, the remaining voters hold an election.
-            let _ = self.replica.transfer(target);
-        }
-    }
-
     pub(super) fn is_ready_to_stop(&self) -> bool {
         let core = self.replica.core();
         let no_target = core.peers().all(|peer| !peer.voter || !peer.active);
