@@ -66,6 +66,8 @@ pub enum Plant {
     BatchRepliesSwapped,
     /// A batch whose connection has closed is run again from its start.
     OrphanedBatchRestarted,
+    /// A handoff of several partitions sends the changes of only the first one.
+    LaterPartitionsNotTracked,
 }
 
 /// A deliberate bug in the autopilot.

@@ -366,3 +366,21 @@ fn slots_of_a_destroyed_group_can_be_assigned() {
     write(&mut client, &["SET", &key, "new"]);
     assert_eq!(client.read(&["GET", &key], TIMEOUT).text(), "new");
 }
+
+#[test]
+fn a_merge_after_many_moves_takes_one_handoff() {
+    let mut cluster = start("fragmented");
+    for first in (0..20).map(|number| number * 250) {
+        admin(&cluster, &format!("slots move {first}-{} 3", first + 199));
+    }
+    let finished = |cluster: &mut Cluster| {
+        cluster.process(1).output().matches("slot handoff finished").count()
+    };
+    wait_for("node 1 has applied the moves", TIMEOUT, || finished(&mut cluster) == 20);
+    admin(&cluster, "group merge 3 2");
+    assert!(finished(&mut cluster) <= 21);
+    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.start_all();
+    assert_eq!(ownership(&cluster, 2)["partitions"].as_array().unwrap().len(), 22);
+    assert_keys(&cluster);
+}

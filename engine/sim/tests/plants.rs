@@ -82,6 +82,7 @@ fn handoff_bugs_are_found() {
         (ReshardPlant::ServeBeforeRelease, "One Owner"),
         (ReshardPlant::CancelAfterRelease, "One Owner"),
         (ReshardPlant::DeletionNotTracked, "Equal Contents"),
+        (ReshardPlant::LaterPartitionsNotTracked, "Equal Contents"),
         (ReshardPlant::RenameNotTracked, "Copy Verified"),
         (ReshardPlant::SessionsDropped, "Once Replays"),
         (ReshardPlant::ClockDropped, "Equal Contents"),

@@ -147,6 +147,7 @@ pub struct Kv {
     seed: u64,
     /// The slots that the group was created with.
     initial: Option<SlotRange>,
+    /// In ascending order of ID.
     partitions: Vec<Partition>,
     /// Swept partitions that a snapshot still needs, or that are being freed.
     removed: Vec<Partition>,

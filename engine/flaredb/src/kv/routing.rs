@@ -169,8 +169,9 @@ impl Kv {
         }
         match header(data)? {
             (entry::CONTROL, _, operands) => self.apply_control(take_value(operands)?.0, reply),
-            (entry::BOUNDED_JOB, _, operands) => {
-                self.apply_bounded_job(take_value(operands)?.0, reply);
+            (operation @ (entry::BOUNDED_JOB | entry::COMBINED_JOB), _, operands) => {
+                let is_combined = operation == entry::COMBINED_JOB;
+                self.apply_bounded_job(take_value(operands)?.0, is_combined, reply);
             }
             (entry::REGISTER, _, operands) => self.apply_register(take_value(operands)?.0, reply),
             (entry::CLEAR_SLOTS, stamp, operands) => {

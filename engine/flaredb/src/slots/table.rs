@@ -20,7 +20,7 @@ pub struct Assignment {
     pub slots: SlotRange,
     /// The owner's group number.
     pub group: u64,
-    /// 0 for the initial owner. Each handoff of the slots adds one.
+    /// 0 for the initial owner. Each handoff of the slots raises it.
     pub epoch: u32,
     /// The previous owner has released the slots, and this one is not known to serve them yet.
     pub in_transit: bool,

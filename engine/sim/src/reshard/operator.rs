@@ -204,7 +204,8 @@ impl Cluster {
             format!("OPERATOR through node {}, group {group}: {control:?}", node + 1)
         });
         if self.reshard.operator.awaits_reply || !self.rng.one_in(5) {
-            let entry = control.encode_for(COMMAND_VERSION);
+            // Version 9 has one handoff per partition.
+            let entry = control.encode_for(if node == 0 { 9 } else { COMMAND_VERSION });
             self.forward_from(node, group, Op::Write(entry), Caller::Operator);
         } else {
             self.send_admin_command(node, command);

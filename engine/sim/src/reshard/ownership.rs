@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use engine::{Entry, GroupId, LogId};
-use flaredb::kv::handoff::Ownership;
+use flaredb::kv::handoff::{Ownership, PartitionInfo};
 use flaredb::kv::{Contents as Value, Held, Kv, Write};
 use flaredb::rdb::payload;
 use flaredb::slots::SlotSet;
@@ -214,8 +214,10 @@ impl OwnershipCheck {
 
     fn owned(&mut self, to: GroupId, mut slots: SlotSet, ownership: &Ownership, kv: Option<&Kv>) {
         let is_owned = |t: &InTransit| {
-            let fits = |(slots, epoch): (&SlotSet, u32)| *slots == t.slots && epoch == t.epoch;
-            t.to == to && ownership.partitions.iter().any(|p| fits((&p.slots, p.epoch)))
+            let fits =
+                |p: &&PartitionInfo| p.epoch == t.epoch && p.slots.difference(&t.slots).is_empty();
+            let ranges = ownership.partitions.iter().filter(fits).flat_map(|p| p.slots.ranges());
+            t.to == to && t.slots == ranges.copied().collect()
         };
         while let Some(place) = self.in_transit.iter().position(is_owned) {
             let InTransit { from, slots: owned, contents: sent, .. } =

@@ -63,6 +63,10 @@ pub(super) const METERED_TRANSACTION: u8 = 39;
 pub(super) const WORK_MAIL: u8 = 40;
 // `STAMPED_MAIL` that announces messages of command version 9.
 pub(super) const BULK_MAIL: u8 = 41;
+// Starts a job that moves all its partitions in one handoff.
+pub(super) const COMBINED_JOB: u8 = 42;
+// `STAMPED_MAIL` that announces messages of command version 10.
+pub(super) const COMBINED_MAIL: u8 = 43;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

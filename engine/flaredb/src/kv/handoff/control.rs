@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::message::Failure;
 use crate::kv::answer::{bulk, error, status};
 use crate::kv::codec::{self, Operand, Reader, put_value, start};
-use crate::kv::versions::{BOUNDED_JOB_VERSION, HANDOFF_VERSION};
+use crate::kv::versions::{BOUNDED_JOB_VERSION, COMBINED_VERSION, HANDOFF_VERSION};
 use crate::kv::{Kv, entry, hash, query};
 use crate::register::Register;
 use crate::slots::{SlotRange, SlotSet};
@@ -75,6 +75,7 @@ impl Control {
     ///
     /// From version 6, a job leaves out the slots that the group starts to receive after it.
     /// Before, two opposite jobs can pass the same slots back and forth until one is cancelled.
+    /// From version 10, a job moves all its partitions in one handoff.
     #[must_use]
     pub fn encode_for(&self, command_version: u8) -> Bytes {
         let command = match *self {
@@ -86,6 +87,9 @@ impl Control {
             Self::PeerDestroyed(peer) => Command::PeerDestroyed(peer.0),
         };
         match command {
+            Command::Start(job) if command_version >= COMBINED_VERSION => {
+                encode(entry::COMBINED_JOB, &job)
+            }
             Command::Start(job) if command_version >= BOUNDED_JOB_VERSION => {
                 encode(entry::BOUNDED_JOB, &job)
             }
@@ -107,7 +111,7 @@ pub(super) fn slots_of(range: SlotRange) -> Result<SlotSet, String> {
 impl Kv {
     pub(in crate::kv) fn apply_control(&mut self, command: Command, reply: &mut Vec<u8>) {
         let result = match command {
-            Command::Start(job) => self.start_job(job, None),
+            Command::Start(job) => self.start_job(job, None, 1),
             Command::Cancel => self.cancel_job(),
             Command::Adopt { range, epoch } => self.adopt(range, epoch),
             Command::PeerDestroyed(peer) => {
@@ -118,9 +122,15 @@ impl Kv {
         self.reply_to_control(result, reply);
     }
 
-    pub(in crate::kv) fn apply_bounded_job(&mut self, job: Job, reply: &mut Vec<u8>) {
+    pub(in crate::kv) fn apply_bounded_job(
+        &mut self,
+        job: Job,
+        is_combined: bool,
+        reply: &mut Vec<u8>,
+    ) {
         let newest = self.partitions.iter().map(|partition| partition.descriptor.id).max();
-        let result = self.start_job(job, Some(newest.unwrap_or(0)));
+        let partitions_max = if is_combined { usize::MAX } else { 1 };
+        let result = self.start_job(job, Some(newest.unwrap_or(0)), partitions_max);
         self.reply_to_control(result, reply);
     }
 
@@ -135,7 +145,7 @@ impl Kv {
         let slots = slots_of(range)?;
         self.check_can_receive(&slots).map_err(|failure| failure.to_string())?;
         if let Some(id) = self.add_partition(self.seed, &slots, epoch) {
-            self.activate(id, slots);
+            self.activate([(id, slots)]);
         }
         Ok(())
     }

@@ -9,11 +9,11 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::message::item;
-use crate::kv::codec::put_bytes;
+use super::message::{Batch, Release, item};
+use crate::kv::codec::{put_bytes, put_value};
 use crate::kv::partition::Partition;
 use crate::kv::session::EncodedSession;
-use crate::kv::{PLACE_BITS, hash};
+use crate::kv::{Kv, PLACE_BITS, hash};
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
 
@@ -44,13 +44,33 @@ struct BatchWriter {
     items: Vec<u8>,
     /// The bytes that the batch may still cost.
     budget: usize,
+    /// The positions in the offer of the partitions of the last item and of the next one.
+    last_partition: usize,
+    partition: usize,
+}
+
+/// The items of a batch, and what is left after it.
+pub(super) struct NextBatch {
+    pub(super) items: Vec<u8>,
+    pub(super) header: Batch,
+    /// Changes were left unsent.
+    pub(super) is_lagging: bool,
 }
 
 impl BatchWriter {
     fn put(&mut self, kind: u8, payload: &[u8]) -> ControlFlow<()> {
+        if std::mem::replace(&mut self.last_partition, self.partition) != self.partition {
+            self.put_value(item::PARTITION, &(self.partition as u64));
+        }
         self.items.push(kind);
         put_bytes(&mut self.items, payload);
         self.spend(payload.len())
+    }
+
+    fn put_value(&mut self, kind: u8, value: &impl Serialize) {
+        let mut payload = Vec::new();
+        put_value(&mut payload, value);
+        let _ = self.put(kind, &payload);
     }
 
     fn put_session(&mut self, session: &EncodedSession) -> ControlFlow<()> {
@@ -77,6 +97,10 @@ impl Tracker {
             mark_bytes: 0,
             entry_moves: false,
         }
+    }
+
+    pub(super) fn slots(&self) -> &SlotSet {
+        &self.slots
     }
 
     /// Whether only changes are left to send.
@@ -240,25 +264,69 @@ impl Tracker {
     }
 }
 
-impl Partition {
-    /// Returns the items of the next batch, whether they complete the copy, and whether changes
-    /// were left unsent.
-    pub(super) fn next_batch(&mut self, bytes: u32) -> (Vec<u8>, bool, bool) {
-        let Some(mut tracker) = self.descriptor.tracker.take() else { return Default::default() };
-        let budget = bytes as usize;
-        let mut batch = BatchWriter { items: Vec::with_capacity(budget + budget / 8), budget };
-        // Changes go first, but leave room for the cursor to advance.
-        tracker.send_changes(self, budget / 4, &mut batch);
-        tracker.send_existing(self, &mut batch);
-        tracker.send_changes(self, 0, &mut batch);
-        let is_lagging = !tracker.marks.is_empty();
-        let is_complete = tracker.has_copied_all() && !is_lagging;
-        self.descriptor.tracker = Some(tracker);
-        (batch.items, is_complete, is_lagging)
+impl Kv {
+    /// The partitions that are being copied, in the order of their offer.
+    pub(super) fn tracked(&self) -> impl Iterator<Item = (&Partition, &Tracker)> {
+        self.partitions.iter().filter_map(|p| Some((p, p.descriptor.tracker.as_deref()?)))
     }
 
-    pub(super) fn checksum_of_counts(&self, slots: &SlotSet) -> u64 {
+    fn fill_batch(
+        &mut self,
+        batch: &mut BatchWriter,
+        send: impl Fn(&mut Tracker, &Partition, &mut BatchWriter),
+    ) {
+        batch.partition = 0;
+        for partition in &mut self.partitions {
+            let Some(mut tracker) = partition.descriptor.tracker.take() else { continue };
+            if batch.partition > 0 && Plant::LaterPartitionsNotTracked.is_enabled() {
+                tracker.marks.clear();
+            }
+            send(&mut tracker, partition, batch);
+            partition.descriptor.tracker = Some(tracker);
+            batch.partition += 1;
+        }
+    }
+
+    /// Returns the next batch. If it completes the copy, it has the counts, and with `may_release`
+    /// it is the last one.
+    pub(super) fn next_batch(&mut self, bytes: u32, may_release: bool) -> NextBatch {
+        let budget = bytes as usize;
+        let items = Vec::with_capacity(budget + budget / 8);
+        let mut batch = BatchWriter { items, budget, last_partition: 0, partition: 0 };
+        // Changes go first, but leave room for the cursor to advance.
+        self.fill_batch(&mut batch, |tracker, from, to| tracker.send_changes(from, budget / 4, to));
+        self.fill_batch(&mut batch, Tracker::send_existing);
+        self.fill_batch(&mut batch, |tracker, from, to| tracker.send_changes(from, 0, to));
+        let is_lagging = self.tracked().any(|(_, tracker)| !tracker.marks.is_empty());
+        let is_complete = !is_lagging && self.tracked().all(|(_, it)| it.has_copied_all());
+        let mut header = Batch { counts: None, release: None };
+        for (position, (partition, tracker)) in self.tracked().filter(|_| is_complete).enumerate() {
+            let earlier = header.counts.unwrap_or(0);
+            header.counts = Some(partition.checksum_of_counts(earlier, &tracker.slots));
+            if may_release && position == 0 {
+                header.release = Some(partition.release_state());
+            } else if may_release {
+                batch.partition = position;
+                batch.put_value(item::RELEASE, &partition.release_state());
+            }
+        }
+        NextBatch { items: batch.items, header, is_lagging }
+    }
+}
+
+impl Partition {
+    /// `earlier` is the checksum of the preceding partitions of the handoff, or 0.
+    pub(super) fn checksum_of_counts(&self, earlier: u64, slots: &SlotSet) -> u64 {
         let counts = slots.iter().flat_map(|slot| self.slot_size(slot).to_le_bytes());
-        hash(0, &counts.collect::<Vec<_>>())
+        hash(earlier, &counts.collect::<Vec<_>>())
+    }
+
+    fn release_state(&self) -> Release {
+        Release {
+            clock: self.clock.now,
+            clock_ahead: self.clock.ahead,
+            sessions_forgotten: self.sessions.forgotten,
+            next_hash: self.fields.next_number(),
+        }
     }
 }

@@ -1,18 +1,19 @@
 //! Applies the items of a batch to a hidden partition.
 
-use super::message::item;
-use crate::kv::codec::Reader;
+use super::message::{Release, item};
+use crate::kv::codec::{Reader, take_value};
 use crate::kv::partition::Partition;
 use crate::kv::record::Record;
+use crate::plant::Plant;
 
 impl Partition {
-    /// Returns `None` at a malformed item. `fields` is the sum of the field counts in the
-    /// partition's hash headers, which this keeps up to date.
-    pub(super) fn import(&mut self, items: &[u8], fields: &mut u64) -> Option<()> {
+    /// Applies the items up to those of the next partition, and returns `None` at a malformed one.
+    /// `fields` is the sum of the field counts in the partition's hash headers, which this keeps up
+    /// to date.
+    pub(super) fn import(&mut self, reader: &mut Reader<'_>, fields: &mut u64) -> Option<()> {
         let field_count = |record: &Record| record.head().map_or(0, |head| head.fields);
         let id = |payload: &[u8]| payload.try_into().ok().map(u64::from_le_bytes);
-        let mut reader = Reader(items);
-        while !reader.is_empty() {
+        while reader.0.first().is_some_and(|kind| *kind != item::PARTITION) {
             let (kind, payload) = (reader.u8()?, reader.bytes()?);
             match kind {
                 item::CLEAR => {
@@ -41,10 +42,19 @@ impl Partition {
                 item::CLOSE_SESSION => self.forget(id(payload)?),
                 item::SESSION => self.sessions.update(payload, false)?,
                 item::SESSION_WITH_SLOTS => self.sessions.update(payload, true)?,
+                item::RELEASE => self.import_release(take_value(payload)?.0),
                 _ => return None,
             }
         }
         self.free_garbage();
         Some(())
+    }
+
+    pub(super) fn import_release(&mut self, release: Release) {
+        if !Plant::ClockDropped.is_enabled() {
+            (self.clock.now, self.clock.ahead) = (release.clock, release.clock_ahead);
+        }
+        self.sessions.forgotten = release.sessions_forgotten;
+        self.fields.set_next_number(release.next_hash);
     }
 }

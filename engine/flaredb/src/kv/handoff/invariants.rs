@@ -1,6 +1,9 @@
 //! Assertions about the partitions and handoffs of a group, for builds with debug assertions.
 
+use std::collections::BTreeSet;
+
 use crate::kv::Kv;
+use crate::kv::partition::Descriptor;
 use crate::slots::SlotSet;
 
 impl Kv {
@@ -14,28 +17,32 @@ impl Kv {
             sets.map(SlotSet::len).sum::<usize>(),
             "one partition serves a slot"
         );
-        for descriptor in self.partitions.iter().map(|partition| &partition.descriptor) {
-            let (id, slots) = (descriptor.id, &descriptor.slots);
-            let outgoing = handoffs.outgoing.as_ref().filter(|out| out.partition == id);
-            let copied = outgoing.filter(|out| !out.released).map(|out| &out.slots);
-            let released = outgoing.filter(|out| out.released).map(|out| &out.slots);
-            let is_tracked = descriptor.tracker.is_some();
-            assert_eq!(is_tracked, copied.is_some(), "changes are tracked only during the copy");
+        let outgoing = |released| {
+            let out = handoffs.outgoing.as_ref().filter(|out| out.released == released);
+            out.map(|out| out.slots.clone()).unwrap_or_default()
+        };
+        let tracked = self.tracked().flat_map(|(_, tracker)| tracker.slots().ranges()).copied();
+        assert_eq!(outgoing(false), tracked.collect(), "changes are tracked only during the copy");
+        assert!(
+            self.tracked().all(|(p, it)| it.slots().difference(&p.descriptor.slots).is_empty()),
+            "the source serves the slots until it releases them"
+        );
+        let descriptors = self.partitions.iter().map(|partition| &partition.descriptor);
+        assert_eq!(
+            outgoing(true),
+            descriptors.clone().flat_map(|it| it.retained.ranges()).copied().collect(),
+            "released slots are retained until the target serves them"
+        );
+        let hidden = BTreeSet::from_iter(handoffs.incoming.values().flat_map(|it| it.partitions()));
+        for Descriptor { id, slots, retained, .. } in descriptors {
             assert!(
-                copied.is_none_or(|copied| copied.difference(slots).is_empty()),
-                "the source serves the slots until it releases them"
-            );
-            assert!(
-                released.is_none_or(|released| released.intersection(slots).is_empty()),
+                retained.intersection(slots).is_empty(),
                 "the source does not serve released slots"
             );
-            assert_eq!(
-                Some(&descriptor.retained).filter(|retained| !retained.is_empty()),
-                released,
-                "released slots are retained until the target serves them"
+            assert!(
+                !hidden.contains(id) || slots.is_empty(),
+                "a partition in transfer serves nothing"
             );
-            let is_hidden = handoffs.incoming.values().any(|incoming| incoming.partition == id);
-            assert!(!is_hidden || slots.is_empty(), "a partition in transfer serves nothing");
         }
         let is_due = self.partitions.iter().any(|partition| partition.descriptor.sweep.is_some());
         assert!(handoffs.sweeping || !is_due, "a sweep that is due has a message in the mailbox");

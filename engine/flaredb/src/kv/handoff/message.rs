@@ -31,6 +31,12 @@ pub(super) enum Message {
     Sweep {
         records: u32,
     },
+    /// One offer per partition, all with the same `id`. Since command version 10.
+    CombinedOffer(Vec<Offer>),
+    /// Like `Sweep`, but continues with further partitions. Since command version 10.
+    CombinedSweep {
+        records: u32,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,7 +51,7 @@ pub(super) struct Offer {
 pub(super) struct Batch {
     /// A checksum of the key count of each slot, if nothing is left to send.
     pub(super) counts: Option<u64>,
-    /// Set in the last batch.
+    /// Set in the last batch, for the first partition.
     pub(super) release: Option<Release>,
 }
 
@@ -103,6 +109,11 @@ pub(super) mod item {
     pub(crate) const SESSION: u8 = 7;
     /// The same for a session with slots. Since command version 6.
     pub(crate) const SESSION_WITH_SLOTS: u8 = 8;
+    /// The position in the offer of the partition that the following items belong to. A batch
+    /// starts with the first partition. Since command version 10.
+    pub(crate) const PARTITION: u8 = 9;
+    /// The `Release` of a partition other than the first. Since command version 10.
+    pub(crate) const RELEASE: u8 = 10;
 
     /// Whether one of the encoded items is of this kind.
     pub(crate) fn has_kind(items: &[u8], kind: u8) -> bool {

@@ -1,12 +1,13 @@
 //! The slot handoff: one protocol for splitting and merging groups and for moving slots.
 //!
-//! A *job* gives the slots that the source group owns within a range to a target group, one
-//! partition at a time. Every step is a part of `apply`, and the groups talk through their
+//! A *job* gives the slots that the source group owns within a range to a target group. It is one
+//! handoff, which is *combined* if it has several partitions. Before command version 10, it is one
+//! handoff per partition. Every step is a part of `apply`, and the groups talk through their
 //! [`Mailbox`](engine::Mailbox)es, so a new leader continues where the old one stopped.
 //!
 //! | step | effect |
 //! |---|---|
-//! | offer | The target creates a hidden partition, or refuses. |
+//! | offer | The target creates hidden partitions, or refuses. |
 //! | batch, repeated | The source sends records, and again those that change. |
 //! | check | The target verifies the key counts of a batch that left nothing to send. |
 //! | release | The commit point. The source sends the last batch and stops serving, in one entry. |
@@ -47,6 +48,7 @@ use super::Kv;
 use super::announcement;
 use super::codec::{put_value, take_value};
 use super::partition::{Descriptor, Partition};
+use super::versions::COMBINED_VERSION;
 use crate::slots::{Assignment, SlotSet};
 use message::{Failure, Message};
 use source::Outgoing;
@@ -93,7 +95,7 @@ impl Kv {
     /// Call before the mailbox changes. The first call ends the use of the old snapshot format.
     pub(super) fn use_mail(&mut self) -> &mut Handoffs {
         if self.handoffs.is_none() && self.initial.is_none() {
-            self.remove_partition(0);
+            self.remove_partitions(&[0]);
         }
         // A published report may name mail that is acknowledged now.
         self.report_due |= self.report.is_some();
@@ -109,13 +111,15 @@ impl Kv {
                 continue;
             }
             match take_value(&bytes) {
-                Some((Message::Offer(offer), _)) => self.on_offer(from, offer),
+                Some((Message::Offer(offer), _)) => self.on_offer(from, vec![offer]),
+                Some((Message::CombinedOffer(offers), _)) => self.on_offer(from, offers),
                 Some((Message::Batch(batch), items)) => self.on_batch(from, &batch, items),
                 Some((Message::Cancel, _)) => self.discard_incoming(from),
                 Some((Message::Ack { id }, _)) => self.on_ack(id),
                 Some((Message::Refuse { id, failure }, _)) => self.on_refusal(id, failure),
                 Some((Message::Owned { id }, _)) => self.on_owned(id),
-                Some((Message::Sweep { records }, _)) => self.on_sweep(records),
+                Some((Message::Sweep { records }, _)) => self.on_sweep(records, false),
+                Some((Message::CombinedSweep { records }, _)) => self.on_sweep(records, true),
                 None => tracing::error!(group = %self.group, %from, "malformed handoff message"),
             }
         }
@@ -123,6 +127,9 @@ impl Kv {
 
     /// Mails a message, followed by the items of a batch. Mail to a destroyed group is dropped.
     fn send(&mut self, to: GroupId, message: &Message, items: &[u8]) {
+        if matches!(message, Message::CombinedOffer(_) | Message::CombinedSweep { .. }) {
+            self.announce_version(to, COMBINED_VERSION);
+        }
         let mut bytes = Vec::with_capacity(64 + items.len());
         put_value(&mut bytes, message);
         bytes.extend_from_slice(items);
@@ -134,9 +141,9 @@ impl Kv {
     /// # Panics
     /// If there is no such partition. The handoff state refers only to existing ones.
     fn partition(&mut self, id: u64) -> &mut Partition {
-        match self.partitions.iter_mut().find(|partition| partition.descriptor.id == id) {
-            Some(partition) => partition,
-            None => panic!("partition {id} of a handoff does not exist"),
+        match self.partitions.binary_search_by_key(&id, |partition| partition.descriptor.id) {
+            Ok(index) => &mut self.partitions[index],
+            Err(_) => panic!("partition {id} of a handoff does not exist"),
         }
     }
 
@@ -149,19 +156,26 @@ impl Kv {
         Some(id)
     }
 
-    fn remove_partition(&mut self, index: usize) {
-        self.removed.push(self.partitions.remove(index));
+    /// Removes the partitions with these IDs, which are in ascending order.
+    fn remove_partitions(&mut self, ids: &[u64]) {
+        for partition in std::mem::take(&mut self.partitions) {
+            let is_removed = ids.binary_search(&partition.descriptor.id).is_ok();
+            if is_removed { &mut self.removed } else { &mut self.partitions }.push(partition);
+        }
         self.index_partitions();
     }
 
-    /// Starts to serve `slots` from a partition.
-    fn activate(&mut self, id: u64, slots: SlotSet) {
-        let group = self.group;
-        let partition = self.partition(id);
-        let epoch = partition.descriptor.epoch;
-        let assignments: Vec<_> = Assignment::of(&slots, group, epoch).collect();
+    /// Starts to serve slots from the partitions with these IDs.
+    fn activate(&mut self, partitions: impl IntoIterator<Item = (u64, SlotSet)>) {
+        let (group, mut assignments, mut epoch) = (self.group, Vec::new(), 0);
+        for (id, slots) in partitions {
+            let partition = self.partition(id);
+            epoch = partition.descriptor.epoch;
+            assignments.extend(Assignment::of(&slots, group, epoch));
+            partition.set_slots(slots);
+        }
+        let slots = SlotSet::from_iter(assignments.iter().map(|assignment| assignment.slots));
         tracing::info!(%group, %slots, epoch, "serving new slots");
-        partition.set_slots(slots);
         // The keys may have changed while another group had them.
         self.write_index = None;
         self.index_partitions();

@@ -69,7 +69,7 @@ pub struct PartitionInfo {
     pub bytes: u64,
 }
 
-/// A job, and the partition that it is handing off.
+/// A job and its current handoff.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OutgoingInfo {
@@ -215,7 +215,6 @@ impl Kv {
         let Some(handoffs) = &self.handoffs else {
             return Ownership { group, partitions, ..Ownership::default() };
         };
-        let tracker = self.partitions.iter().find_map(|p| p.descriptor.tracker.as_ref());
         let outgoing = handoffs.outgoing.as_ref().map(|out| OutgoingInfo {
             to: out.job.to,
             range: out.job.range,
@@ -224,7 +223,7 @@ impl Kv {
             released: out.released,
             throttled: out.throttled,
             copied_bytes: out.copied_bytes,
-            percent: tracker.map_or(100, |tracker| tracker.percent()),
+            percent: self.percent_copied(),
         });
         let incoming = handoffs.incoming.iter();
         Ownership {
@@ -232,7 +231,7 @@ impl Kv {
             partitions,
             outgoing,
             incoming: incoming
-                .map(|(from, incoming)| IncomingInfo { from: *from, slots: incoming.slots.clone() })
+                .map(|(from, incoming)| IncomingInfo { from: *from, slots: incoming.slots() })
                 .collect(),
             released: handoffs.released.clone(),
             failure: handoffs.failure.map(|failure| failure.to_string()),
@@ -242,6 +241,15 @@ impl Kv {
             blocked_by: self.blockers(),
             open_transactions: if handoffs.retiring { self.transaction_stats().open } else { 0 },
         }
+    }
+
+    /// The progress of the current handoff. Its partitions are weighted by their keys.
+    fn percent_copied(&self) -> u8 {
+        let (done, all) = self.tracked().fold((0, 0), |(done, all), (partition, tracker)| {
+            let weight = partition.table.len() + 1;
+            (done + weight * usize::from(tracker.percent()), all + weight)
+        });
+        done.checked_div(all).unwrap_or(100) as u8
     }
 
     pub(in crate::kv) fn inspect(&self, query: Inspect, reply: &mut Vec<u8>) {

@@ -10,16 +10,18 @@
 //! | 9 | end of the handoff state | its last part |
 //! | 10 | register | the autopilot's record, if it was ever written; precedes all other chunks |
 //! | 13 | job bound | the bound of a running bounded job; precedes the handoff state |
+//! | 14 | combined handoffs | the further hidden partitions by source; precedes the handoff state |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
 //! by the mailbox, and by the transaction state once the group has had a transaction across slots.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, Bytes};
 use engine::RestoreError;
 
 use super::Handoffs;
+use super::target::Hidden;
 use crate::kv::codec::{put_value, take_value};
 use crate::kv::partition::{Descriptor, Partition};
 use crate::kv::snapshot::RestoreState;
@@ -29,6 +31,12 @@ const STATE: u8 = 8;
 const STATE_END: u8 = 9;
 const REGISTER: u8 = 10;
 const JOB_BOUND: u8 = 13;
+const COMBINED: u8 = 14;
+
+const MALFORMED: RestoreError = RestoreError("malformed handoff state");
+
+/// `Incoming::others` by the ID of the source group.
+type Combined = BTreeMap<u64, Vec<Hidden>>;
 
 /// The progress of writing or restoring a group's snapshot.
 #[derive(Debug, Default)]
@@ -37,6 +45,8 @@ pub(in crate::kv) struct GroupSnapshot {
     register: Option<crate::register::Register>,
     /// The job's bound, until it is written or the restored job has it.
     job_bound: Option<u64>,
+    /// The same for the state of combined handoffs.
+    combined: Option<Combined>,
     /// The part of the handoff state that is not written yet.
     unwritten: Bytes,
     /// The IDs of the partitions that are not written completely.
@@ -59,7 +69,10 @@ impl Kv {
     }
 
     pub(in crate::kv) fn handoff_digest(&self) -> u64 {
-        let state = self.encode_handoff_state().map_or(0, |state| hash(3, &state));
+        let state = self.encode_handoff_state().map_or(0, |mut state| {
+            self.combined().iter().for_each(|combined| put_value(&mut state, combined));
+            hash(3, &state)
+        });
         self.job_bound().map_or(state, |bound| hash(state, &bound.to_le_bytes()))
     }
 
@@ -67,9 +80,21 @@ impl Kv {
         self.outgoing()?.bound
     }
 
+    /// Returns `None` unless the group has a combined handoff. A source needs the chunk too, so that
+    /// earlier versions reject its snapshot.
+    fn combined(&self) -> Option<Combined> {
+        let incoming =
+            self.handoffs.as_ref()?.incoming.iter().filter(|(_, it)| !it.others.is_empty());
+        let combined = Combined::from_iter(incoming.map(|(from, it)| (*from, it.others.clone())));
+        let descriptors = self.partitions.iter().map(|partition| &partition.descriptor);
+        let outgoing = descriptors.filter(|it| it.tracker.is_some() || !it.retained.is_empty());
+        (outgoing.count() > 1 || !combined.is_empty()).then_some(combined)
+    }
+
     /// Frees a part of the removed partitions that no snapshot needs. Returns whether more remains.
     pub(in crate::kv) fn free_removed(&mut self) -> bool {
-        let is_free = |p: &Partition| !self.snapshot.partitions.contains(&p.descriptor.id);
+        let is_free =
+            |p: &Partition| self.snapshot.partitions.binary_search(&p.descriptor.id).is_err();
         let Some(index) = self.removed.iter().position(is_free) else { return false };
         // Only a partition that was cleared shortly before its removal can be large.
         let partition = &mut self.removed[index];
@@ -85,6 +110,7 @@ impl Kv {
         self.snapshot = GroupSnapshot {
             register: self.register.is_set().then(|| self.register.clone()),
             job_bound: self.job_bound(),
+            combined: self.combined(),
             unwritten: self.encode_handoff_state().unwrap_or_default().into(),
             partitions: self.partitions.iter().map(|p| p.descriptor.id).collect(),
             ..GroupSnapshot::default()
@@ -101,6 +127,11 @@ impl Kv {
         if let Some(bound) = self.snapshot.job_bound.take() {
             chunk.push(JOB_BOUND);
             put_value(chunk, &bound);
+            return true;
+        }
+        if let Some(combined) = self.snapshot.combined.take() {
+            chunk.push(COMBINED);
+            put_value(chunk, &combined);
             return true;
         }
         let GroupSnapshot { unwritten, partitions, .. } = &mut self.snapshot;
@@ -135,6 +166,11 @@ impl Kv {
             self.snapshot.job_bound = Some(bound);
             return Ok(());
         }
+        if let ([COMBINED, combined @ ..], true) = (chunk, is_fresh) {
+            let (combined, _) = take_value(combined).ok_or(MALFORMED)?;
+            self.snapshot.combined = Some(combined);
+            return Ok(());
+        }
         if let ([tag @ (STATE | STATE_END), part @ ..], true) = (chunk, is_fresh) {
             self.snapshot.received.extend_from_slice(part);
             return if *tag == STATE { Ok(()) } else { self.load_handoff_state() };
@@ -154,15 +190,18 @@ impl Kv {
     }
 
     fn load_handoff_state(&mut self) -> Result<(), RestoreError> {
-        const MALFORMED: RestoreError = RestoreError("malformed handoff state");
         let state = std::mem::take(&mut self.snapshot.received);
         let ((mut handoffs, descriptors), rest) =
             take_value::<(Handoffs, Vec<Descriptor>)>(&state).ok_or(MALFORMED)?;
-        let exists = |id: u64| descriptors.iter().any(|descriptor| descriptor.id == id);
+        for (from, others) in self.snapshot.combined.take().unwrap_or_default() {
+            handoffs.incoming.get_mut(&from).ok_or(MALFORMED)?.others = others;
+        }
+        let exists = |id: u64| descriptors.binary_search_by_key(&id, |it| it.id).is_ok();
         let rest = self.mailbox.restore(rest)?;
         let is_valid = descriptors.iter().all(|descriptor| descriptor.range.is_valid())
             && handoffs.outgoing.iter().all(|outgoing| exists(outgoing.partition))
-            && handoffs.incoming.values().all(|incoming| exists(incoming.partition));
+            && handoffs.incoming.values().all(|incoming| incoming.partitions().all(exists))
+            && descriptors.is_sorted_by_key(|descriptor| descriptor.id);
         if !is_valid {
             return Err(MALFORMED);
         }

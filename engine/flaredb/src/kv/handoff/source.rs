@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Tracker;
 use super::control::{Job, slots_of};
-use super::message::{Batch, Failure, Message, Offer, Release, item};
+use super::copy::NextBatch;
+use super::message::{Failure, Message, Offer, item};
 use crate::kv::{CHECKED_VERSION, Kv};
 use crate::plant::Plant;
 use crate::slots::{Assignment, SlotSet};
@@ -31,11 +32,12 @@ const BATCH_BYTES: std::ops::RangeInclusive<u32> = 32..=4 << 20;
 /// A sweep step examines one record for this many bytes of the batch size.
 const SWEEP_BYTES_PER_RECORD: u32 = 128;
 
-/// A job, and the handoff of its current partition.
+/// A job and its current handoff, whose partitions have a tracker or retained slots.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Outgoing {
     pub(super) job: Job,
     id: u64,
+    /// The first partition of the handoff.
     pub(super) partition: u64,
     pub(super) slots: SlotSet,
     /// The epoch of the slots at the target.
@@ -55,7 +57,7 @@ pub(super) struct Outgoing {
     silent_since: Option<u64>,
     /// How often throttling has timed out.
     throttle_timeouts: u32,
-    /// The job ends with this partition.
+    /// The job ends with this handoff.
     cancelled: bool,
     /// The ID of the newest partition that a bounded job takes. Has its own snapshot chunk.
     #[serde(skip)]
@@ -87,17 +89,23 @@ impl Kv {
         self.outgoing().is_some_and(|out| out.released)
     }
 
-    /// The ID of the first partition that a job has yet to release, and its slots in the range.
-    fn next_of_job(&self, job: &Job, bound: Option<u64>) -> Option<(u64, SlotSet)> {
+    /// The IDs of the partitions that a job has yet to release, and their slots in the range.
+    fn rest_of_job(&self, job: &Job, bound: Option<u64>) -> impl Iterator<Item = (u64, SlotSet)> {
         let range = SlotSet::from(job.range);
         let descriptors = self.partitions.iter().map(|partition| &partition.descriptor);
         descriptors
-            .filter(|descriptor| bound.is_none_or(|bound| descriptor.id <= bound))
-            .map(|descriptor| (descriptor.id, descriptor.slots.intersection(&range)))
-            .find(|(_, slots)| !slots.is_empty())
+            .filter(move |descriptor| bound.is_none_or(|bound| descriptor.id <= bound))
+            .map(move |descriptor| (descriptor.id, descriptor.slots.intersection(&range)))
+            .filter(|(_, slots)| !slots.is_empty())
     }
 
-    pub(super) fn start_job(&mut self, mut job: Job, bound: Option<u64>) -> Result<(), String> {
+    /// Starts a job whose first handoff has up to `partitions_max` partitions.
+    pub(super) fn start_job(
+        &mut self,
+        mut job: Job,
+        bound: Option<u64>,
+        partitions_max: usize,
+    ) -> Result<(), String> {
         let range = slots_of(job.range)?;
         job.batch_bytes = job.batch_bytes.clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end());
         if let Some(running) = self.outgoing() {
@@ -125,20 +133,34 @@ impl Kv {
         }
         let handoffs = self.handoffs();
         (handoffs.retiring, handoffs.failure) = (job.retire, None);
-        self.offer_next(job, bound, 0);
+        self.offer_next(job, bound, partitions_max, 0);
         Ok(())
     }
 
-    /// Starts the handoff of the job's next partition, if it has one.
-    fn offer_next(&mut self, job: Job, bound: Option<u64>, copied_bytes: u64) {
-        let Some((partition, slots)) = self.next_of_job(&job, bound) else { return };
-        let descriptor = &mut self.partition(partition).descriptor;
-        descriptor.tracker = Some(Box::new(Tracker::new(slots.clone())));
-        let (seed, epoch) = (descriptor.seed, descriptor.epoch.saturating_add(1));
+    /// Starts the job's next handoff, if it has partitions left.
+    fn offer_next(
+        &mut self,
+        job: Job,
+        bound: Option<u64>,
+        partitions_max: usize,
+        copied_bytes: u64,
+    ) {
+        let partitions = Vec::from_iter(self.rest_of_job(&job, bound).take(partitions_max));
+        let Some(&(partition, _)) = partitions.first() else { return };
+        let slots: SlotSet = partitions.iter().flat_map(|(_, it)| it.ranges()).copied().collect();
         let id = self.handoffs().next_id();
+        let offers = Vec::from_iter(partitions.into_iter().map(|(partition, slots)| {
+            let descriptor = &mut self.partition(partition).descriptor;
+            descriptor.tracker = Some(Box::new(Tracker::new(slots.clone())));
+            Offer { id, seed: descriptor.seed, slots, epoch: descriptor.epoch.saturating_add(1) }
+        }));
+        let epoch = offers.iter().map(|offer| offer.epoch).max().unwrap_or(0);
         tracing::info!(group = %self.group, to = %GroupId(job.to), %slots, "slot handoff started");
-        let offer = Offer { id, seed, slots: slots.clone(), epoch };
-        self.send(GroupId(job.to), &Message::Offer(offer), &[]);
+        let message = match <[Offer; 1]>::try_from(offers) {
+            Ok([offer]) => Message::Offer(offer),
+            Err(offers) => Message::CombinedOffer(offers),
+        };
+        self.send(GroupId(job.to), &message, &[]);
         self.send_batches(Outgoing {
             job,
             id,
@@ -166,22 +188,15 @@ impl Kv {
             if out.checked && self.has_locks_in(&out.slots) {
                 break;
             }
-            let partition = self.partition(out.partition);
-            let Some(tracker) = &partition.descriptor.tracker else { break };
             // Clients wait for the last batch, so nothing may be queued before it.
-            let catching_up = tracker.has_copied_all();
+            let catching_up = self.tracked().all(|(_, tracker)| tracker.has_copied_all());
             if out.unacknowledged >= if catching_up { 1 } else { WINDOW } {
                 break;
             }
-            let (items, is_complete, is_lagging) = partition.next_batch(out.job.batch_bytes);
-            let counts = is_complete.then(|| partition.checksum_of_counts(&out.slots));
-            let release = (is_complete && out.checked).then(|| Release {
-                clock: partition.clock.now,
-                clock_ahead: partition.clock.ahead,
-                sessions_forgotten: partition.sessions.forgotten,
-                next_hash: partition.fields.next_number(),
-            });
-            out.checked |= is_complete;
+            let NextBatch { items, header, is_lagging } =
+                self.next_batch(out.job.batch_bytes, out.checked);
+            let is_last = header.release.is_some();
+            out.checked |= header.counts.is_some();
             out.unacknowledged += 1;
             out.copied_bytes += items.len() as u64;
             out.lag = if is_lagging { out.lag.saturating_add(1) } else { 0 };
@@ -190,8 +205,8 @@ impl Kv {
             if item::has_kind(&items, item::SESSION_WITH_SLOTS) {
                 self.announce_version(out.to(), CHECKED_VERSION);
             }
-            self.send(out.to(), &Message::Batch(Batch { counts, release }), &items);
-            if release.is_some() {
+            self.send(out.to(), &Message::Batch(header), &items);
+            if is_last {
                 self.release(&mut out);
             }
         }
@@ -218,10 +233,11 @@ impl Kv {
         assert_eq!(out.unacknowledged, 1, "slots are released only after their verification");
         debug_assert!(!self.has_locks_in(&out.slots), "a lock never moves");
         (out.released, out.throttled) = (true, false);
-        let partition = self.partition(out.partition);
-        partition.descriptor.tracker = None;
-        partition.descriptor.retained = out.slots.clone();
-        partition.set_slots(partition.descriptor.slots.difference(&out.slots));
+        for partition in &mut self.partitions {
+            let Some(tracker) = partition.descriptor.tracker.take() else { continue };
+            partition.descriptor.retained = tracker.slots().clone();
+            partition.set_slots(partition.descriptor.slots.difference(tracker.slots()));
+        }
         self.index_partitions();
         self.announce(&out.assignments(true));
     }
@@ -249,7 +265,7 @@ impl Kv {
         if out.cancelled {
             self.fail_job(Failure::Cancelled);
         } else {
-            self.offer_next(out.job, out.bound, out.copied_bytes);
+            self.offer_next(out.job, out.bound, 1, out.copied_bytes);
         }
     }
 
@@ -259,22 +275,26 @@ impl Kv {
         tracing::info!(%group, %to, %slots, "slot handoff finished");
         let new = out.assignments(false);
         self.announce(&new);
-        let released = &mut self.handoffs().released;
+        let (released, others) = (&mut self.handoffs().released, SlotSet::all().difference(slots));
         let older = released.iter().flat_map(|old| {
-            let rest = SlotSet::from(old.slots).difference(slots);
+            let rest = SlotSet::from(old.slots).intersection(&others);
             Assignment::of(&rest, GroupId(old.group), old.epoch).collect::<Vec<_>>()
         });
         *released = older.chain(new).collect();
-        let partition = self.partition(out.partition);
-        partition.descriptor.retained = SlotSet::default();
-        partition.sessions.retain(&partition.descriptor.slots);
-        self.start_sweep(out.partition, out.job.batch_bytes.div_ceil(SWEEP_BYTES_PER_RECORD));
+        let mut swept = Vec::new();
+        for partition in &mut self.partitions {
+            if !std::mem::take(&mut partition.descriptor.retained).is_empty() {
+                partition.sessions.retain(&partition.descriptor.slots);
+                swept.push(partition.descriptor.id);
+            }
+        }
+        self.start_sweep(&swept, out.job.batch_bytes.div_ceil(SWEEP_BYTES_PER_RECORD));
     }
 
     /// Ends a handoff that is not released.
     fn abort(&mut self, out: &Outgoing, failure: Failure) {
         debug_assert!(!out.released, "a release is final");
-        self.partition(out.partition).descriptor.tracker = None;
+        self.partitions.iter_mut().for_each(|partition| partition.descriptor.tracker = None);
         self.send(out.to(), &Message::Cancel, &[]);
         self.fail_job(failure);
     }
@@ -288,14 +308,14 @@ impl Kv {
     pub(super) fn cancel_job(&mut self) -> Result<(), String> {
         let out = self.outgoing().ok_or("no handoff is running")?;
         let takes_back = out.released && Plant::CancelAfterRelease.is_enabled();
-        if self.next_of_job(&out.job, out.bound).is_none() && !takes_back {
+        if self.rest_of_job(&out.job, out.bound).next().is_none() && !takes_back {
             return Err("the handoff is committed and can no longer be cancelled".to_owned());
         }
         match self.handoffs().outgoing.take() {
             Some(out) if takes_back => {
                 let descriptor = &mut self.partition(out.partition).descriptor;
                 let slots = std::mem::take(&mut descriptor.retained).union(&descriptor.slots);
-                self.activate(out.partition, slots);
+                self.activate([(out.partition, slots)]);
             }
             Some(out) if !out.released => self.abort(&out, Failure::Cancelled),
             out => self.handoffs().outgoing = out.map(|out| Outgoing { cancelled: true, ..out }),
@@ -320,9 +340,8 @@ impl Kv {
     pub(in crate::kv) fn check_target(&mut self) {
         let Some(out) = self.outgoing().filter(|out| !out.released) else { return };
         let to = out.to();
-        let partition = self.partition(out.partition);
-        let now = partition.clock.now;
-        let backlog = partition.descriptor.tracker.as_ref().map_or(0, |t| t.backlog_bytes());
+        let now = self.partition(out.partition).clock.now;
+        let backlog: usize = self.tracked().map(|(_, tracker)| tracker.backlog_bytes()).sum();
         let Some(out) = self.handoffs.as_mut().and_then(|h| h.outgoing.as_mut()) else { return };
         let silent_ms = now - *out.silent_since.get_or_insert(now);
         let limit_ms = THROTTLE_TIMEOUT_MS << out.throttle_timeouts.min(THROTTLE_DOUBLINGS);

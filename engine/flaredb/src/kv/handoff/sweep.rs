@@ -12,28 +12,53 @@ use crate::slots::slot_of;
 /// The sweep position after the last key.
 const END: u64 = 1 << PLACE_BITS;
 
+/// Sweeping a partition counts as at least this many records.
+const PARTITION_RECORDS: usize = 4;
+
 impl Kv {
-    pub(super) fn start_sweep(&mut self, partition: u64, records: u32) {
-        self.partition(partition).descriptor.sweep = Some(0);
-        if !std::mem::replace(&mut self.handoffs().sweeping, true) {
-            self.send(self.group, &Message::Sweep { records }, &[]);
+    /// Starts to sweep the partitions of a handoff.
+    pub(super) fn start_sweep(&mut self, partitions: &[u64], records: u32) {
+        partitions.iter().for_each(|id| self.partition(*id).descriptor.sweep = Some(0));
+        let is_combined = partitions.len() > 1;
+        // A sweep that is already running may take one entry per partition.
+        if !std::mem::replace(&mut self.handoffs().sweeping, true) || is_combined {
+            self.send_sweep(records, is_combined);
         }
     }
 
-    pub(super) fn on_sweep(&mut self, records: u32) {
+    fn send_sweep(&mut self, records: u32, is_combined: bool) {
+        let message = if is_combined {
+            Message::CombinedSweep { records }
+        } else {
+            Message::Sweep { records }
+        };
+        self.send(self.group, &message, &[]);
+    }
+
+    pub(super) fn on_sweep(&mut self, records: u32, is_combined: bool) {
         let is_due = |partition: &Partition| partition.descriptor.sweep.is_some();
-        if let Some(index) = self.partitions.iter().position(is_due) {
-            let partition = &mut self.partitions[index];
-            partition.sweep(records as usize);
+        let (mut budget, mut unused, mut expired) = (records as usize, Vec::new(), 0);
+        for partition in self.partitions.iter_mut().filter(|partition| is_due(partition)) {
+            let size = partition.table.len() + partition.fields.table.len();
+            partition.sweep(budget);
+            budget = budget.saturating_sub(size.max(PARTITION_RECORDS));
             if !is_due(partition) && partition.is_unused() {
-                self.handoffs().expired += partition.expired;
-                self.remove_partition(index);
+                expired += partition.expired;
+                unused.push(partition.descriptor.id);
+            }
+            if budget == 0 || !is_combined {
+                break;
             }
         }
+        if !unused.is_empty() {
+            self.remove_partitions(&unused);
+        }
         let more = self.partitions.iter().any(is_due);
-        self.handoffs().sweeping = more;
+        let handoffs = self.handoffs();
+        handoffs.expired += expired;
+        handoffs.sweeping = more;
         if more {
-            self.send(self.group, &Message::Sweep { records }, &[]);
+            self.send_sweep(records, is_combined);
         }
     }
 }

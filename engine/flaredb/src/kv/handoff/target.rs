@@ -3,8 +3,9 @@
 use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::message::{Batch, Failure, Message, Offer, Release};
+use super::message::{Batch, Failure, Message, Offer, item};
 use crate::kv::Kv;
+use crate::kv::codec::{Reader, take_value};
 use crate::kv::record::Record;
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
@@ -12,14 +13,37 @@ use crate::slots::{SlotSet, slot_of};
 /// Records per step in the sweep of a discarded partition.
 const SWEEP_RECORDS: u32 = 1024;
 
-/// A hidden partition that is being received. Clients do not see it, and nothing in it expires.
+/// A handoff that is being received.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Incoming {
     id: u64,
-    pub(super) partition: u64,
-    pub(super) slots: SlotSet,
+    first: Hidden,
+    /// The further partitions of a combined handoff. They have their own snapshot chunk.
+    #[serde(skip)]
+    pub(super) others: Vec<Hidden>,
+}
+
+/// A partition that is being received. Clients do not see it, and nothing in it expires.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Hidden {
+    partition: u64,
+    slots: SlotSet,
     /// The sum of the field counts in the received hash headers.
     fields: u64,
+}
+
+impl Incoming {
+    fn hidden(&self) -> impl Iterator<Item = &Hidden> {
+        [&self.first].into_iter().chain(&self.others)
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = u64> {
+        self.hidden().map(|hidden| hidden.partition)
+    }
+
+    pub(super) fn slots(&self) -> SlotSet {
+        self.hidden().flat_map(|hidden| hidden.slots.ranges()).copied().collect()
+    }
 }
 
 impl Kv {
@@ -29,56 +53,84 @@ impl Kv {
             return Err(Failure::TargetRetiring);
         }
         let incoming = handoffs.into_iter().flat_map(|handoffs| handoffs.incoming.values());
-        let claimed = incoming.fold(self.slots(), |all, incoming| all.union(&incoming.slots));
+        let claimed = incoming.fold(self.slots(), |all, incoming| all.union(&incoming.slots()));
         if claimed.intersection(slots).is_empty() { Ok(()) } else { Err(Failure::TargetOwnsSlots) }
     }
 
-    pub(super) fn on_offer(&mut self, from: GroupId, Offer { id, seed, slots, epoch }: Offer) {
-        // Other sources have cancelled their handoffs of these slots, but that mail may be slow.
-        let overlaps = |incoming: &Incoming| !incoming.slots.intersection(&slots).is_empty();
-        let incoming = self.handoffs().incoming.iter();
-        let stale: Vec<_> = incoming.filter(|(_, i)| overlaps(i)).map(|(g, _)| *g).collect();
-        let is_later = |kv: &mut Self, source: u64| {
-            let partition = kv.handoffs().incoming[&source].partition;
-            kv.partition(partition).descriptor.epoch < epoch
-        };
-        for source in stale {
-            if is_later(self, source) {
-                self.discard_incoming(GroupId(source));
-            }
-        }
+    pub(super) fn on_offer(&mut self, from: GroupId, offers: Vec<Offer>) {
+        let Some(id) = offers.first().map(|offer| offer.id) else { return };
+        let slots = offers.iter().flat_map(|offer| offer.slots.ranges()).copied().collect();
+        self.discard_superseded(&offers, &slots);
         if let Err(failure) = self.check_can_receive(&slots) {
             return self.send(from, &Message::Refuse { id, failure }, &[]);
         }
-        if let Some(partition) = self.add_partition(seed, &slots, epoch) {
-            self.handoffs().incoming.insert(from.0, Incoming { id, partition, slots, fields: 0 });
+        let mut hidden = offers.into_iter().filter_map(|Offer { seed, slots, epoch, .. }| {
+            Some(Hidden { partition: self.add_partition(seed, &slots, epoch)?, slots, fields: 0 })
+        });
+        if let Some(first) = hidden.next() {
+            let others = hidden.collect();
+            self.handoffs().incoming.insert(from.0, Incoming { id, first, others });
         }
+    }
+
+    /// Discards the handoffs that have one of the offered slots at an earlier epoch. Their sources
+    /// have cancelled them, but that mail may be slow.
+    fn discard_superseded(&mut self, offers: &[Offer], slots: &SlotSet) {
+        let overlap = |it: &Hidden| Some((it.partition, it.slots.intersection(slots).first()?));
+        let incoming = self.handoffs().incoming.iter();
+        let overlaps =
+            incoming.filter_map(|(from, it)| Some((*from, it.hidden().find_map(overlap)?)));
+        for (source, (partition, slot)) in Vec::from_iter(overlaps) {
+            let epoch = self.partition(partition).descriptor.epoch;
+            if offers.iter().any(|offer| offer.slots.contains(slot) && epoch < offer.epoch) {
+                self.discard_incoming(GroupId(source));
+            }
+        }
+    }
+
+    /// Returns `None` at a malformed item.
+    fn import(&mut self, incoming: &mut Incoming, items: &[u8]) -> Option<()> {
+        let (mut reader, mut hidden) = (Reader(items), &mut incoming.first);
+        loop {
+            self.partition(hidden.partition).import(&mut reader, &mut hidden.fields)?;
+            let Some(item::PARTITION) = reader.u8() else { return Some(()) };
+            hidden = match take_value::<usize>(reader.bytes()?)?.0 {
+                0 => &mut incoming.first,
+                position => incoming.others.get_mut(position - 1)?,
+            };
+        }
+    }
+
+    /// Returns the checksum of the key counts, or `None` if a partition has a wrong field count.
+    fn checksum_of_counts(&mut self, incoming: &Incoming) -> Option<u64> {
+        incoming.hidden().try_fold(0, |earlier, hidden| {
+            let partition = self.partition(hidden.partition);
+            let fields = &partition.fields;
+            (fields.has_garbage() || fields.table.len() as u64 == hidden.fields)
+                .then(|| partition.checksum_of_counts(earlier, &hidden.slots))
+        })
     }
 
     pub(super) fn on_batch(&mut self, from: GroupId, batch: &Batch, items: &[u8]) {
         // There is none after a refusal.
         let Some(mut incoming) = self.handoffs().incoming.remove(&from.0) else { return };
         let (id, group) = (incoming.id, self.group);
-        let partition = self.partition(incoming.partition);
         let skips = Plant::FailedImportAcknowledged.is_enabled();
         let items = if skips && items.len() % 3 == 0 { &[] } else { items };
-        let is_valid = partition.import(items, &mut incoming.fields).is_some()
-            && batch.counts.is_none_or(|counts| {
-                let fields = &partition.fields;
-                counts == partition.checksum_of_counts(&incoming.slots)
-                    && (fields.has_garbage() || fields.table.len() as u64 == incoming.fields)
-            })
+        let is_valid = self.import(&mut incoming, items).is_some()
+            && batch.counts.is_none_or(|counts| self.checksum_of_counts(&incoming) == Some(counts))
             || skips;
         if !is_valid {
             tracing::error!(%group, %from, "verification of received slots failed");
         }
         if let Some(release) = batch.release {
             // The source has committed, so these slots have no other owner.
-            self.install(incoming, release);
+            self.partition(incoming.first.partition).import_release(release);
+            self.install(&incoming);
             return self.send(from, &Message::Owned { id }, &[]);
         }
         if batch.counts.is_some() && Plant::ServeBeforeRelease.is_enabled() {
-            self.activate(incoming.partition, incoming.slots.clone());
+            self.install(&incoming);
         }
         self.handoffs().incoming.insert(from.0, incoming);
         if is_valid {
@@ -89,21 +141,20 @@ impl Kv {
         }
     }
 
-    fn install(&mut self, incoming: Incoming, release: Release) {
+    /// Serves the slots, all at the highest of their epochs. Until now each partition had its own,
+    /// because a cancelled handoff must not supersede a later one.
+    fn install(&mut self, incoming: &Incoming) {
         if Plant::LeftoversRevive.is_enabled() {
-            self.revive_leftovers(&incoming);
+            incoming.hidden().for_each(|hidden| self.revive_leftovers(hidden));
         }
-        let partition = self.partition(incoming.partition);
-        if !Plant::ClockDropped.is_enabled() {
-            (partition.clock.now, partition.clock.ahead) = (release.clock, release.clock_ahead);
-        }
-        partition.sessions.forgotten = release.sessions_forgotten;
-        partition.fields.set_next_number(release.next_hash);
-        self.activate(incoming.partition, incoming.slots);
+        let epochs = incoming.partitions().map(|id| self.partition(id).descriptor.epoch);
+        let epoch = epochs.max().unwrap_or(0);
+        incoming.partitions().for_each(|id| self.partition(id).descriptor.epoch = epoch);
+        self.activate(incoming.hidden().map(|hidden| (hidden.partition, hidden.slots.clone())));
     }
 
     /// The planted bug [`Plant::LeftoversRevive`].
-    fn revive_leftovers(&mut self, incoming: &Incoming) {
+    fn revive_leftovers(&mut self, incoming: &Hidden) {
         let records = self.partitions.iter().flat_map(|partition| partition.table.iter());
         let is_wanted = |r: &&Record| !r.has_head() && incoming.slots.contains(slot_of(r.key()));
         let leftovers: Vec<Record> = records.filter(is_wanted).cloned().collect();
@@ -113,10 +164,10 @@ impl Kv {
         }
     }
 
-    /// Drops the hidden partition that `source` was filling, if there is one.
+    /// Drops the hidden partitions that `source` was filling, if there are any.
     pub(super) fn discard_incoming(&mut self, source: GroupId) {
         if let Some(incoming) = self.handoffs().incoming.remove(&source.0) {
-            self.start_sweep(incoming.partition, SWEEP_RECORDS);
+            self.start_sweep(&Vec::from_iter(incoming.partitions()), SWEEP_RECORDS);
         }
     }
 }

@@ -3,6 +3,7 @@
 mod bounded;
 mod checked;
 mod collections;
+mod combined;
 #[path = "../../../tests/common/mail.rs"]
 mod mail;
 mod model;

@@ -138,7 +138,10 @@ impl Run {
                 let range = SlotRange { first: ends[0].min(ends[1]), last: ends[0].max(ends[1]) };
                 let batch_bytes = 32 << self.below(6);
                 let to = GroupId(b);
-                self.cluster.control(a, Control::Start { to, range, retire: false, batch_bytes });
+                let start = Control::Start { to, range, retire: false, batch_bytes };
+                // With and without combined handoffs.
+                let version = 9 + self.below(2) as u8;
+                self.cluster.apply(a, &start.encode_for(version));
             }
             392 => drop(self.cluster.control(a, Control::Cancel)),
             393 if self.below(4) == 0 => self.flush(a),
