@@ -15,7 +15,7 @@ use support::client::{ClusterClient, Fate};
 use support::cluster::{Cluster, fresh_folder};
 use support::disks::Disk;
 use support::node::{info, info_number, wait_for};
-use support::resp::{Connection, Reply, command};
+use support::resp::{Connection, Reply, command, slot};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -258,8 +258,9 @@ fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     let cluster = started_on(&disk, 3, "one-full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let led: Vec<_> = (0..4).map(|number| key_led_by(&cluster, 3, number)).collect();
-    // Chosen before leaders move: group 6 must stay small, or its snapshot would not fit on node 3.
-    let others: Vec<_> = (0..100).map(|number| key_led_by(&cluster, 1, number)).collect();
+    // Group 6 stays on node 3, so it must stay small. These keys are in groups 1 to 4.
+    let keys = (0..).map(|number| format!("large-{number}"));
+    let others: Vec<_> = keys.filter(|key| slot(key) < 10_000).take(100).collect();
     disk.fill();
     // These take what room the log of node 3 had left.
     let value = "v".repeat(100_000);
