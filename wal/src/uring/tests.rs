@@ -109,10 +109,12 @@ fn a_log_that_is_left_alone_gives_memory_back() {
     assert!(many > 2, "{many}");
     wal.submit(now, &mut ring.submission());
     // An idle caller submits only after completions and deadlines.
-    while let Some(due) = wal.next_deadline().filter(|due| *due <= now + super::grow::REST_AFTER) {
+    let end = now + BEACON_AFTER + grow::REST_AFTER;
+    while let Some(due) = wal.next_deadline().filter(|due| *due <= end) {
         wal.submit(due, &mut ring.submission());
         while wal.in_flight() > 0 {
             reap(&mut wal, &mut ring, |result| result);
+            wal.submit(due, &mut ring.submission());
         }
     }
     assert_eq!(slabs(&wal), 1);
