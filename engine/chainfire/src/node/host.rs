@@ -37,7 +37,8 @@ use super::options::NodeOptions;
 use super::pending_proposals::Responder;
 use super::pending_reads::ReadFn;
 use super::recovery::{Recovered, recover};
-use super::replica::{Batch, Replica, ReplicaIo, fail_stopped};
+use super::replica::{Replica, fail_stopped};
+use super::replica_io::{Batch, ReplicaIo};
 use super::rpc::{Proposal, Rpc};
 use super::snapshots::{
     SNAPSHOT_POLL_INTERVAL, SnapshotEvent, SnapshotFile, SnapshotJob, SnapshotSchedule, Snapshots,

@@ -15,7 +15,8 @@ use raft_core::{
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::error::ReadError;
-use super::replica::{Replica, ReplicaIo};
+use super::replica::Replica;
+use super::replica_io::ReplicaIo;
 use super::state_machine::StateMachine;
 
 /// A predecessor that no log is as up to date as, so the core neither votes nor campaigns.

@@ -6,7 +6,8 @@ use raft_core::{PeerState, ProposeError, ReadId, Role, Storage};
 
 use super::error::ChangeRefusal;
 use super::quorum_check::QuorumCheck;
-use super::replica::{ReadOrigin, Replica, ReplicaIo};
+use super::replica::{ReadOrigin, Replica};
+use super::replica_io::ReplicaIo;
 use super::rpc::{Proposal, Rejection, Rpc};
 use super::state_machine::StateMachine;
 

@@ -15,7 +15,7 @@ use tokio::io::unix::AsyncFd;
 use wal::uring::DriverError;
 use wal::{AppendError, Mark, OpenError, Recovered, Wal, WalConfig, WalError, blocking, uring};
 
-use super::replica::Batch;
+use super::replica_io::Batch;
 
 /// Maximum bytes per WAL append, further capped at half a segment so that it fits in any. Larger
 /// batches are split, which is safe because any prefix is a valid log.

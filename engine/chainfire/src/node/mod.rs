@@ -19,6 +19,7 @@ mod pending_reads;
 mod quorum_check;
 mod recovery;
 mod replica;
+mod replica_io;
 mod rpc;
 mod salvage;
 #[cfg(test)]

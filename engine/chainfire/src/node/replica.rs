@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft_core::{
-    Applied, Entry, EntryKind, Event, HardState, Index, InstallSnapshot, LogId, Message, NodeId,
-    RaftCore, ReadId, ReadOutcome, Ready, Receipt, Role, SnapshotMeta, SnapshotStatus, Storage,
-    Tick, TransferError,
+    Applied, Entry, EntryKind, Event, Index, InstallSnapshot, LogId, Message, NodeId, RaftCore,
+    ReadId, ReadOutcome, Ready, Receipt, Role, SnapshotMeta, SnapshotStatus, Storage, Tick,
+    TransferError,
 };
 
 use super::error::WriteError;
@@ -19,37 +19,12 @@ use super::joining::JoiningNode;
 use super::pending_proposals::{PendingProposal, PendingProposals, Responder};
 use super::pending_reads::{PendingReads, ReadBatch, ReadFn};
 use super::quorum_check::QuorumCheck;
+use super::replica_io::{Batch, ReplicaIo};
 use super::rpc::{Proposal, Rpc};
 use super::state_machine::StateMachine;
 
 /// Limit on forwarded command bytes awaiting the leader's reply. Further proposals queue locally.
 const FORWARDED_BYTES_MAX: usize = 4 << 20;
-
-/// The I/O that a replica requests, to be performed in call order.
-pub(crate) trait ReplicaIo {
-    /// Sends an RPC, ahead of any later Raft message. It may be lost; `false` means that it was
-    /// definitely not sent.
-    fn send_rpc(&mut self, to: NodeId, rpc: &Rpc) -> bool;
-
-    /// Sends a Raft message. It may be lost.
-    fn send(&mut self, to: NodeId, message: Message);
-
-    /// Makes the batch durable, then passes its receipt to `Replica::persisted`.
-    fn persist(&mut self, batch: Batch);
-
-    /// Loads entries into memory, then calls `Replica::fetched`.
-    fn fetch(&mut self, from: Index, to: Index);
-}
-
-/// State to persist.
-#[derive(Debug)]
-pub(crate) struct Batch {
-    /// If set, the log restarts after this snapshot.
-    pub(crate) snapshot: Option<SnapshotMeta>,
-    pub(crate) hard_state: Option<HardState>,
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) receipt: Receipt,
-}
 
 /// The origin of a read index request.
 pub(super) enum ReadOrigin<M> {

@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 
 use super::error::{ReadError, WriteError};
 use super::pending_proposals::Responder;
-use super::replica::{Batch, Replica, ReplicaIo};
+use super::replica::Replica;
+use super::replica_io::{Batch, ReplicaIo};
 use super::rpc::{Proposal, Rpc};
 use super::state_machine::StateMachine;
 
