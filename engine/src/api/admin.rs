@@ -92,9 +92,7 @@ pub enum AdminError {
     #[error("cannot transfer leadership: node {0} is draining or its disk is full")]
     Unwilling(NodeId),
     /// The leadership transfer timed out, or its target declined it.
-    #[error(
-        "leadership transfer to node {0} timed out or was declined; check that it is up and caught up"
-    )]
+    #[error("leadership transfer to node {0} failed; check that it is up and caught up")]
     NotTaken(NodeId),
     /// The group, or another generation of its number, already exists.
     #[error("group already exists with other members or another generation; check its status")]

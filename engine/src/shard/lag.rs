@@ -11,6 +11,9 @@ use super::Shard;
 
 /// The pause before each offer of a lagging leader is this fraction of an election timeout.
 const OFFERS_PER_TIMEOUT: u64 = 4;
+/// The pause, in election timeouts, of a leader that lacks only its lease. It serves requests,
+/// which each offer holds up.
+const LEASE_OFFER_TIMEOUTS: u64 = 32;
 
 /// The groups that elected this node while its replica was lagging.
 #[derive(Debug, Default)]
@@ -38,13 +41,12 @@ impl<S: Storage> Shard<S> {
     /// Call it when this node has won an election.
     pub(super) fn watch_new_leader(&mut self, group: GroupId, term: Term) {
         if self.is_lagging(group) {
-            self.schedule_offer(group, term, 0);
+            self.lagging_leaders.offers.insert((self.next_offer(), group, term, 0));
         }
     }
 
-    fn schedule_offer(&mut self, group: GroupId, term: Term, earlier: usize) {
-        let pause = (self.after_timeouts(1).0 - self.now.0).div_ceil(OFFERS_PER_TIMEOUT);
-        self.lagging_leaders.offers.insert((Tick(self.now.0 + pause), group, term, earlier));
+    fn next_offer(&self) -> Tick {
+        Tick(self.now.0 + (self.after_timeouts(1).0 - self.now.0).div_ceil(OFFERS_PER_TIMEOUT))
     }
 
     /// Starts the transfers that are due.
@@ -63,14 +65,21 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replicas.get(group).filter(|r| r.leading) else { return };
         // An offer voids the lease for the rest of the term, so the group needs a new term.
         let has_lost_lease = earlier > 0 && core.config().lease_ticks > 0;
-        if replica.applied.term == term && !has_lost_lease {
+        let has_caught_up = replica.applied.term == term;
+        if has_caught_up && !has_lost_lease {
             return;
         }
         let targets = Vec::from_iter(self.successors(group));
-        if !targets.is_empty() && !self.is_transferring(group) {
+        // The balancer transfers the groups of a shard that is draining or has a full disk.
+        if !targets.is_empty() && !self.avoids_leading() && !self.is_transferring(group) {
             let target = targets[earlier % targets.len()];
             earlier += usize::from(self.raft.transfer_leader(group, target).is_ok());
         }
-        self.schedule_offer(group, term, earlier);
+        let at = if has_caught_up {
+            self.after_timeouts(LEASE_OFFER_TIMEOUTS)
+        } else {
+            self.next_offer()
+        };
+        self.lagging_leaders.offers.insert((at, group, term, earlier));
     }
 }

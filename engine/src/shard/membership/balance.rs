@@ -22,6 +22,8 @@ const TRANSFERS_MAX: u64 = 16;
 const DRAIN_TRANSFERS_MAX: u64 = 512;
 /// Ticks between rounds while draining and between load reports, and the minimum when balancing.
 const SHORT_TICKS: u64 = 5;
+/// The pause after aborted transfers starts at one interval, and doubles this many times.
+const BACKOFF_DOUBLINGS: u32 = 5;
 
 /// The load reported by a shard of a peer.
 #[derive(Clone, Copy, Debug)]
@@ -30,11 +32,18 @@ struct Load {
     led: u64,
     /// The transfers to it that have begun since its last report, and were not aborted.
     unreported: u64,
-    /// When a transfer to it was last aborted.
-    aborted_at: Option<Tick>,
+    backoff: Backoff,
     draining: bool,
     /// When the peer became available.
     since: Tick,
+}
+
+/// The pause in the transfers to a peer after some were aborted. Each attempt holds up writes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backoff {
+    aborted_at: Tick,
+    until: Tick,
+    doublings: u32,
 }
 
 /// The state of the leader balancer.
@@ -78,8 +87,10 @@ impl Balance {
         // A peer that stops draining counts as newly connected.
         let known = self.peers.get(&from).filter(|load| draining || !load.draining);
         let since = known.map_or(self.now, |load| load.since);
-        let aborted_at = known.and_then(|load| load.aborted_at);
-        self.peers.insert(from, Load { led, unreported: 0, aborted_at, draining, since });
+        // A peer that has gained leaders accepts them again.
+        let unchanged = known.filter(|load| led <= load.led - load.unreported);
+        let backoff = unchanged.map(|load| load.backoff).unwrap_or_default();
+        self.peers.insert(from, Load { led, unreported: 0, backoff, draining, since });
     }
 
     /// Estimates a peer's load until its next report.
@@ -90,20 +101,25 @@ impl Balance {
         }
     }
 
-    /// Corrects that estimate. No report will, because the peer's load has not changed.
+    /// Corrects that estimate, which no report would, and pauses the transfers to the peer.
     pub(in crate::shard) fn note_aborted(&mut self, to: NodeId, group: GroupId) {
         if let Some((peer, mut load)) = self.load_of(to, group) {
             let count = load.unreported.min(1);
             load.led -= count;
             load.unreported -= count;
-            load.aborted_at = Some(self.now);
+            let backoff = &mut load.backoff;
+            backoff.aborted_at = self.now;
+            if backoff.until <= self.now {
+                backoff.until = Tick(self.now.0 + (self.interval << backoff.doublings));
+                backoff.doublings = (backoff.doublings + 1).min(BACKOFF_DOUBLINGS);
+            }
             self.peers.insert(peer, load);
         }
     }
 
     /// Orders the targets of a drain: by load, but last those whose transfers have just failed.
     fn drain_rank(&self, load: &Load) -> (Option<Tick>, u64) {
-        (load.aborted_at.filter(|at| self.now.0 < at.0 + self.interval), load.led)
+        ((self.now < load.backoff.until).then_some(load.backoff.aborted_at), load.led)
     }
 
     /// Whether the node's last report said that it is draining.
@@ -132,7 +148,7 @@ impl Balance {
 
     /// Whether a peer has been available long enough to receive groups.
     fn is_settled(&self, load: &Load) -> bool {
-        self.now.0 >= load.since.0 + 4 * self.interval
+        self.now.0 >= load.since.0 + 4 * self.interval && self.now >= load.backoff.until
     }
 
     /// Returns the peer that should receive groups, and how many. The `skipped` ones can take none.
@@ -167,7 +183,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Whether this shard is draining or its disk is full.
-    pub(super) fn avoids_leading(&self) -> bool {
+    pub(in crate::shard) fn avoids_leading(&self) -> bool {
         self.membership.draining || self.persistence.is_full(self.now)
     }
 

@@ -143,7 +143,7 @@ fn a_late_node_gets_its_share_promptly_in_small_batches() {
 }
 
 #[test]
-fn failed_transfers_are_repeated() {
+fn declined_transfers_are_repeated_with_backoff() {
     let mut nodes = Nodes::default();
     (1..=2).for_each(|id| nodes.start(id));
     nodes.pass(6 * TIMEOUT);
@@ -152,8 +152,8 @@ fn failed_transfers_are_repeated() {
     nodes.declining = Some(NodeId(3));
     nodes.pass(20 * TIMEOUT);
     assert_eq!(nodes.led()[2], 0);
-    let before = nodes.transfers;
+    assert!(nodes.transfers <= 20 * BATCH_MAX, "{} attempts", nodes.transfers);
     nodes.declining = None;
-    nodes.pass(TIMEOUT);
-    assert!(nodes.transfers - before > 10 * BATCH_MAX, "{}", nodes.transfers - before);
+    nodes.pass(30 * TIMEOUT);
+    assert!(nodes.led()[2].abs_diff(GROUPS / 3) < GROUPS / 3 / 64, "{:?}", nodes.led());
 }

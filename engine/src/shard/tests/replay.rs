@@ -1,6 +1,7 @@
 //! After a start: how long a shard says that it replays, and how far it has come.
 
 use super::*;
+use crate::api::admin::{AdminError, AdminOp};
 use crate::api::health::wire::ReplicaState;
 
 /// A cluster in which everybody comes back with a long log and has applied nothing.
@@ -108,11 +109,11 @@ fn finish_replay(cluster: &mut Cluster, place: usize) {
 #[test]
 fn a_replaying_follower_declines_a_transfer_without_delaying_writes() {
     let mut cluster = elected_during_replay(&[1]);
-    let transfer = || Op::Admin(Box::new(crate::AdminOp::Transfer(NodeId(2))));
+    let transfer = || Op::Admin(Box::new(AdminOp::Transfer(NodeId(2))));
     cluster.ask(0, 1, transfer());
     cluster.write(0, 2);
     cluster.settle();
-    let declined = RequestError::Refused(crate::AdminError::NotTaken(NodeId(2)));
+    let declined = RequestError::Refused(AdminError::NotTaken(NodeId(2)));
     assert_eq!(cluster.outcome(0, 1), Some(&Err(declined)));
     assert!(matches!(cluster.outcome(0, 2), Some(Ok(_))));
     finish_replay(&mut cluster, 1);
