@@ -1,5 +1,6 @@
 //! Finds out which slots the groups of a running cluster own.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 
 use engine::{GroupId, NodeId};
@@ -48,7 +49,7 @@ impl Owned {
     }
 
     pub(super) fn slots(&self) -> SlotSet {
-        self.partitions.iter().fold(SlotSet::default(), |all, (slots, _)| all.union(slots))
+        self.partitions.iter().flat_map(|(slots, _)| slots.ranges()).copied().collect()
     }
 
     pub(super) fn is_linearizable(&self) -> bool {
@@ -61,13 +62,14 @@ impl Owned {
 
     /// Returns the slots that the group owned without interruption from `self` until `later`.
     pub(super) fn kept_until(&self, later: &Self) -> SlotSet {
-        let mut kept = SlotSet::default();
-        for (slots, epoch) in &self.partitions {
-            for (still, _) in later.partitions.iter().filter(|(_, other)| other == epoch) {
-                kept = kept.union(&slots.intersection(still));
-            }
-        }
-        kept
+        let epochs = BTreeSet::from_iter(self.partitions.iter().map(|(_, epoch)| *epoch));
+        let kept = |epoch| self.slots_at(epoch).intersection(&later.slots_at(epoch));
+        epochs.into_iter().flat_map(|epoch| kept(epoch).ranges().to_vec()).collect()
+    }
+
+    fn slots_at(&self, epoch: u32) -> SlotSet {
+        let partitions = self.partitions.iter().filter(|(_, own)| *own == epoch);
+        partitions.flat_map(|(slots, _)| slots.ranges()).copied().collect()
     }
 }
 

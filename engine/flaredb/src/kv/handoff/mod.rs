@@ -70,6 +70,9 @@ pub(super) struct Handoffs {
     retiring: bool,
     /// A `Sweep` message is in the mailbox.
     sweeping: bool,
+    /// A `CombinedSweep` message is in the mailbox. Has its own snapshot chunk.
+    #[serde(skip)]
+    has_combined_sweep: bool,
     /// The keys that expired in partitions that no longer exist.
     expired: u64,
 }

@@ -10,7 +10,7 @@
 //! | 9 | end of the handoff state | its last part |
 //! | 10 | register | the autopilot's record, if it was ever written; precedes all other chunks |
 //! | 13 | job bound | the bound of a running bounded job; precedes the handoff state |
-//! | 14 | combined handoffs | the further hidden partitions by source; precedes the handoff state |
+//! | 14 | combined handoffs | further hidden partitions and the sweep; precedes the handoff state |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
 //! by the mailbox, and by the transaction state once the group has had a transaction across slots.
@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, Bytes};
 use engine::RestoreError;
+use serde::{Deserialize, Serialize};
 
 use super::Handoffs;
 use super::target::Hidden;
@@ -35,8 +36,13 @@ const COMBINED: u8 = 14;
 
 const MALFORMED: RestoreError = RestoreError("malformed handoff state");
 
-/// `Incoming::others` by the ID of the source group.
-type Combined = BTreeMap<u64, Vec<Hidden>>;
+/// The state that only combined handoffs have.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Combined {
+    /// `Incoming::others` by the ID of the source group.
+    hidden: BTreeMap<u64, Vec<Hidden>>,
+    has_sweep: bool,
+}
 
 /// The progress of writing or restoring a group's snapshot.
 #[derive(Debug, Default)]
@@ -80,15 +86,17 @@ impl Kv {
         self.outgoing()?.bound
     }
 
-    /// Returns `None` unless the group has a combined handoff. A source needs the chunk too, so that
-    /// earlier versions reject its snapshot.
+    /// Returns `None` unless the group has a combined handoff or sweep. A source needs the chunk
+    /// too, so that earlier versions reject its snapshot.
     fn combined(&self) -> Option<Combined> {
-        let incoming =
-            self.handoffs.as_ref()?.incoming.iter().filter(|(_, it)| !it.others.is_empty());
-        let combined = Combined::from_iter(incoming.map(|(from, it)| (*from, it.others.clone())));
+        let handoffs = self.handoffs.as_ref()?;
+        let incoming = handoffs.incoming.iter().filter(|(_, it)| !it.others.is_empty());
+        let hidden = BTreeMap::from_iter(incoming.map(|(from, it)| (*from, it.others.clone())));
+        let has_sweep = handoffs.has_combined_sweep;
         let descriptors = self.partitions.iter().map(|partition| &partition.descriptor);
         let outgoing = descriptors.filter(|it| it.tracker.is_some() || !it.retained.is_empty());
-        (outgoing.count() > 1 || !combined.is_empty()).then_some(combined)
+        (outgoing.count() > 1 || !hidden.is_empty() || has_sweep)
+            .then_some(Combined { hidden, has_sweep })
     }
 
     /// Frees a part of the removed partitions that no snapshot needs. Returns whether more remains.
@@ -193,7 +201,9 @@ impl Kv {
         let state = std::mem::take(&mut self.snapshot.received);
         let ((mut handoffs, descriptors), rest) =
             take_value::<(Handoffs, Vec<Descriptor>)>(&state).ok_or(MALFORMED)?;
-        for (from, others) in self.snapshot.combined.take().unwrap_or_default() {
+        let combined = self.snapshot.combined.take().unwrap_or_default();
+        handoffs.has_combined_sweep = combined.has_sweep;
+        for (from, others) in combined.hidden {
             handoffs.incoming.get_mut(&from).ok_or(MALFORMED)?.others = others;
         }
         let exists = |id: u64| descriptors.binary_search_by_key(&id, |it| it.id).is_ok();

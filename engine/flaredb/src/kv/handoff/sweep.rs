@@ -27,6 +27,9 @@ impl Kv {
     }
 
     fn send_sweep(&mut self, records: u32, is_combined: bool) {
+        if is_combined && std::mem::replace(&mut self.handoffs().has_combined_sweep, true) {
+            return;
+        }
         let message = if is_combined {
             Message::CombinedSweep { records }
         } else {
@@ -57,6 +60,7 @@ impl Kv {
         let handoffs = self.handoffs();
         handoffs.expired += expired;
         handoffs.sweeping = more;
+        handoffs.has_combined_sweep &= !is_combined;
         if more {
             self.send_sweep(records, is_combined);
         }

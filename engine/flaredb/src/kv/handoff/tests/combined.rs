@@ -92,7 +92,8 @@ fn the_formats_of_a_combined_handoff_do_not_change() {
             let kv = cluster.group(group);
             kv.begin_snapshot();
             let (chunks, state) = (chunks(kv), kv.ownership());
-            let is_running = state.outgoing.is_some() || !state.incoming.is_empty();
+            let is_running =
+                state.outgoing.is_some() || !state.incoming.is_empty() || state.sweeping;
             assert_eq!(chunks.iter().any(|chunk| chunk[0] == 14), is_running);
             let copy = restore(group, &chunks);
             assert_eq!(copy.digest(), kv.digest());
@@ -103,5 +104,5 @@ fn the_formats_of_a_combined_handoff_do_not_change() {
         }
     }
     assert_eq!(cluster.slots(), ["15000-16383", "0-8191", "8192-14999"]);
-    assert_eq!(checksum, 0);
+    assert_eq!(checksum, 8_432_868_712_400_122_722);
 }
