@@ -29,6 +29,9 @@ const HANG_FROM: Nanos = 15 * SECOND;
 /// By then a hung shard has lost its leaders: the grace period and a few election timeouts.
 const HANG: Nanos = GRACE + 5 * SECOND;
 
+/// How long a time slice takes on a slow node.
+const SLOW_SLICE: Nanos = 10 * NANOS_PER_MS;
+
 /// A deliberate bug in the handling of stalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[non_exhaustive]
@@ -140,6 +143,21 @@ impl Cluster {
     pub(crate) fn limit_slices(&mut self, place: usize) {
         if let Some((stalls, host)) = self.stalls.as_ref().zip(self.nodes[place].host.as_mut()) {
             host.shard.limit_slices(stalls.slice_steps);
+        }
+    }
+
+    /// Makes the slices of the first node slow until the faults end, so that its replicas lag. Only
+    /// runs with pipelines have enough entries for that.
+    pub(crate) fn charge_slice(&mut self, place: usize) {
+        let node = &self.nodes[place];
+        let is_slow = self.stalls.is_some() && self.plan.has_forwarding() && node.node == 0;
+        let Some(host) = node.host.as_ref().filter(|_| is_slow && self.healed.is_none()) else {
+            return;
+        };
+        if self.groups().into_iter().any(|group| host.shard.has_backlog(group)) {
+            let end = node.paused_until.max(self.now + SLOW_SLICE);
+            self.nodes[place].paused_until = end;
+            self.wake(place, end);
         }
     }
 

@@ -85,6 +85,7 @@ impl Cluster {
         if stopped {
             return self.kill(place, false);
         }
+        self.charge_slice(place);
         self.sleep(place, busy);
     }
 

@@ -31,6 +31,7 @@ fn stall_bugs_are_found() {
     ] {
         let mut scenario = Scenario::from(Options { leases: true, ..Options::default() });
         scenario.stall_plant = Some(plant);
+        scenario.messaging = plant == StallPlant::LaggingReplicaAccepts;
         seeds::assert_found(plant, scenario, StallPlant::SEEDS, invariant);
     }
 }

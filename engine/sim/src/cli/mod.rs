@@ -116,6 +116,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
         Some(Bug::Stall(plant)) => {
             (scenario.stall_plant, scenario.options.leases) = (Some(plant), true);
+            scenario.messaging |= plant == StallPlant::LaggingReplicaAccepts;
         }
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),

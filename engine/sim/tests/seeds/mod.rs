@@ -8,14 +8,15 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io::Write;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::{env, fs, io};
 
 use sim::{Scenario, ScenarioReport};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/seeds/seeds.txt");
-/// The shortest run of this many with the property is recorded.
-const CANDIDATES: usize = 4;
+/// The shortest run among this many seeds is recorded, from the first one with the property.
+const CANDIDATES: u64 = 4;
 
 /// Guards the file.
 static FILE: Mutex<()> = Mutex::new(());
@@ -51,12 +52,12 @@ pub(crate) fn assert_any(
     if recorded(name).and_then(events).is_some() {
         return;
     }
-    let is_recording = env::var_os("RECORD_SEEDS").is_some();
-    let found = (0..budget).filter_map(|seed| Some((events(seed)?, seed)));
-    let Some((_, seed)) = found.take(if is_recording { CANDIDATES } else { 1 }).min() else {
+    let found = |seeds: Range<u64>| seeds.filter_map(|seed| Some((events(seed)?, seed)));
+    let Some(first) = found(0..budget).next() else {
         panic!("{name}: no seed below {budget} has the expected result");
     };
-    if is_recording {
+    if env::var_os("RECORD_SEEDS").is_some() {
+        let (_, seed) = found(first.1 + 1..budget.min(first.1 + CANDIDATES)).fold(first, Ord::min);
         record(name, seed);
     } else {
         // Unlike `eprintln!`, this is also shown for a test that passes.
