@@ -178,7 +178,7 @@ fn split_move_and_merge_keep_keys_expiries_sessions_and_watches() {
             assert!(admin(&cluster, command).starts_with("nothing to do"), "a repeat of {command}");
         }
     }
-    let list = "0-2999:1 3000-4999:4 5000-5461:4 5462-6000:4 6001-10922:2 10923-16383:4";
+    let list = "0-2999:1 3000-4999:4 5000-6000:4 6001-10922:2 10923-16383:4";
     assert_eq!(owners(&cluster), list);
     assert!(cluster.admin(2, "status").unwrap().contains("  3000-6000,10923-16383\n"));
     wait_for_replicas(&cluster, 3);
