@@ -84,6 +84,10 @@ impl SlotSet {
         Some(SlotRange { first: self.first()?, last: self.0.last()?.last })
     }
 
+    pub(crate) fn union_of<'a>(sets: impl Iterator<Item = &'a Self>) -> Self {
+        sets.flat_map(Self::ranges).copied().collect()
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = u16> {
         self.0.iter().flat_map(|range| range.first..=range.last)
     }

@@ -118,7 +118,7 @@ impl Scans {
             return self.touch(first).page(slot, from);
         }
         // The checksums of several scopes collide. Their union skips nothing.
-        let union = candidates.flat_map(|scope| scope.slots.ranges()).copied().collect();
+        let union = SlotSet::union_of(candidates.map(|scope| &scope.slots));
         self.intern(union).page(slot, from)
     }
 

@@ -49,7 +49,7 @@ impl Owned {
     }
 
     pub(super) fn slots(&self) -> SlotSet {
-        self.partitions.iter().flat_map(|(slots, _)| slots.ranges()).copied().collect()
+        SlotSet::union_of(self.partitions.iter().map(|(slots, _)| slots))
     }
 
     pub(super) fn is_linearizable(&self) -> bool {
@@ -69,7 +69,7 @@ impl Owned {
 
     fn slots_at(&self, epoch: u32) -> SlotSet {
         let partitions = self.partitions.iter().filter(|(_, own)| *own == epoch);
-        partitions.flat_map(|(slots, _)| slots.ranges()).copied().collect()
+        SlotSet::union_of(partitions.map(|(slots, _)| slots))
     }
 }
 

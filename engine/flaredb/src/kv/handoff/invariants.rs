@@ -11,7 +11,7 @@ impl Kv {
     pub(in crate::kv) fn assert_handoff_invariants(&self) {
         let Some(handoffs) = &self.handoffs else { return };
         let sets = self.partitions.iter().map(|partition| &partition.descriptor.slots);
-        let served: SlotSet = sets.clone().flat_map(SlotSet::ranges).copied().collect();
+        let served = SlotSet::union_of(sets.clone());
         assert_eq!(
             served.len(),
             sets.map(SlotSet::len).sum::<usize>(),
@@ -21,8 +21,8 @@ impl Kv {
             let out = handoffs.outgoing.as_ref().filter(|out| out.released == released);
             out.map(|out| out.slots.clone()).unwrap_or_default()
         };
-        let tracked = self.tracked().flat_map(|(_, tracker)| tracker.slots().ranges()).copied();
-        assert_eq!(outgoing(false), tracked.collect(), "changes are tracked only during the copy");
+        let tracked = SlotSet::union_of(self.tracked().map(|(_, tracker)| tracker.slots()));
+        assert_eq!(outgoing(false), tracked, "changes are tracked only during the copy");
         assert!(
             self.tracked().all(|(p, it)| it.slots().difference(&p.descriptor.slots).is_empty()),
             "the source serves the slots until it releases them"
@@ -30,7 +30,7 @@ impl Kv {
         let descriptors = self.partitions.iter().map(|partition| &partition.descriptor);
         assert_eq!(
             outgoing(true),
-            descriptors.clone().flat_map(|it| it.retained.ranges()).copied().collect(),
+            SlotSet::union_of(descriptors.clone().map(|it| &it.retained)),
             "released slots are retained until the target serves them"
         );
         let hidden = BTreeSet::from_iter(handoffs.incoming.values().flat_map(|it| it.partitions()));

@@ -105,7 +105,7 @@ impl Ownership {
     /// Returns all slots that the group serves.
     #[must_use]
     pub fn slots(&self) -> SlotSet {
-        self.partitions.iter().flat_map(|partition| partition.slots.ranges()).copied().collect()
+        SlotSet::union_of(self.partitions.iter().map(|partition| &partition.slots))
     }
 
     /// Returns whether the group has no handoff, sweep, mail or blocked transaction.

@@ -100,17 +100,14 @@ impl Kv {
     }
 
     /// Frees a part of the removed partitions that no snapshot needs. Returns whether more remains.
-    pub(in crate::kv) fn free_removed(&mut self) -> bool {
+    pub(in crate::kv) fn free_removed(&mut self) {
         let is_free =
             |p: &Partition| self.snapshot.partitions.binary_search(&p.descriptor.id).is_err();
-        let Some(index) = self.removed.iter().position(is_free) else { return false };
         // Only a partition that was cleared shortly before its removal can be large.
-        let partition = &mut self.removed[index];
-        partition.free_garbage();
-        if !partition.has_garbage() {
-            self.removed.swap_remove(index);
+        if let Some(partition) = self.removed.iter_mut().find(|partition| is_free(partition)) {
+            partition.free_garbage();
+            self.removed.retain(|partition| !is_free(partition) || partition.has_garbage());
         }
-        true
     }
 
     pub(in crate::kv) fn start_snapshot(&mut self) {

@@ -147,7 +147,7 @@ impl Kv {
     ) {
         let partitions = Vec::from_iter(self.rest_of_job(&job, bound).take(partitions_max));
         let Some(&(partition, _)) = partitions.first() else { return };
-        let slots: SlotSet = partitions.iter().flat_map(|(_, it)| it.ranges()).copied().collect();
+        let slots = SlotSet::union_of(partitions.iter().map(|(_, slots)| slots));
         let id = self.handoffs().next_id();
         let offers = Vec::from_iter(partitions.into_iter().map(|(partition, slots)| {
             let descriptor = &mut self.partition(partition).descriptor;

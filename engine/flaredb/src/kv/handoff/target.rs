@@ -42,7 +42,7 @@ impl Incoming {
     }
 
     pub(super) fn slots(&self) -> SlotSet {
-        self.hidden().flat_map(|hidden| hidden.slots.ranges()).copied().collect()
+        SlotSet::union_of(self.hidden().map(|hidden| &hidden.slots))
     }
 }
 
@@ -59,7 +59,7 @@ impl Kv {
 
     pub(super) fn on_offer(&mut self, from: GroupId, offers: Vec<Offer>) {
         let Some(id) = offers.first().map(|offer| offer.id) else { return };
-        let slots = offers.iter().flat_map(|offer| offer.slots.ranges()).copied().collect();
+        let slots = SlotSet::union_of(offers.iter().map(|offer| &offer.slots));
         self.discard_superseded(&offers, &slots);
         if let Err(failure) = self.check_can_receive(&slots) {
             return self.send(from, &Message::Refuse { id, failure }, &[]);
@@ -154,11 +154,11 @@ impl Kv {
     }
 
     /// The planted bug [`Plant::LeftoversRevive`].
-    fn revive_leftovers(&mut self, incoming: &Hidden) {
+    fn revive_leftovers(&mut self, hidden: &Hidden) {
         let records = self.partitions.iter().flat_map(|partition| partition.table.iter());
-        let is_wanted = |r: &&Record| !r.has_head() && incoming.slots.contains(slot_of(r.key()));
+        let is_wanted = |r: &&Record| !r.has_head() && hidden.slots.contains(slot_of(r.key()));
         let leftovers: Vec<Record> = records.filter(is_wanted).cloned().collect();
-        let partition = self.partition(incoming.partition);
+        let partition = self.partition(hidden.partition);
         for record in leftovers {
             partition.restore_key(record);
         }
