@@ -51,6 +51,7 @@ mod transport;
 
 pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
 pub use api::admin_step::{AdminStep, AdminStepError};
+pub use api::apply_batch::{ApplyBatch, Replies};
 pub use api::busy::BusyCause;
 pub use api::config::EngineConfig;
 pub use api::cut::{Cut, CutError, CutGroup};
@@ -70,7 +71,7 @@ pub use api::protocol::{
 pub use api::read_progress::ReadProgress;
 pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
-pub use api::state_machine::{Admission, ApplyBatch, Replies, StateMachine};
+pub use api::state_machine::{Admission, StateMachine};
 pub use api::transactions::{
     Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,
 };

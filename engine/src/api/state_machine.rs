@@ -1,14 +1,14 @@
 //! The state machine interface that embedders implement.
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, LogId, Prefetcher};
+use raft_core::{GroupId, LogId, Prefetcher};
 
+use super::apply_batch::ApplyBatch;
 use super::error::RestoreError;
 use super::evaluation::EvaluationBatch;
 use super::mailbox::Mailbox;
 use super::read_progress::ReadProgress;
 use super::request::Op;
-use super::slice::Slice;
 
 /// The size of a snapshot chunk, in bytes. Processing one takes well under a millisecond, even with
 /// page faults.
@@ -30,7 +30,7 @@ pub trait StateMachine: 'static {
     /// and append one reply per entry.
     ///
     /// A slow entry delays the other groups of the shard, which keep their leaders for up to ten
-    /// election timeouts. They run between slow entries.
+    /// election timeouts. They run between slow entries, and [between steps](ApplyBatch::end_step).
     fn apply(&mut self, batch: &mut ApplyBatch<'_>);
 
     /// Returns the command version that introduced `command`, or `u8::MAX` if the command is newer
@@ -266,175 +266,5 @@ impl Admission {
     #[must_use]
     pub fn command(&self) -> Option<&Bytes> {
         self.command.as_ref()
-    }
-}
-
-/// The entries of one `apply` call, and the buffer for their replies.
-#[derive(Debug)]
-pub struct ApplyBatch<'a> {
-    entries: &'a [Entry],
-    next: usize,
-    replies: &'a mut Replies,
-    slice: Slice,
-}
-
-/// A batch ends once its replies exceed this many bytes. This also bounds memory on followers,
-/// which produce replies that no client reads.
-const BYTES_MAX: usize = 16 << 20;
-/// Capacity retained between batches, in bytes.
-const BYTES_KEPT: usize = 1 << 20;
-
-/// The replies of one `apply` call, stored contiguously in a reusable buffer.
-#[derive(Debug, Default)]
-pub struct Replies {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-    /// In ascending order.
-    deferred: Vec<LogId>,
-    completed: Vec<(LogId, Option<Bytes>)>,
-    renewed: Vec<LogId>,
-}
-
-impl Replies {
-    /// Removes all replies and retains up to 1 MiB of capacity.
-    #[inline]
-    pub fn clear(&mut self) {
-        self.bytes.clear();
-        self.bytes.shrink_to(BYTES_KEPT);
-        self.ends.clear();
-        self.deferred.clear();
-        self.completed.clear();
-        self.renewed.clear();
-    }
-
-    /// Whether any reply was deferred, completed or renewed.
-    pub(crate) fn has_deferrals(&self) -> bool {
-        self.deferred.len() | self.completed.len() | self.renewed.len() != 0
-    }
-
-    /// Returns the entries passed to [`ApplyBatch::defer`].
-    #[must_use]
-    pub fn deferred(&self) -> &[LogId] {
-        &self.deferred
-    }
-
-    /// Returns the entries and replies passed to [`ApplyBatch::complete`].
-    #[must_use]
-    pub fn completed(&self) -> &[(LogId, Option<Bytes>)] {
-        &self.completed
-    }
-
-    /// Returns the entries passed to [`ApplyBatch::renew`].
-    pub(crate) fn renewed(&self) -> &[LogId] {
-        &self.renewed
-    }
-
-    /// Returns the reply to the entry at position `place` of the batch; empty if there is none.
-    #[must_use]
-    pub fn reply(&self, place: usize) -> &[u8] {
-        let start = match place.checked_sub(1) {
-            Some(before) => self.ends.get(before).copied().unwrap_or(self.bytes.len()),
-            None => 0,
-        };
-        let end = self.ends.get(place).copied().unwrap_or(self.bytes.len());
-        self.bytes.get(start..end).unwrap_or_default()
-    }
-}
-
-impl<'a> ApplyBatch<'a> {
-    /// Creates a batch over `entries`. Clears `replies` and collects the replies in it.
-    pub fn new(entries: &'a [Entry], replies: &'a mut Replies) -> Self {
-        Self::within(Slice::Unlimited, entries, replies)
-    }
-
-    /// Like [`ApplyBatch::new`], but the batch also ends when `slice` is spent.
-    pub(crate) fn within(slice: Slice, entries: &'a [Entry], replies: &'a mut Replies) -> Self {
-        replies.clear();
-        Self { entries, next: 0, replies, slice }
-    }
-
-    /// Returns what remains of the slice.
-    pub(crate) fn slice(&self) -> Slice {
-        self.slice
-    }
-
-    /// Returns the number of entries left.
-    #[must_use]
-    pub fn remaining(&self) -> usize {
-        self.entries.len() - self.next
-    }
-
-    /// Returns the number of entries consumed. The limits never block the first entry.
-    pub(crate) fn taken(&self) -> usize {
-        self.next
-    }
-
-    pub(crate) fn last_taken(&self) -> Option<LogId> {
-        self.entries[..self.next].last().map(|entry| entry.id)
-    }
-
-    /// Defers the reply to an entry of this batch until [`ApplyBatch::complete`]. Without that, the
-    /// caller gets [`Uncertain`](crate::RequestError::Uncertain) after twenty election timeouts.
-    ///
-    /// # Panics
-    /// If entries are not deferred in log order.
-    pub fn defer(&mut self, entry: LogId) {
-        let deferred = &mut self.replies.deferred;
-        assert!(deferred.last().is_none_or(|last| *last < entry), "deferred out of order");
-        deferred.push(entry);
-    }
-
-    /// Restarts the timeout of a deferred reply whose command is making progress.
-    pub(crate) fn renew(&mut self, entry: LogId) {
-        self.replies.renewed.push(entry);
-    }
-
-    /// Replies to an entry that this batch or an earlier one has deferred. `None` means that it has
-    /// had no effect and never will: the caller gets [`NoLeader`](crate::RequestError::NoLeader).
-    pub fn complete(&mut self, entry: LogId, reply: Option<Bytes>) {
-        self.replies.completed.push((entry, reply));
-    }
-
-    /// Returns the remaining commands without consuming them, for prefetching.
-    pub fn upcoming(&self) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        self.entries[self.next..].iter().map(|entry| &entry.data)
-    }
-
-    /// Returns the next entry and the buffer to append its reply to. The reply ends at the next
-    /// call.
-    ///
-    /// Returns `None` after the last entry, once the replies exceed 16 MiB, or after about 10 ms.
-    /// Remaining entries then arrive in another batch.
-    pub fn next_entry(&mut self) -> Option<(LogId, &'a Bytes, &mut Vec<u8>)> {
-        if self.next > 0 && self.replies.ends.len() < self.next {
-            self.replies.ends.push(self.replies.bytes.len());
-            self.slice.charge();
-        }
-        if self.replies.bytes.len() > BYTES_MAX || self.next > 0 && self.slice.is_spent() {
-            return None;
-        }
-        let Entry { id, data, .. } = self.entries.get(self.next)?;
-        self.next += 1;
-        Some((*id, data, &mut self.replies.bytes))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_replies_leave_before_more_are_made() {
-        let entries = [1, 2, 3].map(|n| Entry::command(LogId::default(), Bytes::from(vec![n])));
-        let mut replies = Replies::default();
-        let mut batch = ApplyBatch::new(&entries, &mut replies);
-        while let Some((_, data, reply)) = batch.next_entry() {
-            let length = if data[0] == 2 { BYTES_MAX } else { 1 };
-            reply.resize(reply.len() + length, data[0]);
-        }
-        assert_eq!(batch.taken(), 2);
-        assert_eq!((replies.reply(0), replies.reply(1).len()), (&[1][..], BYTES_MAX));
-        replies.clear();
-        assert!(replies.bytes.capacity() <= 2 * BYTES_KEPT, "the memory is given back");
     }
 }

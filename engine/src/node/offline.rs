@@ -7,7 +7,8 @@ use raft_core::{Entry, EntryKind, GroupId, Index, LogId};
 use wal::OpenError;
 use wal::inspect::{Export, Files, InspectError};
 
-use crate::api::state_machine::{ApplyBatch, Replies, StateMachine};
+use crate::api::apply_batch::{ApplyBatch, Replies};
+use crate::api::state_machine::StateMachine;
 use crate::io::identity;
 use crate::io::identity::key_groups_of;
 use crate::io::layout::shard_dir;
@@ -296,7 +297,7 @@ pub(super) fn apply(machine: &mut impl StateMachine, commands: &mut Vec<Entry>) 
     while taken < commands.len() {
         let mut batch = ApplyBatch::new(&commands[taken..], &mut replies);
         machine.apply(&mut batch);
-        taken += batch.taken().max(1);
+        taken += batch.taken();
     }
     commands.clear();
 }

@@ -10,7 +10,7 @@ use super::persist::{part_weight, weight};
 use super::prefetch::APPLY_BATCH;
 use super::replica::Replica;
 use super::{Effects, Shard};
-use crate::api::state_machine::ApplyBatch;
+use crate::api::apply_batch::ApplyBatch;
 
 /// A commit latency sample is abandoned after this time: its write was lost.
 const TIMED_MAX: Duration = Duration::from_secs(10);
@@ -184,7 +184,7 @@ impl<S: Storage> Shard<S> {
             let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
             replica.machine.apply(&mut batch);
             let applied;
-            (applied, rest) = rest.split_at(batch.taken().max(1));
+            (applied, rest) = rest.split_at(batch.taken());
             self.slice = batch.slice();
             self.metrics.entries_applied.add(applied.len() as u64);
             if !replica.writes.is_empty() {

@@ -10,10 +10,10 @@ use raft_core::{GroupId, LogId, Storage, Tick};
 
 use super::mail::{MailPacket, UNTRACKED};
 use super::{Effects, Shard};
+use crate::api::apply_batch::Replies;
 use crate::api::protocol::Ticket;
 use crate::api::reply::{Caller, ReplyTo, Source};
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::api::state_machine::Replies;
 
 /// The period of a state machine's timer, in election timeouts.
 const TIMER_TIMEOUTS: u64 = 2;

@@ -66,6 +66,7 @@ use self::replica::Replica;
 use self::replicas::Replicas;
 use self::snapshot::Snapshots;
 pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
+use crate::api::apply_batch::Replies;
 use crate::api::config::EngineConfig;
 use crate::api::cut::is_address;
 use crate::api::error::StartError;
@@ -73,7 +74,7 @@ use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::slice::Slice;
-use crate::api::state_machine::{Replies, StateMachine};
+use crate::api::state_machine::StateMachine;
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
 

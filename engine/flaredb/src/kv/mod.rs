@@ -165,6 +165,8 @@ pub struct Kv {
     published: TransactionStats,
     /// The last applied entry. Zero if there is none since the creation or the restore.
     applied: Index,
+    /// The index of the partition that has a [`types::Preparation`] for the next entry.
+    preparing: Option<usize>,
     write_index: Option<Box<WriteIndex>>,
     /// `None` while no client waits for a key of this replica.
     waiters: Option<Box<blocking::ReplicaWaiters>>,
@@ -249,6 +251,7 @@ impl Kv {
             has_transacted: false,
             published: TransactionStats::default(),
             applied: Index(0),
+            preparing: None,
             write_index: None,
             waiters: None,
             stamp: None,
@@ -332,7 +335,7 @@ impl StateMachine for Kv {
                 let upcoming = batch.upcoming().take(LOOK_AHEAD);
                 self.prefetch(upcoming.filter_map(|command| key_to_prefetch(command)));
             }
-            // It ends before the entries do when their replies are long.
+            self.prepare_entry(batch);
             let Some((id, data, reply)) = batch.next_entry() else {
                 break;
             };
@@ -341,6 +344,7 @@ impl StateMachine for Kv {
                 index.begin_entry(id.index);
             }
             self.apply_entry(id, data, reply);
+            self.end_preparation();
         }
         if let Some(transactions) = &mut self.transactions {
             transactions.end_batch(batch);

@@ -19,6 +19,7 @@ use super::snapshot::{self, RestoreState, SnapshotWriter};
 use super::table::{Location, Table};
 use super::time::GroupClock;
 use super::ttl_index::TtlIndex;
+use super::types::Preparation;
 use super::{KvGauges, SLOT_BYTES, hash};
 use crate::plant::Plant;
 use crate::slots::{SlotRange, SlotSet, slot_of};
@@ -69,6 +70,7 @@ pub(super) struct Partition {
     pub(super) copied: u64,
     /// The [work](super::work) that commands have reported. Only differences are replicated.
     pub(super) work: engine::Counter,
+    pub(super) preparation: Option<Box<Preparation>>,
     pub(super) expired: u64,
     /// It has held a collection, so every node of the cluster supports them.
     pub(super) had_collections: bool,
@@ -95,6 +97,7 @@ impl Partition {
             record_bytes: 0,
             copied: 0,
             work: engine::Counter::default(),
+            preparation: None,
             expired: 0,
             had_collections: false,
             garbage: Vec::new(),

@@ -24,8 +24,8 @@ use self::coordinator::{Branch, Open, Step};
 pub use self::interface::{Decision, Part, Participant, Scope, TransactionStats};
 use self::locks::{Locks, Owner, Request, Target};
 use self::message::{Blob, Body, Message};
+use super::apply_batch::ApplyBatch;
 use super::error::RestoreError;
-use super::state_machine::ApplyBatch;
 use crate::plant::Plant;
 
 /// The first byte of the encoded state.

@@ -65,7 +65,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::api::state_machine::ApplyBatch;
+    use crate::api::apply_batch::ApplyBatch;
     use crate::io::snapshot::dir::Unfinished;
     use raft_core::{ConfState, LogId, NodeId, Term};
     use wal::snapshot::FileWriter;

@@ -1,9 +1,9 @@
 //! Entries and reads that do not fit into one time slice.
 
 use super::*;
+use crate::api::apply_batch::ApplyBatch;
 use crate::api::read_progress::ReadProgress;
 use crate::api::slice::SliceLength;
-use crate::api::state_machine::ApplyBatch;
 
 /// A cluster that node 1 leads, in which each slice has room for one entry or read.
 fn sliced() -> Cluster {
@@ -205,4 +205,51 @@ fn a_suspended_read_is_finished_when_its_replica_stops() {
     let Member { shard, world, .. } = &mut cluster.members[0];
     shard.end(world);
     assert_eq!(cluster.outcome(0, 1), Some(&Ok(vec![0; 3].into())));
+}
+
+/// Prepares each entry in three steps, and replies with the number of steps so far.
+#[derive(Default)]
+struct Preparing {
+    steps: u8,
+    applied: u8,
+}
+
+impl StateMachine for Preparing {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        while self.steps < 3 * (self.applied + 1) {
+            self.steps += 1;
+            if !batch.end_step() {
+                break;
+            }
+        }
+        if let Some((.., reply)) = batch.next_entry() {
+            self.applied += 1;
+            reply.push(self.steps);
+        }
+    }
+    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.push(self.applied);
+    }
+    fn digest(&self) -> u64 {
+        self.steps.into()
+    }
+}
+
+#[test]
+fn an_entry_is_prepared_over_several_slices_and_applied_once() {
+    let mut cluster = sliced();
+    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Preparing>::default();
+    cluster.write(0, 1);
+    cluster.ask(0, 10, Op::Read(Bytes::new()));
+    cluster.write(0, 2);
+    turn_until_backlog(&mut cluster, 0);
+    for steps in 1..=3 {
+        assert_eq!(cluster.members[0].shard.replica(GROUP).unwrap().machine.digest(), steps);
+        assert_eq!(cluster.outcome(0, 1), None);
+        cluster.turn_all();
+    }
+    cluster.settle();
+    for (ticket, reply) in [(1, 3), (10, 1), (2, 6)] {
+        assert_eq!(cluster.outcome(0, ticket), Some(&Ok(vec![reply].into())));
+    }
 }

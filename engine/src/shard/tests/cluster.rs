@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::super::*;
+use crate::api::apply_batch::ApplyBatch;
 use crate::api::error::RestoreError;
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::protocol::Ticket;
 use crate::api::reply::Caller;
 use crate::api::slice::SliceLength;
-use crate::api::state_machine::{Admission, ApplyBatch};
+use crate::api::state_machine::Admission;
 use crate::api::view::{GroupSpec, NodeSpec};
 use crate::shard::effects::Persisted;
 use crate::shard::membership::catalogue::{CATALOGUE, Catalogue};

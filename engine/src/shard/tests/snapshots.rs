@@ -121,7 +121,7 @@ fn a_snapshot_that_cannot_be_read_ends_only_its_own_building() {
 struct Stubborn(u32);
 
 impl crate::api::state_machine::StateMachine for Stubborn {
-    fn apply(&mut self, _: &mut crate::api::state_machine::ApplyBatch<'_>) {}
+    fn apply(&mut self, _: &mut crate::api::apply_batch::ApplyBatch<'_>) {}
     fn read(&mut self, _: &[u8], _: &mut Vec<u8>) {}
     fn digest(&self) -> u64 {
         0

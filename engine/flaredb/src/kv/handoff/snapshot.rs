@@ -99,7 +99,7 @@ impl Kv {
             .then_some(Combined { hidden, has_sweep })
     }
 
-    /// Frees a part of the removed partitions that no snapshot needs. Returns whether more remains.
+    /// Frees a part of the removed partitions that no snapshot needs, and drops the empty ones.
     pub(in crate::kv) fn free_removed(&mut self) {
         let is_free =
             |p: &Partition| self.snapshot.partitions.binary_search(&p.descriptor.id).is_err();

@@ -2,12 +2,15 @@
 
 use std::ops::Deref;
 
-use super::{Args, Db, DbMut, Kind, Reply, Result};
+use super::draft::Removal;
+use super::{Args, Collection, Db, DbMut, Kind, Reply, Result};
 use crate::kv::{COLLECTION_VERSION, COMMAND_VERSION};
 use crate::spec::{COLLECTIONS, Meta, READ, WRITE};
 
 type ReadFn = fn(&Db<'_>, &Args<'_>, &mut Reply<'_>) -> Result<()>;
 type WriteFn = fn(&mut DbMut<'_>, &Args<'_>, &mut Reply<'_>) -> Result<()>;
+/// Takes the collection at the command's only key. Returns `None` if the removal is small.
+type RemovalFn = fn(Collection<'_>, &Args<'_>) -> Option<Box<dyn Removal>>;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Run {
@@ -78,6 +81,7 @@ pub(crate) struct Command {
     pub(crate) across_slots: AcrossSlots,
     pub(crate) exact_form: Option<ExactForm>,
     pub(super) run: Run,
+    pub(super) large_removal: Option<RemovalFn>,
 }
 
 impl Meta {
@@ -102,7 +106,18 @@ impl Deref for Command {
 
 impl Command {
     const fn new(id: Id, meta: Meta, run: Run) -> Self {
-        Self { id, meta, across_slots: AcrossSlots::Copy, exact_form: None, run }
+        Self {
+            id,
+            meta,
+            across_slots: AcrossSlots::Copy,
+            exact_form: None,
+            run,
+            large_removal: None,
+        }
+    }
+
+    pub(super) const fn in_steps(self, large_removal: RemovalFn) -> Self {
+        Self { large_removal: Some(large_removal), ..self }
     }
 
     pub(super) const fn across_slots(self, across_slots: AcrossSlots) -> Self {

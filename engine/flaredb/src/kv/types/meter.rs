@@ -15,7 +15,7 @@ const VISITED_BYTES_MAX: u64 = 256 << 20;
 const BULK_MEMBERS_MIN: usize = 1024;
 
 /// The limits of a set or sorted-set command.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
     /// The most members that a union, intersection or difference reads or looks up.
     visits: u64,

@@ -92,6 +92,18 @@ impl<'a> Operation<'a> {
         is_valid.then_some((stamp, Self { id, is_resp3, limits, seed, args }))
     }
 
+    /// Whether an entry is a command that can be [prepared](super::preparation).
+    #[inline]
+    pub(super) fn may_run_in_steps(data: &[u8]) -> bool {
+        let Some((entry::COLLECTION, _, &[kind, number, ..])) = header(data) else { return false };
+        id_of(kind, number).is_some_and(|id| id.command().large_removal.is_some())
+    }
+
+    pub(super) fn has_same_effect(&self, other: &Operation<'_>) -> bool {
+        (self.id, self.limits, self.seed) == (other.id, other.limits, other.seed)
+            && self.args.iter().eq(other.args.iter())
+    }
+
     pub(crate) fn id(&self) -> CommandId {
         self.id
     }
@@ -144,6 +156,9 @@ impl<'a> Operation<'a> {
         let Run::Write(run) = self.command().run else {
             return self.answer(partition, partition.clock.now, out);
         };
+        if partition.preparation.is_some() && partition.apply_prepared(self, out).is_some() {
+            return;
+        }
         let (mut db, args) = (DbMut::new(partition), self.args());
         Reply::build(out, self.is_resp3, |reply| {
             reply.limit(room);

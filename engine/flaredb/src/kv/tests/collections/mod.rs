@@ -2,6 +2,7 @@
 
 mod fuzz;
 mod lists;
+mod removals;
 pub(in crate::kv) mod workload;
 
 use self::workload::{Workload, add, command, contents, fill, remove, run};

@@ -2,6 +2,7 @@
 
 mod ends;
 mod positions;
+mod removal;
 
 use std::ops::Range;
 
@@ -62,7 +63,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("lrem", 4, Keys::FIRST, 0)
         .docs("key count element", "Removes occurrences of an element from a list.")
         .key_use(DELETE)
-        .write(Id::new(11, 5), positions::lrem),
+        .write(Id::new(11, 5), removal::lrem)
+        .in_steps(removal::large_lrem),
     Meta::new("linsert", 5, Keys::FIRST, DENY_OOM)
         .docs(
             "key {BEFORE | AFTER} pivot element",

@@ -2,8 +2,6 @@
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
 use super::{TREE, remove_ranges};
 use crate::kv::types::set::parse::{at_least, signed_count};
 use crate::kv::types::{Args, Collection, Db, DbMut, Error, Kind, Meter, PagesMut, Reply, Result};
@@ -23,17 +21,18 @@ fn ranks(start: i64, stop: i64, len: u64) -> Range<u64> {
     start.min(end)..end
 }
 
-/// The ranks of the elements equal to `wanted`, among the first `limit` from one end.
-fn matches<'a>(
+/// The ranks of the elements equal to `wanted`, at these distances from one end.
+pub(super) fn matches<'a>(
     list: Collection<'a>,
     wanted: &'a [u8],
     from_right: bool,
-    limit: u64,
+    distances: Range<u64>,
     meter: &'a Meter,
 ) -> impl Iterator<Item = u64> {
     let len = TREE.len(list);
-    let mut elements = TREE.range(list, 0..len);
-    (0..len.min(limit)).filter_map(move |step| {
+    let Range { start, end } = distances;
+    let mut elements = TREE.range(list, if from_right { 0..len - start } else { start..len });
+    (start..len.min(end)).filter_map(move |step| {
         let (element, rank) = match from_right {
             false => (elements.next()?, step),
             true => (elements.next_back()?, len - 1 - step),
@@ -98,8 +97,9 @@ pub(super) fn lpos(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         }
     }
     let list = db.get(args.at(1), Kind::List)?;
-    let all =
-        list.into_iter().flat_map(|list| matches(list, args.at(2), nth < 0, limit, args.meter()));
+    let all = list
+        .into_iter()
+        .flat_map(|list| matches(list, args.at(2), nth < 0, 0..limit, args.meter()));
     let mut found = all.skip(nth.unsigned_abs() as usize - 1);
     let Some(count) = count else {
         match found.next() {
@@ -131,7 +131,8 @@ pub(super) fn linsert(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>
         reply.integer(0);
         return Ok(());
     };
-    let Some(pivot) = matches(list.view(), args.at(3), false, u64::MAX, args.meter()).next() else {
+    let Some(pivot) = matches(list.view(), args.at(3), false, 0..u64::MAX, args.meter()).next()
+    else {
         reply.integer(-1);
         return Ok(());
     };
@@ -151,25 +152,4 @@ pub(super) fn ltrim(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
         return Ok(());
     }
     remove_ranges(db, args.at(1), [kept.end..len, 0..kept.start])
-}
-
-pub(super) fn lrem(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
-    let count = signed_count(args.at(2))?;
-    let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let mut runs = SmallVec::<[Range<u64>; 2]>::new();
-    if let Some(list) = db.view().get(args.at(1), Kind::List)? {
-        for rank in matches(list, args.at(3), count < 0, u64::MAX, args.meter()).take(limit) {
-            match runs.last_mut() {
-                Some(run) if run.end == rank => run.end += 1,
-                Some(run) if run.start == rank + 1 => run.start -= 1,
-                _ => runs.push(rank..rank + 1),
-            }
-        }
-    }
-    args.meter().charge(work::CHANGE * runs.len() as u64);
-    if count >= 0 {
-        runs.reverse();
-    }
-    reply.integer(runs.iter().map(|run| run.end - run.start).sum::<u64>() as i64);
-    remove_ranges(db, args.at(1), runs)
 }

@@ -4,6 +4,7 @@
 //! (big-endian), the member, and a value of fixed size: nothing in a set, the score in a sorted
 //! set. The hash prefix is the member's scan position, which other members cannot change.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use smallvec::SmallVec;
@@ -13,8 +14,10 @@ use crate::kv::hash::hash;
 use crate::kv::types::tree::Tree;
 use crate::kv::types::{Collection, CollectionMut};
 
-const TREE: Tree = Tree::at(1);
+pub(crate) const TREE: Tree = Tree::at(1);
 const PREFIX_BYTES: usize = 4;
+/// The average number of members in a bucket of a [`ScanOrder`].
+const BUCKET_MEMBERS: usize = 4096;
 
 /// A tree entry under construction. It is on the stack unless the member is long.
 pub(crate) type Entry = SmallVec<[u8; 192]>;
@@ -78,35 +81,9 @@ impl<const VALUE: usize> Index<VALUE> {
         batch: &Batch,
         value: fn(f64) -> [u8; VALUE],
     ) {
-        let entries = Self::sorted(pages.seed(), batch, value);
-        TREE.load(pages, entries);
-    }
-
-    /// Removes members in scan order, so that each page is read from memory once.
-    pub(crate) fn remove_all(
-        pages: &mut CollectionMut<'_>,
-        batch: &Batch,
-        value: fn(f64) -> [u8; VALUE],
-    ) {
-        for entry in Self::sorted(pages.seed(), batch, value) {
-            TREE.remove(pages, &entry);
-        }
-    }
-
-    /// Returns the entries of these members in ascending order.
-    fn sorted(
-        seed: u64,
-        batch: &Batch,
-        value: fn(f64) -> [u8; VALUE],
-    ) -> impl Iterator<Item = Entry> {
-        let entry_of = move |&(prefix, index): &(u32, u32)| {
-            let (member, score) = batch.get(index as usize);
-            with_prefix(prefix, member, &value(score))
-        };
-        let mut order =
-            Vec::from_iter(batch.iter().map(|(member, _)| prefix(seed, member)).zip(0..));
-        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| entry_of(a).cmp(&entry_of(b))));
-        order.into_iter().map(move |it| entry_of(&it))
+        let mut order = ScanOrder::new(pages.seed(), batch.len());
+        batch.iter().for_each(|(member, _)| order.push(member));
+        TREE.load(pages, std::iter::from_fn(|| order.next_bucket(batch, value)).flatten());
     }
 
     /// Removes the entries with these ranks in scan order.
@@ -118,6 +95,44 @@ impl<const VALUE: usize> Index<VALUE> {
         let prefix = u32::from_be_bytes([entry[0], entry[1], entry[2], entry[3]]);
         let end = entry.len() - VALUE;
         (prefix.into(), &entry[PREFIX_BYTES..end], std::array::from_fn(|at| entry[end + at]))
+    }
+}
+
+/// Sorts the members of a [`Batch`] into scan order, one range of hash prefixes at a time.
+#[derive(Debug)]
+pub(crate) struct ScanOrder {
+    seed: u64,
+    members: u32,
+    /// Each member's prefix and position in the batch.
+    buckets: VecDeque<Vec<(u32, u32)>>,
+}
+
+impl ScanOrder {
+    pub(crate) fn new(seed: u64, members: usize) -> Self {
+        Self { seed, members: 0, buckets: vec![Vec::new(); 1 + members / BUCKET_MEMBERS].into() }
+    }
+
+    /// Adds the next member of the batch.
+    pub(crate) fn push(&mut self, member: &[u8]) {
+        let prefix = prefix(self.seed, member);
+        let bucket = (u64::from(prefix) * self.buckets.len() as u64) >> 32;
+        self.buckets[bucket as usize].push((prefix, self.members));
+        self.members += 1;
+    }
+
+    /// Returns the next index entries in ascending order. `value` encodes a score.
+    pub(crate) fn next_bucket<'a, const VALUE: usize>(
+        &mut self,
+        batch: &'a Batch,
+        value: fn(f64) -> [u8; VALUE],
+    ) -> Option<impl Iterator<Item = Entry> + use<'a, VALUE>> {
+        let entry_of = move |&(prefix, index): &(u32, u32)| {
+            let (member, score) = batch.get(index as usize);
+            with_prefix(prefix, member, &value(score))
+        };
+        let mut bucket = self.buckets.pop_front()?;
+        bucket.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| entry_of(a).cmp(&entry_of(b))));
+        Some(bucket.into_iter().map(move |it| entry_of(&it)))
     }
 }
 

@@ -16,6 +16,7 @@ use std::iter::Rev;
 use std::ops::Range;
 
 use self::change::{Order, Path};
+pub(crate) use self::load::Loader;
 use self::node::Node;
 use self::search::Entries;
 use super::pages::{Pages, PagesMut};
@@ -126,7 +127,14 @@ impl Tree {
         entries: impl Iterator<Item = impl AsRef<[u8]>>,
     ) {
         debug_assert_eq!(self.len(pages.view()), 0);
-        load::load(pages, self.root, entries);
+        let mut loader = self.loader();
+        entries.for_each(|entry| loader.push(pages, entry));
+        loader.finish(pages);
+    }
+
+    /// Starts a [load](Tree::load) that takes its entries one by one.
+    pub(crate) fn loader<C: AsRef<[u8]>>(self) -> Loader<C> {
+        Loader::new(self.root, 0)
     }
 
     /// Removes an entry from a sorted tree. Returns whether it was there.

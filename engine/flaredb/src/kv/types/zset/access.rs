@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::removal::remove_range;
 use super::storage::{self, SortedSet};
 use crate::kv::types::set::batch::Batch;
 use crate::kv::types::set::member::{Members, Scored};
@@ -33,7 +34,7 @@ pub(super) fn remove_ranks(
     }
     if let Some(mut pages) = db.open(key, Kind::SortedSet)? {
         if ranks != (0..SortedSet::new(pages.view()).len()) {
-            return storage::remove_range(&mut pages, ranks, meter);
+            return remove_range(&mut pages, ranks, meter);
         }
     }
     db.delete(key);

@@ -8,6 +8,7 @@ mod combine;
 mod members;
 mod pop;
 mod ranges;
+mod removal;
 mod score;
 mod small;
 mod storage;
@@ -129,15 +130,18 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("zremrangebyrank", 4, Keys::FIRST, BULK)
         .docs("key start stop", "Removes the members in a range of ranks.")
         .key_use(&["RW delete"])
-        .write(Id::new(19, 5), |db, args, reply| ranges::remove(By::Rank, db, args, reply)),
+        .write(Id::new(19, 5), |db, args, reply| ranges::remove(By::Rank, db, args, reply))
+        .in_steps(|set, args| ranges::large_removal(By::Rank, set, args)),
     Meta::new("zremrangebyscore", 4, Keys::FIRST, BULK)
         .docs("key min max", "Removes the members in a range of scores.")
         .key_use(&["RW delete"])
-        .write(Id::new(20, 5), |db, args, reply| ranges::remove(By::Score, db, args, reply)),
+        .write(Id::new(20, 5), |db, args, reply| ranges::remove(By::Score, db, args, reply))
+        .in_steps(|set, args| ranges::large_removal(By::Score, set, args)),
     Meta::new("zremrangebylex", 4, Keys::FIRST, BULK)
         .docs("key min max", "Removes the members in a lexicographical range.")
         .key_use(&["RW delete"])
-        .write(Id::new(21, 5), |db, args, reply| ranges::remove(By::Lex, db, args, reply)),
+        .write(Id::new(21, 5), |db, args, reply| ranges::remove(By::Lex, db, args, reply))
+        .in_steps(|set, args| ranges::large_removal(By::Lex, set, args)),
     Meta::new("zpopmin", -2, Keys::FIRST, FAST | RETURNS)
         .docs("key [count]", "Removes and returns the members with the lowest scores.")
         .key_use(POPS)

@@ -4,9 +4,12 @@ use std::ops::Range;
 
 use super::access::{self, Layout, get};
 use super::bounds::{Bounds, By};
+use super::removal::BulkRemoval;
 use super::storage::SortedSet;
+use crate::kv::types::draft::Removal;
 use crate::kv::types::set::batch::Batch;
-use crate::kv::types::{Args, Db, DbMut, Error, Reply, Result};
+use crate::kv::types::set::member::Members;
+use crate::kv::types::{Args, Collection, Db, DbMut, Error, Reply, Result, STEP_ELEMENTS};
 
 /// The arguments of ZRANGE, ZRANGESTORE and their older forms.
 struct Selection<'a> {
@@ -128,4 +131,15 @@ pub(super) fn remove(
 ) -> Result<()> {
     let ranks = count(by, &db.view(), args, reply)?;
     access::remove_ranks(db, args.at(1), ranks, args.meter())
+}
+
+/// Returns the steps of [`remove`], if it takes several.
+pub(super) fn large_removal(
+    by: By,
+    pages: Collection<'_>,
+    args: &Args<'_>,
+) -> Option<Box<dyn Removal>> {
+    let set = Some(SortedSet::new(pages)).filter(|set| set.len() > 2 * STEP_ELEMENTS)?;
+    let ranks = Bounds::parse(by, args.at(2), args.at(3), false).ok()?.ranks(set);
+    Some(Box::new(BulkRemoval::new(pages, set.len(), ranks, args.meter()).ok()??))
 }

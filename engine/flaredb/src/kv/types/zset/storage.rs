@@ -14,12 +14,12 @@ use crate::kv::types::set::index::{Entry, Index};
 use crate::kv::types::set::member::{Iter, Member, Members, Ranked, Scored};
 use crate::kv::types::set::packed::{self, INDEXED};
 use crate::kv::types::tree::Tree;
-use crate::kv::types::{Collection, CollectionMut, Meter, Pages, PagesMut, Result};
+use crate::kv::types::{Collection, CollectionMut, Meter, Pages, PagesMut};
 
 const SCORE_BYTES: usize = 8;
-const ORDER: Tree = Tree::at(2);
+pub(super) const ORDER: Tree = Tree::at(2);
 
-type ScoreIndex = Index<SCORE_BYTES>;
+pub(super) type ScoreIndex = Index<SCORE_BYTES>;
 
 /// A view of a sorted set.
 #[derive(Clone, Copy)]
@@ -198,49 +198,7 @@ pub(super) fn remove(pages: &mut CollectionMut<'_>, member: &[u8], score: f64) {
     }
 }
 
-/// Removes the members with these ranks. Fails without a change if that is too much work.
-///
-/// The work is proportional to the removed or the remaining members, whichever are fewer.
-pub(super) fn remove_range(
-    pages: &mut CollectionMut<'_>,
-    ranks: Range<u64>,
-    meter: &Meter,
-) -> Result<()> {
-    let set = SortedSet::new(pages.view());
-    let (len, count) = (set.len(), ranks.end - ranks.start);
-    if let SortedSet::Packed(page) = set {
-        let offset = |rank| entries(page).take(rank as usize).last().map_or(0, |e| e.offsets.end);
-        let offsets = offset(ranks.start)..offset(ranks.end);
-        packed::remove(pages, offsets, count);
-        return Ok(());
-    }
-    if count <= len - count {
-        let removed = Batch::copy(count, set.range(ranks.clone(), false), meter)?;
-        if meter.is_bulk(removed.len()) {
-            ScoreIndex::remove_all(pages, &removed, encode);
-        } else {
-            for (member, score) in removed.iter() {
-                ScoreIndex::remove(pages, member, encode(score));
-            }
-        }
-    } else {
-        let kept = set.range(0..ranks.start, false).chain(set.range(ranks.end..len, false));
-        let kept = Batch::copy(len - count, kept, meter)?;
-        ScoreIndex::remove_range(pages, 0..len);
-        if meter.is_bulk(kept.len()) {
-            ScoreIndex::load(pages, &kept, encode);
-        } else {
-            for (member, score) in kept.iter() {
-                ScoreIndex::insert(pages, member, encode(score));
-            }
-        }
-    }
-    ORDER.remove_range(pages, ranks);
-    debug_assert_eq!(ScoreIndex::len(pages.view()), len - count);
-    Ok(())
-}
-
-fn encode(score: f64) -> [u8; SCORE_BYTES] {
+pub(super) fn encode(score: f64) -> [u8; SCORE_BYTES] {
     score::to_ordered(score).to_be_bytes()
 }
 
@@ -255,7 +213,7 @@ fn order_entry(member: &[u8], score: f64) -> Entry {
 }
 
 /// Splits an entry of the order tree.
-fn split(entry: &[u8]) -> Scored<'_> {
+pub(super) fn split(entry: &[u8]) -> Scored<'_> {
     let (score, member) = entry.split_at(SCORE_BYTES);
     (Member::Bytes(member), decode(std::array::from_fn(|at| score[at])))
 }
