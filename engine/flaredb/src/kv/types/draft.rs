@@ -46,16 +46,16 @@ impl Changes {
     }
 
     /// The collection must be unchanged since the draft began.
-    pub(super) fn store(self, pages: &mut CollectionMut<'_>) {
-        for call in self.calls {
+    pub(super) fn store(&self, pages: &mut CollectionMut<'_>) {
+        for &call in &self.calls {
             match call {
                 Call::Allocate => _ = pages.allocate(),
                 Call::Add(number) => _ = pages.edit(number, 0),
                 Call::Free(number) => pages.free(number),
             }
         }
-        for (number, page) in self.pages.into_iter().filter(|(_, page)| !page.is_empty()) {
-            pages.edit(number, page.len()).copy_from_slice(&page);
+        for (number, page) in self.pages.iter().filter(|(_, page)| !page.is_empty()) {
+            pages.edit(*number, page.len()).copy_from_slice(page);
         }
     }
 }

@@ -83,7 +83,7 @@ impl Kv {
         Some(index)
     }
 
-    /// Drops a preparation that the applied entry has not used.
+    /// Drops the preparation of the entry that was just applied.
     #[inline]
     pub(in crate::kv) fn end_preparation(&mut self) {
         if self.preparing.take().is_some() {
@@ -101,6 +101,16 @@ impl Preparation {
         self.work += args.meter().work();
         Some(step)
     }
+
+    /// Returns the number of removed elements.
+    fn store(&self, partition: &mut Partition, operation: &Operation<'_>) -> Option<u64> {
+        Operation::of_entry(&self.command).filter(|(_, own)| own.has_same_effect(operation))?;
+        let (Step::Removed(count), key) = (self.step, operation.only_key()?) else { return None };
+        partition.live_record(key).filter(|record| record.head() == Some(self.head))?;
+        self.changes.store(&mut DbMut::new(partition).open(key, operation.id().kind()).ok()??);
+        partition.work.add(self.work);
+        Some(count)
+    }
 }
 
 impl Partition {
@@ -112,14 +122,11 @@ impl Partition {
         operation: &Operation<'_>,
         out: &mut Vec<u8>,
     ) -> Option<()> {
-        let is_same = |it: &mut Box<Preparation>| {
-            Operation::of_entry(&it.command).is_some_and(|(_, it)| it.has_same_effect(operation))
-        };
-        let Preparation { head, changes, work, step, .. } = *self.preparation.take_if(is_same)?;
-        let (Step::Removed(count), key) = (step, operation.only_key()?) else { return None };
-        self.live_record(key).filter(|record| record.head() == Some(head))?;
-        changes.store(&mut DbMut::new(self).open(key, operation.id().kind()).ok()??);
-        self.work.add(work);
+        let prepared = self.preparation.take()?;
+        let count = prepared.store(self, operation);
+        // During a handoff, a transaction is rolled back and runs again.
+        self.preparation = Some(prepared);
+        let count = count?;
         Reply::build(out, operation.is_resp3(), |reply| {
             reply.integer(count as i64);
             Ok(())
