@@ -15,6 +15,7 @@ pub(crate) mod log_sync;
 pub(crate) mod mailbox;
 pub(crate) mod messenger;
 pub(crate) mod nodes;
+pub(crate) mod panics;
 pub(crate) mod protocol;
 pub(crate) mod read_progress;
 pub(crate) mod reply;

@@ -25,6 +25,11 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// `apply` receives the same entries in the same order on every replica and must produce the same
 /// state and replies. It must not read a clock or a random source: put such inputs in the entry.
 /// `read` must not affect later `apply` calls.
+///
+/// # Panics
+/// A panic stops only this replica, with [`Event::Faulted`](crate::Event::Faulted), until its node
+/// restarts. The same request may stop the other replicas too, so reply to invalid input with an
+/// error instead. A panic in the constructor, `free_piece` or `drop` stops the shard.
 pub trait StateMachine: 'static {
     /// Applies committed entries in order. Call [`ApplyBatch::next_entry`] until it returns `None`,
     /// and append one reply per entry.

@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering, fence};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, unbounded};
@@ -181,7 +181,7 @@ impl Mesh {
     /// Queues a message and wakes the shard. Returns the message if the queue is full or the shard
     /// has stopped.
     pub(crate) fn send(&self, shard: usize, message: ShardMessage) -> Result<(), SendError> {
-        let Some(endpoint) = self.endpoints.get(shard) else {
+        let Some(endpoint) = self.endpoints.get(shard).filter(|it| !it.waker.has_ended()) else {
             return Err(SendError::Ended(message));
         };
         let bytes = message.request_bytes();
@@ -247,6 +247,17 @@ impl MeshReceiver {
         Some(message)
     }
 
+    /// Makes further sends fail.
+    pub(super) fn close(&self) {
+        self.waker.has_ended.store(true, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
+    /// Takes a message from a closed queue. Waits briefly for a send that was in progress.
+    pub(super) fn take_late(&self) -> Option<ShardMessage> {
+        self.queue.recv_timeout(Duration::from_millis(100)).ok()
+    }
+
     /// Takes the slots of the tasks that other threads have woken.
     pub(super) fn take_woken_tasks(&self) -> impl Iterator<Item = usize> {
         self.woken_tasks.try_iter()
@@ -294,8 +305,7 @@ impl Drop for MeshReceiver {
     /// Drops the queued messages, which tells their senders. The queue itself would keep them for
     /// as long as any sender exists.
     fn drop(&mut self) {
-        self.waker.has_ended.store(true, Ordering::Relaxed);
-        fence(Ordering::SeqCst);
+        self.close();
         while self.take().is_some() {}
     }
 }

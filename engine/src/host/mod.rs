@@ -30,6 +30,7 @@ mod yielding;
 use std::collections::VecDeque;
 use std::io;
 use std::net::TcpListener;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -158,10 +159,17 @@ impl Work {
 
 impl EventLoop for Host {
     fn run(&mut self, tasks_ran: bool) -> Pause {
-        let pause = self.run_turns(tasks_ran).unwrap_or_else(|error| {
-            tracing::error!(%error, "io_uring failed; stopping the shard");
-            Pause::Stop
-        });
+        let pause = match catch_unwind(AssertUnwindSafe(|| self.run_turns(tasks_ran))) {
+            Ok(Ok(pause)) => pause,
+            Ok(Err(error)) => {
+                tracing::error!(%error, "io_uring failed; stopping the shard");
+                Pause::Stop
+            }
+            Err(panic) => {
+                self.fail_requests();
+                resume_unwind(panic)
+            }
+        };
         if pause == Pause::Stop {
             self.close();
         }

@@ -104,6 +104,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     let mut wal = wal;
     let catalogue = load_catalogue(index, &config, &mut wal, &recovered, &repair)?;
     let mut shard = Shard::new(index, limits(&config).with_slice(SLICE), Arc::clone(&view));
+    shard.catch_panics();
     shard.remember(&catalogue);
     shard.enable_repair(repair.incarnations, repair.is_automatic);
     shard.coalesce_heartbeats(&config, identity.incarnation);

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::Host;
 use super::effects::Outgoing;
+use super::mesh::ShardMessage;
+use crate::api::request::RequestError;
+use crate::shard::Effects;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// Time allowed for leadership transfers.
@@ -139,12 +142,33 @@ impl Host {
             self.run_tasks(&mut budget);
         }
         self.handle.tasks().close();
+        if !self.shutdown.refuses_requests() {
+            self.fail_requests();
+        }
         self.flush_mesh();
         self.flush_peers(self.work.now);
         self.close_sockets(true);
         self.wal.close();
         self.finish();
         self.end.as_asked = self.shutdown.refuses_requests();
+    }
+
+    /// Fails the requests of a shard that stops alone. The other shards would wait for ever.
+    pub(super) fn fail_requests(&mut self) {
+        self.receiver.close();
+        self.with_shard(|shard, io| shard.end(io));
+        let mut requests = std::mem::take(&mut self.work.requests);
+        while let Some(message) = self.receiver.take_late() {
+            if let ShardMessage::Requests(more, _) = message {
+                requests.extend(more);
+            }
+        }
+        for request in requests {
+            self.with_shard(|_, io| io.reply(request.reply_to, Err(RequestError::Stopped)));
+        }
+        while self.flush_mesh() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     fn close_sockets(&mut self, flush: bool) {

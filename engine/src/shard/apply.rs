@@ -11,6 +11,7 @@ use super::prefetch::APPLY_BATCH;
 use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::apply_batch::ApplyBatch;
+use crate::api::slice::Slice;
 
 /// A commit latency sample is abandoned after this time: its write was lost.
 const TIMED_MAX: Duration = Duration::from_secs(10);
@@ -148,9 +149,7 @@ impl<S: Storage> Shard<S> {
         self.note_applied(group, last, bytes);
         self.short_turn_bytes += bytes as usize;
         if is_leading {
-            self.check_mailbox(group);
-            self.check_timer(group);
-            self.check_deadline(group);
+            self.schedule_own_commands(group);
         }
         if has_reads {
             self.serve_reads(group, last.index, None, io);
@@ -160,6 +159,25 @@ impl<S: Storage> Shard<S> {
         }
         if was_catching_up && !self.replicas.get(group).is_some_and(Replica::is_catching_up) {
             self.unpark(group, io);
+        }
+    }
+
+    /// Schedules the mail, timer and deadline of a group that this shard leads.
+    #[inline]
+    pub(super) fn schedule_own_commands(&mut self, group: GroupId) {
+        let wanted = self.ask_leader(group, |machine| {
+            let has_mail = machine.mailbox().is_some_and(|mailbox| mailbox.pending_bytes() > 0);
+            Some((has_mail, machine.timer_command().is_some(), machine.next_deadline()))
+        });
+        let Some((has_mail, has_timer, deadline)) = wanted else { return };
+        if has_mail {
+            self.schedule_mail(group);
+        }
+        if has_timer {
+            self.start_timer(group);
+        }
+        if let Some(at) = deadline {
+            self.schedule_deadline(group, at);
         }
     }
 
@@ -182,7 +200,11 @@ impl<S: Storage> Shard<S> {
                 }
             }
             let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
-            replica.machine.apply(&mut batch);
+            if self.panics.guard(group, || replica.machine.apply(&mut batch)).is_none() {
+                // The group's entries wait in the backlog until the replica stops.
+                self.slice = Slice::Spent;
+                break;
+            }
             let applied;
             (applied, rest) = rest.split_at(batch.taken());
             self.slice = batch.slice();

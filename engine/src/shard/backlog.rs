@@ -13,6 +13,7 @@ use super::apply::Progress;
 use super::replica::WaitingRead;
 use super::{Effects, Shard};
 use crate::api::read_progress::ReadProgress;
+use crate::api::request::RequestError;
 use crate::api::slice::Slice;
 
 /// The suspended reads of a shard that continue at a time. Each holds a growing reply, so the later
@@ -157,7 +158,13 @@ impl<S: Storage> Shard<S> {
         }
         let mut shared = None;
         while progress.is_suspended() && !self.slice.is_spent() {
-            shared = replica.machine.read_step(&read.query, progress, answer);
+            let step = || replica.machine.read_step(&read.query, progress, answer);
+            let Some(result) = self.panics.guard(group, step) else {
+                self.backlog.finish_read(group);
+                // Its pipeline's later writes may have failed already, with an unknown outcome.
+                return self.reply(suspended.read.reply_to, Err(RequestError::LOST), io);
+            };
+            shared = result;
             self.slice.charge();
         }
         if progress.is_suspended() {

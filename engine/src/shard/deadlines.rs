@@ -43,11 +43,9 @@ impl Deadlines {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Schedules the deadline of a group that this shard leads, if its state machine has one.
-    pub(super) fn check_deadline(&mut self, group: GroupId) {
-        if let Some(at) = self.led_machine(group).and_then(|machine| machine.next_deadline()) {
-            self.deadlines.schedule(group, at.max(self.unix_ms + INTERVAL_MIN_MS));
-        }
+    /// Schedules the deadline of a group that this shard leads.
+    pub(super) fn schedule_deadline(&mut self, group: GroupId, at: u64) {
+        self.deadlines.schedule(group, at.max(self.unix_ms + INTERVAL_MIN_MS));
     }
 
     /// Returns the tick by which the earliest deadline has passed.
@@ -62,11 +60,11 @@ impl<S: Storage> Shard<S> {
         let unix_ms = self.unix_ms;
         loop {
             let group = self.deadlines.take_due(unix_ms)?;
-            let Some(machine) = self.led_machine(group) else { continue };
-            let Some(at) = machine.next_deadline() else { continue };
+            let Some(at) = self.ask_leader(group, |it| it.next_deadline()) else { continue };
             if at > unix_ms {
                 self.deadlines.schedule(group, at);
-            } else if let Some(command) = machine.deadline_command(unix_ms) {
+            } else if let Some(command) = self.ask_leader(group, |it| it.deadline_command(unix_ms))
+            {
                 self.deadlines.schedule(group, unix_ms + RETRY_MS);
                 return Some(MailPacket { ticket: UNTRACKED, group, command });
             }

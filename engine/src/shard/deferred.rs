@@ -221,10 +221,9 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Starts the timer of a group that this shard leads, if its state machine needs one.
-    pub(super) fn check_timer(&mut self, group: GroupId) {
-        if self.timer_packet(group).is_some() && !self.deferred.armed.contains(&group) {
-            self.deferred.armed.insert(group);
+    /// Starts the timer of a group that this shard leads, unless it is running.
+    pub(super) fn start_timer(&mut self, group: GroupId) {
+        if self.deferred.armed.insert(group) {
             self.deferred.timers.push_back((self.after_timeouts(TIMER_TIMEOUTS), group));
         }
     }
@@ -235,15 +234,10 @@ impl<S: Storage> Shard<S> {
             let &(_, group) = self.deferred.timers.front().filter(|(at, _)| *at <= self.now)?;
             self.deferred.timers.pop_front();
             self.deferred.armed.remove(&group);
-            self.check_timer(group);
-            if let Some(packet) = self.timer_packet(group) {
-                return Some(packet);
+            if let Some(command) = self.ask_leader(group, |machine| machine.timer_command()) {
+                self.start_timer(group);
+                return Some(MailPacket { ticket: UNTRACKED, group, command });
             }
         }
-    }
-
-    fn timer_packet(&self, group: GroupId) -> Option<MailPacket> {
-        let command = self.led_machine(group)?.timer_command()?;
-        Some(MailPacket { ticket: UNTRACKED, group, command })
     }
 }

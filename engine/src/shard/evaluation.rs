@@ -91,7 +91,8 @@ impl<S: Storage> Shard<S> {
     fn evaluate_group(&mut self, group: GroupId, end: Duration, io: &mut impl Effects) {
         let (view, unix_ms) = (Arc::clone(&self.view), self.unix_ms);
         let bytes_max = self.limits.entry_bytes_max;
-        let Some(replica) = self.replica(group).filter(|r| r.leading && r.is_drained()) else {
+        let Some(replica) = self.replicas.get_mut(group).filter(|r| r.leading && r.is_drained())
+        else {
             return;
         };
         let parked = Vec::from_iter(std::mem::take(&mut replica.parked));
@@ -102,7 +103,8 @@ impl<S: Storage> Shard<S> {
         let in_time = writes.enumerate().take_while(|(place, _)| *place == 0 || io.clock() <= end);
         let mut writes = in_time.map(|(_, command)| command);
         let mut batch = EvaluationBatch::new(&mut writes, &view, unix_ms, bytes_max);
-        replica.machine.evaluate(&mut batch);
+        // After a panic, the requests are refused when they are submitted again.
+        self.panics.guard(group, || replica.machine.evaluate(&mut batch));
         let mut replacements = batch.into_replacements().into_iter();
         let (count, mut newest) = (parked.len(), replica.newest.index);
         for request in parked {

@@ -82,25 +82,24 @@ impl Mail {
 }
 
 impl<S: Storage> Shard<S> {
+    /// Calls the state machine of a group, if this shard leads it.
     #[inline]
-    pub(super) fn led_machine(&self, group: GroupId) -> Option<&dyn StateMachine> {
-        Some(&*self.replicas.get(group).filter(|r| r.leading)?.machine)
+    pub(super) fn ask_leader<'a, T>(
+        &'a self,
+        group: GroupId,
+        ask: impl FnOnce(&'a dyn StateMachine) -> Option<T>,
+    ) -> Option<T> {
+        let replica = self.replicas.get(group).filter(|r| r.leading)?;
+        self.panics.guard(group, || ask(&*replica.machine))?
     }
 
     fn led_mailbox(&self, group: GroupId) -> Option<&Mailbox> {
-        self.led_machine(group)?.mailbox()
+        self.ask_leader(group, StateMachine::mailbox)
     }
 
     /// Looks for messages to send. Called when `group` has applied entries or is newly led here.
-    #[inline]
-    pub(super) fn check_mailbox(&mut self, group: GroupId) {
-        if self.led_mailbox(group).is_some_and(|mailbox| mailbox.pending_bytes() > 0) {
-            self.schedule_mail(group);
-        }
-    }
-
     #[inline(never)]
-    fn schedule_mail(&mut self, group: GroupId) {
+    pub(super) fn schedule_mail(&mut self, group: GroupId) {
         let mut mail = std::mem::take(&mut self.mail);
         for to in self.led_mailbox(group).into_iter().flat_map(Mailbox::destinations) {
             let known = mail.progress.get(&(group, to)).copied();

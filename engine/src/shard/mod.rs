@@ -21,6 +21,7 @@ mod lag;
 pub(crate) mod layout;
 mod mail;
 mod membership;
+mod panics;
 mod peers;
 mod persist;
 mod pipeline;
@@ -102,6 +103,7 @@ pub(crate) struct Shard<S: Storage> {
     /// What remains of the latest slice for entries and reads.
     slice: Slice,
     backlog: backlog::Backlog,
+    panics: panics::Panics,
     /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
     /// Groups that received reads in this turn.
@@ -164,6 +166,7 @@ impl<S: Storage> Shard<S> {
             short_turn_bytes: 0,
             slice: Slice::Unlimited,
             backlog: backlog::Backlog::default(),
+            panics: panics::Panics::default(),
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
             parked: BTreeSet::new(),
@@ -316,6 +319,7 @@ impl<S: Storage> Shard<S> {
         let balance = self.next_balance();
         [
             self.next_raft_deadline(),
+            self.panics.has_caught().then_some(self.now),
             parked,
             self.sleepers.front().map(|(at, _)| *at),
             outcome_deadlines,

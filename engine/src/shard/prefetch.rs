@@ -89,12 +89,15 @@ impl<S: Storage> Shard<S> {
             CACHE.load(&*replica.machine);
             CACHE.load(&command[..command.len().min(COMMAND_BYTES)]);
             replica.writes.front().into_iter().for_each(|write| CACHE.load(write));
-            (*place, count) = (Some((&*replica.machine, command)), count + 1);
+            (*place, count) = (Some((replica, command)), count + 1);
         }
         for step in 0.. {
             let mut has_more = false;
             for place in &mut batch[..count] {
-                place.take_if(|(machine, command)| !machine.prefetch_apply(command, step, CACHE));
+                place.take_if(|(replica, command)| {
+                    let prefetch = || replica.machine.prefetch_apply(command, step, CACHE);
+                    self.panics.guard(replica.id, prefetch) != Some(true)
+                });
                 has_more |= place.is_some();
             }
             if !has_more {

@@ -33,7 +33,6 @@ impl<S: Storage> Shard<S> {
     ) {
         let Some((op, to)) = self.deferred.pass(group, op, to) else { return };
         let node = self.node;
-        let full = self.answer_bytes > self.limits.answer_bytes_max;
         let is_held = self.evaluations.holds_back(group, &op);
         let Some(replica) = self.replica(group) else {
             return self.reject(group, to, RequestError::UnknownGroup(group), io);
@@ -46,14 +45,7 @@ impl<S: Storage> Shard<S> {
             return self.reject(group, to, error, io);
         }
         if let Op::ReadHere(query) = op {
-            if full {
-                return self.refuse(group, to, BUSY_RETRY, io);
-            }
-            let mut answer = Vec::new();
-            let shared = replica.machine.read_shared(&query, &mut answer);
-            self.answer_bytes += answer.len();
-            self.metrics.reads.add(1);
-            return self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
+            return self.serve_stale_read(group, query, to, io);
         }
         match (leading, leader) {
             (true, _) if replica.is_catching_up() => self.park(group, op, to, until, io),
@@ -86,13 +78,16 @@ impl<S: Storage> Shard<S> {
             return self.reject(group, to, error, io);
         }
         let unix_ms = self.unix_ms;
-        let Some(replica) = self.replica(group) else { return };
-        let Admission { may_wait, evaluates, command, query } = match evaluated {
+        let Some(replica) = self.replicas.get(group) else { return };
+        let admission = self.panics.guard(group, || match evaluated {
             None => replica.machine.admit(&op, unix_ms),
             Some(command) => {
                 let admission = replica.machine.admit(&Op::Write(command.clone()), unix_ms);
                 Admission { command: admission.command.or(Some(command)), ..admission }
             }
+        });
+        let Some(Admission { may_wait, evaluates, command, query }) = admission else {
+            return self.reject(group, to, RequestError::Stopped, io);
         };
         if evaluates {
             return self.await_evaluation(group, op, to, until, io);
@@ -137,8 +132,8 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) -> Option<ReplyTo> {
-        if let Some(node) = self.outdated_member(group, command) {
-            self.reject(group, to, RequestError::TooNew { node }, io);
+        if let Some(error) = self.version_refusal(group, command) {
+            self.reject(group, to, error, io);
         } else if self.cuts.is_paused() {
             return Some(to);
         } else if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
@@ -149,7 +144,8 @@ impl<S: Storage> Shard<S> {
             match self.raft.propose(group, command.clone()) {
                 Ok(id) => {
                     self.time_commit(group, id, io);
-                    self.replica(group)?.machine.proposed(id, command);
+                    let machine = &mut self.replicas.get_mut(group)?.machine;
+                    self.panics.guard(group, || machine.proposed(id, command));
                     self.await_outcome(group, id, to);
                 }
                 Err(multi_raft::ProposeError::UnknownGroup) => {

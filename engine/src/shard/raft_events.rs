@@ -135,7 +135,7 @@ impl<S: Storage> Shard<S> {
         self.count_led(led, leading);
         if leading && !led {
             self.metrics.elections_won.add(1);
-            self.check_mailbox(group);
+            self.schedule_mail(group);
             self.watch_new_leader(group, term);
             tracing::info!(%group, %term, "became leader");
         }

@@ -15,10 +15,11 @@ use multi_raft::MultiReady;
 use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage};
 
 use super::backlog::SuspendedRead;
+use super::proposals::BUSY_RETRY;
 use super::replica::{Parked, ReadBatch, WaitingRead};
 use super::{Effects, Shard};
 use crate::api::read_progress::ReadProgress;
-use crate::api::reply::Source;
+use crate::api::reply::{ReplyTo, Source};
 use crate::api::request::{Op, RequestError};
 
 /// The retry delay for a read refused as busy.
@@ -171,10 +172,9 @@ impl<S: Storage> Shard<S> {
 
     /// Passes the next reads to the state machine as a prefetch hint.
     fn prefetch(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
-        if let Some(replica) = self.replica(group).filter(|_| reads.len() > 1) {
-            replica
-                .machine
-                .expect(&mut reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]));
+        if let Some(replica) = self.replicas.get(group).filter(|_| reads.len() > 1) {
+            let mut queries = reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]);
+            self.panics.guard(group, || replica.machine.expect(&mut queries));
         }
     }
 
@@ -193,14 +193,24 @@ impl<S: Storage> Shard<S> {
             return None;
         }
         let mut answer = std::mem::take(&mut self.answer_scratch);
-        let replica = self.replica(group)?;
+        let machine = &mut self.replicas.get_mut(group)?.machine;
         let mut progress = ReadProgress::default();
-        let shared = replica.machine.read_step(&read.query, &mut progress, &mut answer);
+        let served = self.panics.guard(group, || {
+            let shared = machine.read_step(&read.query, &mut progress, &mut answer);
+            let is_checked = early && !progress.is_suspended();
+            let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer));
+            (shared, waits)
+        });
+        let Some((shared, waits)) = served else {
+            let later = self.write_after(group, &read);
+            let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
+            self.reject(group, read.reply_to, error, io);
+            return None;
+        };
         if progress.is_suspended() {
             self.continue_read(group, SuspendedRead::new(read, progress, answer), io);
             return None;
         }
-        let waits = early && !replica.machine.is_final(shared.as_deref().unwrap_or(&answer));
         let read = if waits && self.persistence.is_stuck() {
             // With a full disk, the wait could last for hours.
             self.refuse_read(group, read, io);
@@ -219,6 +229,27 @@ impl<S: Storage> Shard<S> {
         answer.shrink_to(SCRATCH_MAX);
         self.answer_scratch = answer;
         read
+    }
+
+    /// Serves a read from the local replica, whatever its role and lag.
+    pub(super) fn serve_stale_read(
+        &mut self,
+        group: GroupId,
+        query: Bytes,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        if self.answer_bytes > self.limits.answer_bytes_max {
+            return self.refuse(group, to, BUSY_RETRY, io);
+        }
+        let mut answer = Vec::new();
+        let served = self.replicas.get_mut(group).and_then(|replica| {
+            self.panics.guard(group, || replica.machine.read_shared(&query, &mut answer))
+        });
+        let Some(shared) = served else { return self.reject(group, to, RequestError::Stopped, io) };
+        self.answer_bytes += answer.len();
+        self.metrics.reads.add(1);
+        self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
     }
 
     /// Refuses a read as busy, unless a retry could see a later write of its pipeline.

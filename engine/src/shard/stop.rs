@@ -37,6 +37,14 @@ impl<S: Storage> Shard<S> {
         self.reads_open.clear();
     }
 
+    /// Stops a replica and its Raft core, and reports the fault.
+    pub(super) fn stop_faulted(&mut self, group: GroupId, io: &mut impl Effects) {
+        self.note_fault(group);
+        self.stop_replica(group, io);
+        // Fails only if the group has been removed since.
+        let _ = self.raft.stop(group);
+    }
+
     /// Stops one replica. Proposed writes fail with `Uncertain`, other requests with `Stopped`.
     pub(super) fn stop_replica(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else {

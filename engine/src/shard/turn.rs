@@ -84,6 +84,7 @@ impl<S: Storage> Shard<S> {
 
     /// Does what must precede any output of Raft. Returns false if the WAL has failed.
     fn prepare_poll(&mut self, io: &mut impl Effects) -> bool {
+        self.stop_panicked(io);
         self.settle_acks(io);
         if !self.persist_backlog(io) {
             self.fail(io);
@@ -113,6 +114,7 @@ impl<S: Storage> Shard<S> {
         self.observe(ready, io);
         self.settle_reads(ready, io);
         self.note_overrun();
+        self.stop_panicked(io);
         true
     }
 
@@ -147,11 +149,7 @@ impl<S: Storage> Shard<S> {
             }
             let last = snapshot.last;
             tracing::error!(%group, %last, "replica stopped: the snapshot to install is missing");
-            if self.raft.stop(group).is_err() {
-                tracing::error!(%group, "cannot install a snapshot for an unknown group");
-            }
-            self.note_fault(group);
-            self.stop_replica(group, io);
+            self.stop_faulted(group, io);
             ready.hard_states.retain(|(of, _)| *of != group);
             ready.entries_to_persist.retain(|(of, _)| *of != group);
         }

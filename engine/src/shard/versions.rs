@@ -4,12 +4,16 @@ use raft_core::{ConfState, Entry, EntryKind, GroupId, LogId, NodeId, Storage};
 
 use super::replica::Replica;
 use super::{Effects, Shard};
+use crate::api::request::RequestError;
 
 impl<S: Storage> Shard<S> {
-    /// Returns a member that is known not to support `command`. Members of unknown version are
+    /// Refuses `command` if a member is known not to support it. Members of unknown version are
     /// ignored: they may never start, and if they do, their replicas stop at the command.
-    pub(super) fn outdated_member(&mut self, group: GroupId, command: &[u8]) -> Option<NodeId> {
-        let version = self.replica(group)?.machine.command_version(command);
+    pub(super) fn version_refusal(&self, group: GroupId, command: &[u8]) -> Option<RequestError> {
+        let machine = &self.replicas.get(group)?.machine;
+        let Some(version) = self.panics.guard(group, || machine.command_version(command)) else {
+            return Some(RequestError::Stopped);
+        };
         if version == 0 {
             return None;
         }
@@ -20,16 +24,17 @@ impl<S: Storage> Shard<S> {
         };
         let conf: &ConfState = self.raft.replica(group)?.conf();
         let lists = [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next];
-        lists.into_iter().flatten().copied().find(lags)
+        lists.into_iter().flatten().copied().find(lags).map(|node| RequestError::TooNew { node })
     }
 
     /// Returns the number of leading entries that this version can apply.
     pub(super) fn supported_prefix(&mut self, group: GroupId, entries: &[Entry]) -> usize {
         let known = self.limits.command_version;
-        let Some(Replica { machine, .. }) = self.replica(group) else { return entries.len() };
+        let Some(Replica { machine, .. }) = self.replicas.get(group) else { return entries.len() };
         let is_later =
             |e: &Entry| e.kind == EntryKind::Normal && machine.command_version(&e.data) > known;
-        entries.iter().position(is_later).unwrap_or(entries.len())
+        let later = self.panics.guard(group, || entries.iter().position(is_later));
+        later.flatten().unwrap_or(entries.len())
     }
 
     /// Stops a replica at an unsupported entry until the node is upgraded. Applying the entry would
@@ -40,9 +45,6 @@ impl<S: Storage> Shard<S> {
             "replica stopped: its log contains a command from a newer version; upgrade this node \
              to resume"
         );
-        self.note_fault(group);
-        self.stop_replica(group, io);
-        // Cannot fail: the group exists.
-        let _ = self.raft.stop(group);
+        self.stop_faulted(group, io);
     }
 }

@@ -162,11 +162,11 @@ impl HealthReports {
             let count = shards.values().next()?.shards;
             shards.get(&shard_of(group, count))
         });
+        let cannot_report =
+            view.is_connected(member.node) && self.unsupported.contains(&member.node);
         Some(match (shard, state, member.progress) {
             (None, _, Progress::Silent) => ReplicaFault::Unreachable,
-            (None, ..) if !has_leader && !view.is_connected(member.node) => {
-                ReplicaFault::Unreachable
-            }
+            (None, ..) if !has_leader && !cannot_report => ReplicaFault::Unreachable,
             // This node supports the request, so its shard is stalled.
             (None, ..) if has_leader && member.node == view.node() => ReplicaFault::Unreachable,
             (Some(_), None, _) => ReplicaFault::Missing,

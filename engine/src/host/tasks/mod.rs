@@ -20,7 +20,7 @@ pub use self::join::{TaskError, TaskHandle};
 use self::signal::with_ready;
 use super::handle::{ShardHandle, ShardTask};
 use super::mesh::{self, Mesh, SendError, ShardMessage};
-use crate::io::runtime::panic_message;
+use crate::api::panics::panic_message;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// Starts a task on `shard` from any thread. `make` runs there, as part of the task.

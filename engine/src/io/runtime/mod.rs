@@ -7,7 +7,6 @@ mod alarm;
 mod doorbell;
 mod processors;
 
-use std::any::Any;
 use std::cell::{Cell, OnceCell};
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -22,6 +21,7 @@ pub(crate) use self::alarm::resume_loop;
 use self::doorbell::Doorbell;
 pub(crate) use self::processors::{can_pin, processors};
 use crate::api::error::StartError;
+use crate::api::panics::panic_message;
 
 /// The locked memory that glommio needs to start an executor, in KiB.
 pub(crate) const MEMLOCK_KIB: u64 = 512;
@@ -75,12 +75,6 @@ pub(crate) fn spawn(
     let run = move || run_thread(placement, Box::new(open));
     let thread = thread::Builder::new().name(name).spawn(run);
     thread.map(ShardThread).map_err(thread_error)
-}
-
-/// Returns the text of a panic.
-pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let owned = || panic.downcast_ref::<String>().map(String::as_str);
-    panic.downcast_ref::<&str>().copied().or_else(owned).unwrap_or("no message")
 }
 
 fn thread_error(error: impl ToString) -> StartError {

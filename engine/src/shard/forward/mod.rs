@@ -190,15 +190,21 @@ impl<S: Storage> Shard<S> {
             return self.reply_forwarded(from, Err(RequestError::Stopped));
         }
         let is_congested = self.forwarding.session(from.session).is_some_and(|l| l.is_congested());
-        if let Some(Replica { machine, .. }) = self.replica(self.resolve(from.group)) {
-            if !matches!((&op, machine.mailbox()), (Op::Write(c), Some(m)) if m.is_packet(c)) {
+        let replica = self.replicas.get(self.resolve(from.group));
+        if let Some(Replica { id, machine, stopped: false, .. }) = replica {
+            let mailbox = self.panics.guard(*id, || machine.mailbox()).flatten();
+            if !matches!((&op, mailbox), (Op::Write(c), Some(m)) if m.is_packet(c)) {
                 // The reply to a write is never dropped, so the limit applies before it.
                 if is_congested && !from.is_read {
                     self.requests += 1;
                     return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
                 }
                 let kind = discriminant(&op);
-                op = machine.restamp(op, unix_ms);
+                let Some(restamped) = self.panics.guard(*id, || machine.restamp(op, unix_ms))
+                else {
+                    return self.reply_forwarded(from, Err(RequestError::Stopped));
+                };
+                op = restamped;
                 assert!(discriminant(&op) == kind, "restamp must keep the kind of the request");
             }
         }

@@ -49,12 +49,14 @@ impl<S: Storage> Shard<S> {
         }
         creating.chunks += 1;
         let group = creating.group;
-        let Some(replica) = self.replica(group).filter(|r| !r.stopped) else {
+        let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
+        let more = self.replicas.get_mut(group).filter(|r| !r.stopped).and_then(|replica| {
+            self.panics.guard(group, || replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece))
+        });
+        let Some(more) = more else {
             self.abort_snapshot(group, io);
             return false;
         };
-        let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
-        let more = replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece);
         if let Some(creating) = &mut self.snapshots.creating {
             (creating.bytes, creating.over) = (creating.bytes + piece.len() as u64, !more);
         }
@@ -67,7 +69,7 @@ impl<S: Storage> Shard<S> {
 
     fn begin_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
         let replaces = self.snapshots.replacements.contains_key(&group);
-        let Some(replica) = self.replica(group).filter(|r| !r.stopped) else {
+        let Some(replica) = self.replicas.get_mut(group).filter(|r| !r.stopped) else {
             return;
         };
         let last = replica.applied;
@@ -76,7 +78,7 @@ impl<S: Storage> Shard<S> {
         }
         // Bytes applied from here on count toward the next snapshot.
         replica.log_bytes = 0;
-        if !replica.machine.begin_snapshot() {
+        if self.panics.guard(group, || replica.machine.begin_snapshot()) != Some(true) {
             replica.log_bytes = UNSUPPORTED;
             return;
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_core::{GroupId, Index, InstallSnapshot, Message, SnapshotMeta, Storage};
 
 use super::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
+use crate::api::error::RestoreError;
 use crate::api::state_machine::StateMachine;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
@@ -44,8 +45,13 @@ impl<S: Storage> Shard<S> {
                     return;
                 };
                 let begun = io.clock();
+                let mut restore = |piece: &[u8]| {
+                    let restored =
+                        self.panics.guard(group, || staging.machine.restore_piece(piece));
+                    restored.unwrap_or(Err(RestoreError("the state machine panicked")))
+                };
                 match piece {
-                    Some(piece) => match staging.machine.restore_piece(&piece) {
+                    Some(piece) => match restore(&piece) {
                         Ok(()) => {
                             let took = io.clock().saturating_sub(begun);
                             io.snapshot(SnapshotJob::Load { group, index, first: false, took });
@@ -162,7 +168,7 @@ impl<S: Storage> Shard<S> {
             s.complete && s.arrived.group == group && s.arrived.meta.last == meta.last
         };
         let staged = self.snapshots.staging.take_if(fits);
-        let Some(replica) = self.replica(group) else {
+        let Some(replica) = self.replicas.get_mut(group) else {
             return false;
         };
         let old = match staged {
@@ -172,7 +178,7 @@ impl<S: Storage> Shard<S> {
             None if replica.applied == meta.last => None,
             None => return false,
         };
-        replica.machine.installed();
+        self.panics.guard(group, || replica.machine.installed());
         replica.applied = meta.last;
         replica.snapshot = meta.last.index;
         replica.log_bytes = 0;
