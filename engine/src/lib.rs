@@ -55,6 +55,7 @@ pub use api::apply_batch::{ApplyBatch, Replies};
 pub use api::busy::BusyCause;
 pub use api::config::EngineConfig;
 pub use api::cut::{Cut, CutError, CutGroup};
+pub use api::disk_machine::{DiskStateMachine, DiskStore, MachineResult, SnapshotChunks};
 pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;

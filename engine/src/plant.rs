@@ -31,6 +31,12 @@ pub enum Plant {
     UnboundedGrace,
     /// A replica with many entries left to apply accepts a leadership transfer.
     LaggingReplicaAccepts,
+    /// The log of an on-disk state machine is compacted before its checkpoint is durable.
+    EarlyCompaction,
+    /// A checkpoint does not sync the on-disk state machine.
+    CheckpointWithoutSync,
+    /// After a restart, an on-disk state machine gets the entries since its checkpoint again.
+    AppliedIndexIgnored,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, Origin};
+use engine::bare::{BareShard, Origin, disk_placeholder};
 use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StateMachine};
 use flaredb::kv::Kv;
 use flaredb::slots::SlotRange;
@@ -23,6 +23,7 @@ use crate::machine::{AppliedList, Machine, MachineFactory};
 use crate::messaging::{MessagingState, StaleReplies};
 use crate::mishaps::shuffle::Shuffle;
 use crate::node::{Host, Node, STORE};
+use crate::on_disk::{DiskMachine, Runners};
 use crate::plant::Plant;
 use crate::records::begun_with;
 use crate::reshard::NodeContext;
@@ -38,6 +39,7 @@ impl Node {
         plan: &Plan,
         plant: Option<Plant>,
         context: Option<&NodeContext>,
+        is_on_disk: bool,
     ) -> Result<(), String> {
         let (log, next_segment) = self.open_log(plan, plant)?;
         let config = config(self.id(), plan);
@@ -46,10 +48,15 @@ impl Node {
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));
         let (mut terms, newest) = (BTreeMap::new(), Newest::default());
-        let make = match context {
+        let mut make = match context {
             Some(context) => context.machines(&applied),
             None => self.machines(&applied, &clock_ms, plan, plant),
         };
+        let mut runners = is_on_disk.then(|| Runners::new(&self.shelf, Rc::clone(&make)));
+        if is_on_disk {
+            shard.use_disk_machines();
+            make = Rc::new(|_| disk_placeholder::<DiskMachine>());
+        }
         let catalogue = self.remember(&log, &config, plant)?;
         shard.remember(&catalogue);
         for origin in catalogue.origins() {
@@ -57,7 +64,17 @@ impl Node {
             let mut machine = make(group);
             // What was being installed on an empty disk is nothing yet.
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
-            let restored = if begun { self.restore(group, &mut *machine, plant)? } else { None };
+            let storage = self.storage(&log, origin, &newest, plant);
+            let opened = runners.as_mut().map(|runners| runners.of(group).open());
+            let mut state = opened.transpose().map_err(|cause| self.cannot_start(&cause))?;
+            let file = || Some(self.shelf.borrow().newest(group)?.meta.clone());
+            let restored = match &mut state {
+                Some(state) => {
+                    state.match_log(&storage, file).map_err(|it| self.cannot_start(&it))?
+                }
+                None if begun => self.restore(group, &mut *machine, plant)?,
+                None => None,
+            };
             if let Some(mut meta) = restored {
                 if plant == Some(Plant::RemovedVotes) && !origin.conf.voters.is_empty() {
                     meta.conf = origin.conf.clone();
@@ -65,10 +82,14 @@ impl Node {
                 newest.borrow_mut().insert(group, meta);
             }
             terms.insert(group, log.terms(group));
-            let storage = self.storage(&log, origin, &newest, plant);
             let spec = GroupSpec { id: group, replicas: begun_with(origin, &config) };
             let created = shard.create(&spec, &config, storage, machine);
             created.map_err(|error| self.cannot_start(&error))?;
+            if let Some(state) = state {
+                let shelf = self.shelf.borrow();
+                let files = shelf.list().filter(|(of, _)| *of == group).map(|(_, last)| last.index);
+                shard.recover_on_disk(group, state, &Vec::from_iter(files));
+            }
         }
         self.bury_leftovers(&log, &catalogue)?;
         shard.set_founder(founder(&log, &newest), &config);
@@ -88,6 +109,7 @@ impl Node {
             shelf: Rc::clone(&self.shelf),
             newest,
             desk: Desk::default(),
+            runners,
             jobs: Vec::new(),
             sending: BTreeMap::new(),
             applied,

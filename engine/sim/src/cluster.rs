@@ -48,6 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) clocks: Clocks,
     pub(crate) cores: Option<Cores>,
     pub(crate) has_short_turns: bool,
+    pub(crate) is_on_disk: bool,
     pub(crate) lives: Lives,
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
@@ -138,6 +139,7 @@ impl Cluster {
             clocks: Clocks::default(),
             cores,
             has_short_turns: scenario.short_turns,
+            is_on_disk: scenario.is_on_disk() && plan.reshard.is_none(),
             lives: Lives::new(plan.groups),
             operator: Operator::default(),
             messaging: Messaging::default(),
@@ -333,6 +335,10 @@ impl Cluster {
             }
         }
         for entry in applied {
+            // An on-disk state machine lags behind its shard, and checks the order itself.
+            if self.is_on_disk {
+                self.oracle.forget_applied(node, entry.group);
+            }
             broken.extend(self.oracle.applies(node, entry).err());
         }
         for (group, confs) in news {

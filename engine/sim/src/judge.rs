@@ -69,7 +69,10 @@ impl Cluster {
                 leaders += u32::from(replica.role() == Role::Leader);
                 peers.extend(replica.peers());
                 let applied = replica.status().applied;
-                let digest = host.shard.machine(group).map(|machine| machine.digest());
+                let digest = match &host.runners {
+                    Some(runners) => runners.digest(group),
+                    None => host.shard.machine(group).map(|machine| machine.digest()),
+                };
                 states.push((applied, digest));
             }
             if leaders != 1 {

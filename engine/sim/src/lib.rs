@@ -45,6 +45,7 @@ mod model;
 mod network;
 mod new_disk;
 mod node;
+mod on_disk;
 mod operator;
 mod oracle;
 mod plant;
@@ -69,6 +70,7 @@ pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
+pub use on_disk::DiskPlant;
 pub use plant::Plant;
 pub use repair::{RepairCounts, RepairPlant};
 pub use reshard::{

@@ -111,6 +111,9 @@ struct One {
     /// Also stall single shards, and end time slices after a few entries or reads.
     #[arg(long)]
     stalls: bool,
+    /// Keep the state machines on disk; no effect on the resharding workload.
+    #[arg(long)]
+    on_disk: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -126,6 +129,7 @@ impl One {
         scenario.scripts = self.scripts;
         scenario.short_turns = self.short_turns;
         scenario.stalls = self.stalls;
+        scenario.on_disk = self.on_disk;
         let scenario = scenario
             .with_repair(self.repair)
             .with_messaging(messaging)
@@ -191,6 +195,9 @@ struct Many {
     /// Also stall single shards, and end time slices after a few entries or reads.
     #[arg(long)]
     stalls: bool,
+    /// Keep the state machines on disk; no effect on the resharding workload.
+    #[arg(long)]
+    on_disk: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

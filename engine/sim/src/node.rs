@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, SnapshotJob, SnapshotNews};
+use engine::bare::{BareShard, DiskReport, SnapshotJob, SnapshotNews};
 use engine::{AdminOp, NodeView, Op, Outcome};
 use multi_raft::PeerShard;
 use raft_core::{GroupId, Index, NodeId, SnapshotStatus, Term};
@@ -21,6 +21,7 @@ use crate::lanes::Lanes;
 use crate::machine::AppliedList;
 use crate::messaging::{StaleReplies, Submission};
 use crate::mishaps::shuffle::Shuffle;
+use crate::on_disk::Runners;
 use crate::snapshots::{Desk, Newest, Shelf};
 use crate::workload::Action;
 use crate::{NANOS_PER_MS, Nanos};
@@ -58,6 +59,7 @@ pub(crate) enum Input {
         conn: u64,
     },
     News(SnapshotNews),
+    DiskReport(DiskReport),
     /// This peer is busy. `None` means that any peer may be.
     PeerBusy(Option<NodeId>),
     Submit(Submission),
@@ -130,6 +132,8 @@ pub(crate) struct Host {
     pub(crate) shelf: Rc<RefCell<Shelf>>,
     pub(crate) newest: Newest,
     pub(crate) desk: Desk,
+    /// Set if the state machines are on disk.
+    pub(crate) runners: Option<Runners>,
     pub(crate) jobs: Vec<SnapshotJob>,
     /// Snapshots on their way, as far as this node knows, and until when it believes so.
     pub(crate) sending: BTreeMap<(NodeId, GroupId), Nanos>,

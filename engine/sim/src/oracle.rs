@@ -165,7 +165,7 @@ impl Oracle {
             }
             Note::Ended { group } => {
                 // Whoever comes after it begins with nothing.
-                self.applied.remove(&(group, node));
+                self.forget_applied(node, group);
                 Ok(())
             }
             // See `buries`.
@@ -297,6 +297,10 @@ impl Oracle {
         let (kept, gone): (Vec<_>, Vec<_>) = votes.partition(|((n, g, _), _)| is_kept(*n, *g));
         self.votes = kept.into_iter().collect();
         self.forgotten.extend(gone);
+    }
+
+    pub(crate) fn forget_applied(&mut self, node: usize, group: GroupId) {
+        self.applied.remove(&(group, node));
     }
 
     /// A replica applied an entry.

@@ -59,6 +59,10 @@ pub struct Scenario {
     pub stalls: bool,
     /// The bug to plant in the handling of stalls, if any. Implies `stalls`.
     pub stall_plant: Option<crate::StallPlant>,
+    /// Keep the state machines on disk. Has no effect on the resharding workload.
+    pub on_disk: bool,
+    /// The bug to plant in on-disk state machines, if any. Implies `on_disk`.
+    pub disk_plant: Option<crate::DiskPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -165,6 +169,10 @@ impl Scenario {
         self.transactions || self.transaction_plant.is_some() || self.has_scripts()
     }
 
+    pub(crate) fn is_on_disk(self) -> bool {
+        self.on_disk || self.disk_plant.is_some()
+    }
+
     pub(crate) fn has_scripts(self) -> bool {
         self.scripts || self.script_plant.is_some()
     }
@@ -192,6 +200,9 @@ impl Scenario {
         }
         if let Some(plant) = self.stall_plant.and_then(crate::StallPlant::in_engine) {
             engine::plant::set(Some(plant));
+        }
+        if let Some(plant) = self.disk_plant {
+            engine::plant::set(Some(plant.in_engine()));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         engine::plant_switch::clear();

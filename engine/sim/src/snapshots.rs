@@ -13,6 +13,7 @@ use net::{Bulk, Piece};
 use raft_core::{LogId, NodeId, SnapshotMeta, Term};
 
 use crate::Nanos;
+use crate::on_disk::DurableState;
 use crate::plant::Plant;
 use crate::rng::Rng;
 
@@ -57,6 +58,8 @@ impl Kept {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shelf {
     kept: BTreeMap<GroupId, Vec<Kept>>,
+    /// The directories of on-disk state machines.
+    pub(crate) states: BTreeMap<GroupId, DurableState>,
     /// A planted fault: if the newest cannot be read no other is tried.
     pub(crate) newest_only: bool,
 }
@@ -117,6 +120,7 @@ impl Shelf {
     /// Keeps the snapshots of these groups only.
     pub(crate) fn retain(&mut self, keeps: impl Fn(&GroupId) -> bool) {
         self.kept.retain(|group, _| keeps(group));
+        self.states.retain(|group, _| keeps(group));
     }
 
     /// Lists the group and last entry of every snapshot.
@@ -128,6 +132,7 @@ impl Shelf {
     pub(crate) fn link(&mut self, other: &Self, is_wanted: impl Fn(GroupId) -> bool) {
         let wanted = other.kept.iter().filter(|(group, _)| is_wanted(**group));
         self.kept.extend(wanted.map(|(group, all)| (*group, all.clone())));
+        self.states.extend(other.states.clone().into_iter().filter(|(group, _)| is_wanted(*group)));
     }
 
     fn reject(&mut self, group: GroupId, index: Index) {
@@ -145,8 +150,10 @@ impl Shelf {
         all.retain(|old| old.meta.last.index != kept.meta.last.index);
         all.push(kept);
         all.sort_by_key(|kept| kept.meta.last.index);
-        // Two are kept, as on a real disk.
-        all.drain(..all.len().saturating_sub(2));
+        // Two are kept, as on a real disk. The shard deletes those of on-disk state machines.
+        if !self.states.contains_key(&group) {
+            all.drain(..all.len().saturating_sub(2));
+        }
     }
 }
 

@@ -68,6 +68,7 @@ impl Cluster {
         self.nodes[place].host = Some(host);
         self.look(place, effect);
         self.flush_messaging(place);
+        self.start_disk_tasks(place);
         if self.passes(place, Step::BeforeSubmit) {
             return;
         }
@@ -131,6 +132,11 @@ impl Cluster {
                 Input::News(news) => {
                     with_shard(host, own, self.plant, effect, |shard, io| {
                         shard.snapshot_news(news, io);
+                    });
+                }
+                Input::DiskReport(report) => {
+                    with_shard(host, own, self.plant, effect, |shard, io| {
+                        shard.finish_disk_task(report, io);
                     });
                 }
                 Input::PeerBusy(node) => host.excuse_peers(node, host.shard.now(), clock),

@@ -38,6 +38,7 @@ impl Cluster {
             }
             Event::DiskDone { node, life, op } => self.disk_done(node, life, op),
             Event::Segment { node, life } => self.segment(node, life),
+            Event::DiskTask { node, life, group } => self.run_disk_task(node, life, group),
             Event::Work { node, life } => self.work(node, life),
             Event::Request { node, client, ticket, group, action } => {
                 self.request(node, client, ticket, group, action);
@@ -219,7 +220,7 @@ impl Cluster {
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
         self.oracle.restarted(node.node, |group| ours(&group), &node.shelf.borrow());
         let before = node.log.clone();
-        node.boot(now, &plan, plant, self.reshard.context(node.node))?;
+        node.boot(now, &plan, plant, self.reshard.context(node.node), self.is_on_disk)?;
         let law = node.forgets_nothing(before.as_deref());
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {

@@ -45,6 +45,11 @@ impl Replies {
         self.renewed.clear();
     }
 
+    /// The size of the replies, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Whether any reply was deferred, completed or renewed.
     pub(crate) fn has_deferrals(&self) -> bool {
         self.deferred.len() | self.completed.len() | self.renewed.len() != 0

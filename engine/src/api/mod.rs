@@ -7,6 +7,7 @@ pub(crate) mod busy;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod cut;
+pub(crate) mod disk_machine;
 pub(crate) mod error;
 pub(crate) mod evaluation;
 pub(crate) mod health;

@@ -48,6 +48,8 @@ pub(crate) enum ShardMessage {
     Disconnect(u64),
     /// The result of a snapshot job.
     Snapshot(Box<SnapshotEvent>),
+    /// An on-disk state machine has finished a task.
+    DiskReport,
     /// Restarts the scrubber with these settings for the node.
     Scrub(ScrubConfig),
     /// A finding of the scrubber.

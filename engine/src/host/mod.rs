@@ -7,6 +7,8 @@
 
 mod awaited;
 mod busy;
+mod counters;
+mod disk;
 mod dispatch;
 mod effects;
 pub(crate) mod handle;
@@ -49,6 +51,7 @@ use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
 use crate::io::catchup::{CatchUp, FetchRange};
+use crate::io::disk::DiskWorkers;
 use crate::io::log::ShardLog;
 use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
 use crate::io::runtime::{EventLoop, Pause};
@@ -81,6 +84,7 @@ pub(crate) struct Host {
     versions: Option<KnownVersions>,
     handshakes: Handshakes,
     worker: Worker,
+    disk: Option<Box<DiskWorkers>>,
     transfers: Transfers,
     catchup: CatchUp,
     snapshots: SnapshotTable,
@@ -247,6 +251,7 @@ impl Host {
         self.work.now = now;
         self.reap(now);
         let mut busy = self.adopt_accepted() | self.receive_messages(now);
+        self.receive_disk_reports();
         let mut task_budget = TASK_BUDGET;
         self.run_tasks(&mut task_budget);
         // Read the clock after the input, so that a lease never serves a read that arrived after it
@@ -273,6 +278,7 @@ impl Host {
         }
         busy |= more || !self.work.outcomes.is_empty() || !self.work.requests.is_empty();
         busy |= self.connections.has_resumable() || self.handle.has_requests();
+        self.start_disk_tasks();
         self.broadcast_nodes();
         busy |= self.advance_transfers(now);
         self.flush_peers(now);
@@ -447,6 +453,8 @@ impl Host {
                     self.connections.disconnect(key, &mut self.sockets)
                 }
                 ShardMessage::Snapshot(event) => self.snapshot_news(*event),
+                // Every turn takes the reports.
+                ShardMessage::DiskReport => {}
                 ShardMessage::Scrub(config) => self.start_scrub(config),
                 ShardMessage::Corrupt(file) => self.replace_corrupt(file),
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
@@ -459,30 +467,5 @@ impl Host {
             }
         }
         true
-    }
-
-    fn count(&self) {
-        let stats = self.wal.stats();
-        let m = &self.metrics;
-        m.wal_writes.set(stats.writes);
-        m.wal_bytes.set(stats.bytes);
-        m.wal_payload_bytes.set(stats.payload_bytes);
-        m.wal_entries.set(stats.entries);
-        m.wal_flushes.set(stats.flushes);
-        m.wal_micros.set(stats.durable.micros);
-        m.wal_micros_max.set(stats.durable.micros_max);
-        m.wal_segments.set(stats.segments - stats.freed);
-        m.wal_spares.set(stats.spares);
-        m.wal_live_entries.set(stats.live_entries);
-        m.wal_live_bytes.set(stats.live_bytes);
-        m.wal_spare_misses.set(stats.spare_misses);
-        m.wal_full.set(stats.full);
-        m.wal_refused.set(stats.refused);
-        m.wal_purges.set(stats.purges);
-        m.wal_checkpoints.set(stats.checkpoints);
-        m.wal_freed.set(stats.freed);
-        m.wal_relocated.set(stats.relocated);
-        m.wal_relocated_bytes.set(stats.relocated_bytes);
-        self.metrics.connections.set(self.connections.len() as u64);
     }
 }

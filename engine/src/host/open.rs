@@ -9,6 +9,7 @@ use net::{ClientTls, Hello, Tls};
 use raft_core::{BootError, ConfState, Index};
 use wal::{SnapshotTable, WalConfig, WalStorage};
 
+use super::disk::DiskStartup;
 use super::handle::ShardHandle;
 use super::listener::ClientListener;
 use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
@@ -27,6 +28,7 @@ use crate::api::messenger::{MessageHandler, Messenger};
 use crate::api::state_machine::MachineFactory;
 use crate::api::view::NodeView;
 use crate::io::catchup::CatchUp;
+use crate::io::disk::SharedStore;
 use crate::io::identity::Identity;
 use crate::io::log;
 use crate::io::ring::{Ring, TAG_WAL};
@@ -55,6 +57,8 @@ pub(crate) struct ShardInit {
     pub(crate) mesh: Mesh,
     pub(crate) receiver: MeshReceiver,
     pub(crate) machines: Arc<MachineFactory>,
+    /// Set if the state machines are on disk. `machines` then creates their placeholders.
+    pub(crate) store: Option<SharedStore>,
     /// This shard's listeners for peers and for clients.
     pub(crate) listeners: (Option<TcpListener>, Vec<ClientListener>),
     pub(crate) tls: Option<Tls>,
@@ -74,6 +78,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         mesh,
         receiver,
         machines,
+        store,
         listeners,
         tls,
         client_tls,
@@ -115,6 +120,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         .map_err(|error| StartError::Folder { path: path.clone(), error })?;
     let found = dir.list().map_err(|error| StartError::Folder { path, error })?;
     let snapshots = SnapshotTable::default();
+    let open_disk =
+        |store| DiskStartup::open(store, (index, mesh.clone()), &config, &catalogue, dir.clone());
+    let mut disk = store.map(open_disk).transpose()?;
     let mut confs: Vec<Rc<ConfState>> = Vec::new();
     for origin in catalogue.origins().cloned() {
         let found_in_log = recovered.groups.remove(&origin.group).map(|found| found.hard_state);
@@ -141,7 +149,18 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         // predecessor accounts for it.
         let begun = conf.voters.len() < 2 || wal.reader().last_index(group) > Index(0);
         let known = found.get(&group).filter(|_| begun).map(Vec::as_slice).unwrap_or_default();
-        let machine = match restore(&dir, group, known, &*machines) {
+        let restored = match disk.as_mut().map(|disk| disk.match_log(group, &storage(), known)) {
+            None => restore(&dir, group, known, &*machines),
+            Some(Ok(meta)) => meta.map(|meta| (machines(group), meta)),
+            Some(Err(is_log_lost)) => {
+                shard.add_inactive(group, inactive(true), machines(group));
+                if is_log_lost {
+                    shard.allow_rebuild(group);
+                }
+                continue;
+            }
+        };
+        let machine = match restored {
             Some((machine, meta)) => {
                 snapshots.insert(group, meta);
                 machine
@@ -173,6 +192,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             }
             created => created?,
         }
+    }
+    let disk = disk.map(|disk| disk.finish(&mut shard, &found));
+    for &Origin { group, .. } in catalogue.origins() {
         shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
     }
     delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
@@ -199,6 +221,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         sockets,
         handshakes: Handshakes::new(tls),
         worker,
+        disk,
         transfers: Transfers::new(config.snapshot_bytes_per_second),
         catchup: CatchUp::default(),
         snapshots,

@@ -1,6 +1,7 @@
 //! Disk and kernel access: the ring, the WAL, snapshot files, identity files and threads.
 
 pub(crate) mod catchup;
+pub(crate) mod disk;
 pub(crate) mod identity;
 pub(crate) mod incarnations;
 pub(crate) mod layout;

@@ -5,6 +5,17 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
+/// Replaces a file so that a crash leaves either the old or the new contents.
+pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let path = dir.join(name);
+    let spare = path.with_extension("new");
+    let mut file = File::create(&spare)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(spare, path)?;
+    super::sync(dir)
+}
+
 /// Dropping it waits for the last write.
 pub(super) struct StateFile {
     data: PathBuf,
@@ -19,15 +30,8 @@ impl StateFile {
         Self { data: data.to_owned(), name, consequence, last: None }
     }
 
-    /// Replaces the file so that a crash leaves either the old or the new contents.
     pub(super) fn replace(&self, bytes: &[u8]) -> io::Result<()> {
-        let path = self.data.join(self.name);
-        let spare = path.with_extension("new");
-        let mut file = File::create(&spare)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(spare, path)?;
-        super::sync(&self.data)
+        replace(&self.data, self.name, bytes)
     }
 
     /// Replaces the file off the shards' threads. That happens about once per start of a peer, so

@@ -10,9 +10,10 @@ use raft_core::{Entry, GroupId, Index, LogId, NodeId, Term};
 use wal::snapshot::FileReader;
 
 use super::client::Client;
-use super::offline::apply;
+use super::rebuilt::{OnDisk, Rebuilt};
 use crate::api::admin::SNAPSHOT_PART_BYTES;
 use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, TakeOptions, take_words};
+use crate::api::disk_machine::{DiskStateMachine, MachineResult};
 use crate::api::request::{Outcome, RequestError};
 use crate::api::state_machine::StateMachine;
 use crate::telemetry::blocking;
@@ -38,8 +39,8 @@ pub trait CutTransport {
     /// Submits `request` as a read of `address`, and waits for its outcome.
     ///
     /// # Errors
-    /// The error of the read. [`RequestError::Busy`] must be passed on; any other failure may be
-    /// reported as [`RequestError::Stopped`].
+    /// The error of the read. [`RequestError::Busy`] and [`RequestError::Replaying`] must be passed
+    /// on; any other failure may be reported as [`RequestError::Stopped`].
     fn request(&mut self, address: GroupId, request: Bytes) -> Outcome;
 }
 
@@ -149,10 +150,33 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         group: &CutGroup,
         machine: impl Fn() -> M,
     ) -> Result<M, CutError> {
+        self.read_any(group, || Ok(machine()))
+    }
+
+    /// Like [`CutReader::read`], into an on-disk state machine, which is synced at the end. Each
+    /// call of `open` must return an empty one.
+    ///
+    /// # Errors
+    /// As for [`CutReader::read`], and [`CutError::Request`] if `open` or the sync fails.
+    pub fn read_on_disk<M: DiskStateMachine>(
+        &mut self,
+        group: &CutGroup,
+        mut open: impl FnMut() -> MachineResult<M>,
+    ) -> Result<M, CutError> {
+        let failed = |error: Box<dyn Error + Send + Sync>| CutError::Request(error.to_string());
+        let OnDisk(mut machine) = self.read_any(group, || open().map(OnDisk).map_err(failed))?;
+        machine.sync().map(|()| machine).map_err(failed)
+    }
+
+    fn read_any<M: Rebuilt>(
+        &mut self,
+        group: &CutGroup,
+        mut machine: impl FnMut() -> Result<M, CutError>,
+    ) -> Result<M, CutError> {
         check_thread("CutReader::read")?;
         // The second pass covers a replica that replaced its snapshot during the first.
         for node in group.replicas.iter().chain(&group.replicas) {
-            match self.read_from(*node, group, machine()) {
+            match self.read_from(*node, group, machine()?) {
                 Ok(machine) => return Ok(machine),
                 Err(cause) => {
                     tracing::debug!(group = %group.group, %node, %cause, "cut read failed")
@@ -191,12 +215,12 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         }
     }
 
-    fn read_from<M: StateMachine>(
+    fn read_from<M: Rebuilt>(
         &mut self,
         node: NodeId,
         &CutGroup { group, last: LogId { index: last, .. }, .. }: &CutGroup,
         mut machine: M,
-    ) -> Result<M, Box<dyn Error>> {
+    ) -> MachineResult<M> {
         const MALFORMED: &str = "malformed reply";
         let mut reply = self.ask(node, group, CutRequest::Base { group, last })?;
         let [mut applied] = take_words(&mut reply).ok_or(MALFORMED)?.map(Index);
@@ -211,9 +235,9 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             }))?;
             let mut chunk = Vec::new();
             while file.next(&mut chunk)? {
-                machine.restore_piece(&chunk)?;
+                machine.restore_chunk(&chunk)?;
             }
-            machine.installed();
+            machine.end_restore()?;
         }
         while applied < last {
             let request = CutRequest::Entries { group, first: applied.next(), last };
@@ -224,17 +248,17 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             while let Some([term, index, length]) = take_words(&mut reply) {
                 let length = usize::try_from(length).ok().filter(|length| *length <= reply.len());
                 let command = reply.split_to(length.ok_or(MALFORMED)?);
-                if machine.command_version(&command) == u8::MAX {
+                if machine.version_of(&command) == u8::MAX {
                     return Err("the log has a command from a newer version".into());
                 }
                 commands.push(Entry::command(LogId::new(Term(term), Index(index)), command));
             }
-            apply(&mut machine, &mut commands);
+            machine.apply_all(&commands)?;
         }
         Ok(machine)
     }
 
-    /// Asks the shard of `group` on `node`, and waits while it is busy.
+    /// Asks the shard of `group` on `node`, and waits while it is busy or exports its state.
     fn ask(&mut self, node: NodeId, group: GroupId, request: CutRequest) -> Outcome {
         self.renew();
         let started = Instant::now();
@@ -242,6 +266,10 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             match self.transport.request(self.cut.address_of(group), request.encode(node)) {
                 Err(RequestError::Busy { retry_after }) if started.elapsed() < REPLICA_TIMEOUT => {
                     thread::sleep(retry_after);
+                }
+                Err(RequestError::Replaying) => {
+                    self.renew();
+                    thread::sleep(BACKOFF);
                 }
                 outcome => return outcome,
             }

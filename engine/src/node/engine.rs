@@ -14,6 +14,7 @@ use super::listeners::Listeners;
 use super::prometheus::Metrics;
 use super::watchdog;
 use crate::api::config::EngineConfig;
+use crate::api::disk_machine::DiskStore;
 use crate::api::error::StartError;
 use crate::api::messenger::{MessageHandler, Messenger};
 use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory};
@@ -25,10 +26,12 @@ use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use crate::host::open::{ShardInit, open_shard, own_hello};
 use crate::host::repair::NodeRepair;
 use crate::host::tasks::{self, TaskError, TaskHandle};
+use crate::io::disk::SharedStore;
 use crate::io::identity::Identity;
 use crate::io::runtime::{EventLoop, ShardThread};
 use crate::io::versions::KnownVersions;
 use crate::io::{identity, incarnations, log, ring, runtime};
+use crate::shard::disk::disk_placeholder;
 use crate::telemetry::blocking;
 use crate::telemetry::events::Events;
 
@@ -43,7 +46,7 @@ pub struct Engine {
 /// Configures and starts a node. Created by [`Engine::builder`].
 pub struct EngineBuilder {
     config: EngineConfig,
-    machines: Option<Arc<MachineFactory>>,
+    machines: Option<(Arc<MachineFactory>, Option<SharedStore>)>,
     protocol: Option<Arc<ProtocolFactory>>,
     listeners: Vec<ClientListener>,
     /// The peer and client addresses to bind.
@@ -54,14 +57,23 @@ pub struct EngineBuilder {
 }
 
 impl EngineBuilder {
-    /// Sets the constructor of state machines. Required. It runs on the group's shard, for each
+    /// Sets the constructor of in-memory state machines. It runs on the group's shard, for each
     /// replica and for each snapshot restore.
     #[must_use]
     pub fn state_machine<F>(mut self, make: F) -> Self
     where
         F: Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync + 'static,
     {
-        self.machines = Some(Arc::new(make));
+        self.machines = Some((Arc::new(make), None));
+        self
+    }
+
+    /// Gives every group a [`DiskStateMachine`](crate::DiskStateMachine) from `store`. Either this
+    /// or [`EngineBuilder::state_machine`] is required.
+    #[must_use]
+    pub fn disk_state_machine<S: DiskStore>(mut self, store: S) -> Self {
+        let store = SharedStore::new(store, self.config.pin);
+        self.machines = Some((Arc::new(|_| disk_placeholder::<S::Machine>()), Some(store)));
         self
     }
 
@@ -347,7 +359,7 @@ impl Engine {
         config: EngineConfig,
         (identity, repair, versions): (Identity, NodeRepair, KnownVersions),
         receivers: Vec<MeshReceiver>,
-        machines: Arc<MachineFactory>,
+        (machines, store): (Arc<MachineFactory>, Option<SharedStore>),
         mut listeners: Listeners,
         node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     ) -> Result<(), StartError> {
@@ -369,6 +381,7 @@ impl Engine {
                 mesh: self.mesh.clone(),
                 receiver,
                 machines: Arc::clone(&machines),
+                store: store.clone(),
                 listeners: listeners.of_next_shard(),
                 tls: tls.clone(),
                 client_tls: client_tls.clone(),

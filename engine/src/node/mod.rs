@@ -9,4 +9,5 @@ pub(crate) mod inquiry;
 mod listeners;
 pub(crate) mod offline;
 pub(crate) mod prometheus;
+mod rebuilt;
 mod watchdog;

@@ -7,7 +7,7 @@ use raft_core::{Entry, EntryKind, GroupId, Index, LogId};
 use wal::OpenError;
 use wal::inspect::{Export, Files, InspectError};
 
-use crate::api::apply_batch::{ApplyBatch, Replies};
+use super::rebuilt::Rebuilt;
 use crate::api::state_machine::StateMachine;
 use crate::io::identity;
 use crate::io::identity::key_groups_of;
@@ -292,12 +292,8 @@ impl Core {
     }
 }
 
-pub(super) fn apply(machine: &mut impl StateMachine, commands: &mut Vec<Entry>) {
-    let (mut replies, mut taken) = (Replies::default(), 0);
-    while taken < commands.len() {
-        let mut batch = ApplyBatch::new(&commands[taken..], &mut replies);
-        machine.apply(&mut batch);
-        taken += batch.taken();
-    }
+fn apply(machine: &mut impl StateMachine, commands: &mut Vec<Entry>) {
+    // An in-memory state machine returns no error.
+    let _ = machine.apply_all(commands);
     commands.clear();
 }

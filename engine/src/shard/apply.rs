@@ -10,7 +10,8 @@ use super::persist::{part_weight, weight};
 use super::prefetch::APPLY_BATCH;
 use super::replica::Replica;
 use super::{Effects, Shard};
-use crate::api::apply_batch::ApplyBatch;
+use crate::api::apply_batch::{ApplyBatch, Replies};
+use crate::api::reply::ReplyTo;
 use crate::api::slice::Slice;
 
 /// A commit latency sample is abandoned after this time: its write was lost.
@@ -199,6 +200,11 @@ impl<S: Storage> Shard<S> {
                     _ => continue,
                 }
             }
+            if self.disk.is_enabled() && !self.panics.contains(group) {
+                self.queue_entries(group, &rest[..count], io);
+                rest = &rest[count..];
+                continue;
+            }
             let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
             if self.panics.guard(group, || replica.machine.apply(&mut batch)).is_none() {
                 // The group's entries wait in the backlog until the replica stops.
@@ -243,10 +249,26 @@ impl<S: Storage> Shard<S> {
     #[inline(never)]
     fn reply_to_applied(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
         let replies = std::mem::take(&mut self.replies);
+        self.deliver_replies(group, entries, &replies, io, |shard, id, io| {
+            shard.claim(group, id, io)
+        });
+        self.replies = replies;
+    }
+
+    /// Delivers the replies to applied entries. `claim` returns the caller of an entry.
+    #[inline(always)]
+    pub(super) fn deliver_replies<E: Effects>(
+        &mut self,
+        group: GroupId,
+        entries: &[Entry],
+        replies: &Replies,
+        io: &mut E,
+        claim: impl Fn(&mut Self, LogId, &mut E) -> Option<ReplyTo>,
+    ) {
         // Consecutive writes usually have equal replies, which share one allocation.
         let mut shared: Option<Bytes> = None;
         for (place, entry) in entries.iter().enumerate() {
-            let Some(reply_to) = self.claim(group, entry.id, io) else { continue };
+            let Some(reply_to) = claim(self, entry.id, io) else { continue };
             if replies.deferred().binary_search(&entry.id).is_ok() {
                 self.defer(group, entry.id, reply_to);
                 continue;
@@ -260,8 +282,7 @@ impl<S: Storage> Shard<S> {
             self.reply(reply_to, Ok(reply), io);
         }
         if replies.has_deferrals() {
-            self.complete_deferred(group, &replies, io);
+            self.complete_deferred(group, replies, io);
         }
-        self.replies = replies;
     }
 }

@@ -202,11 +202,15 @@ impl<S: Storage> Shard<S> {
     /// Records that a slice is spent, so that applying may fall behind.
     pub(super) fn note_overrun(&mut self) {
         if self.slice.is_spent() {
-            self.backlog.overloaded_until = self.after_timeouts(1);
+            self.note_overload();
         }
     }
 
-    /// Whether a slice was spent within the last election timeout.
+    pub(super) fn note_overload(&mut self) {
+        self.backlog.overloaded_until = self.after_timeouts(1);
+    }
+
+    /// Whether applying has fallen behind within the last election timeout.
     #[inline]
     pub(super) fn is_overloaded(&self) -> bool {
         self.now < self.backlog.overloaded_until
@@ -214,7 +218,8 @@ impl<S: Storage> Shard<S> {
 
     /// Whether a follower must refuse entries, because they arrive faster than it applies them.
     pub(super) fn is_apply_behind(&self, group: GroupId) -> bool {
-        let share = 2 * self.limits.log_fill_bytes_max / self.backlog.parts.len().max(1);
+        let groups = self.backlog.parts.len() + self.disk.paused_groups();
+        let share = 2 * self.limits.log_fill_bytes_max / groups.max(1);
         let replica = self.raft.replica(group).zip(self.replicas.get(group));
         self.is_overloaded()
             && replica.is_some_and(|(core, replica)| {

@@ -3,6 +3,7 @@
 //! In a node, the host connects a shard to io_uring, the WAL and sockets. A simulator implements
 //! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
+mod disk;
 mod peer_shards;
 mod repair;
 mod stalls;
@@ -28,6 +29,9 @@ use crate::api::view::{GroupSpec, NodeView};
 
 pub use self::repair::{IncarnationHistory, Incarnations, REPAIR_TAG};
 pub use super::config::{ticks_asleep, ticks_per_turn};
+pub use super::disk::{
+    DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles, disk_placeholder,
+};
 pub use super::effects::Persisted;
 pub use super::forward::ForwardingError;
 pub use super::layout::{Layout, LayoutError, ShardFiles, StoredLog, change_shards};

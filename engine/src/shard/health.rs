@@ -1,6 +1,6 @@
 //! Reports the state of a shard's replicas on request. It keeps no state and wakes no group.
 
-use raft_core::{NodeId, PeerState, PeerStatus, RaftCore, Role, Storage};
+use raft_core::{GroupId, NodeId, PeerState, PeerStatus, RaftCore, Role, Storage};
 
 use super::Shard;
 use super::replica::Replica;
@@ -29,6 +29,7 @@ impl<S: Storage> Shard<S> {
         let has_applied_term = replica.applied.term >= core.term();
         let epoch = core.conf_index().0;
         match (core.role(), core.leader()) {
+            _ if self.disk.is_unavailable(replica.id, self.now) => ReplicaState::CatchingUp,
             (Role::Leader, _) if !has_applied_term => {
                 // It has yet to learn how far its followers are.
                 let current = |member| Member { progress: Progress::Current, ..member };
@@ -60,6 +61,12 @@ impl<S: Storage> Shard<S> {
             }
         };
         conf.voters.iter().chain(outgoing).chain(&conf.learners).map(member).collect()
+    }
+
+    /// Whether this node leads the group, and a follower that responds is behind.
+    pub(super) fn has_lagging_follower(&self, group: GroupId) -> bool {
+        let core = self.raft.replica(group);
+        core.is_some_and(|core| core.peers().any(|it| self.progress(core, &it) == Progress::Behind))
     }
 
     /// The clock of a quiesced leader stands still, so `active` is as of its last input. That is

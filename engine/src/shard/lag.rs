@@ -29,13 +29,15 @@ impl LaggingLeaders {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Whether the local replica is replaying its log, or is far behind on an overloaded shard.
+    /// Whether the local replica is replaying its log, is far behind on an overloaded shard, or
+    /// waits for its disk.
     pub(super) fn is_lagging(&self, group: GroupId) -> bool {
         let replica = self.raft.replica(group).zip(self.replicas.get(group));
         let unapplied =
             replica.map_or(0, |(core, r)| core.commit().0.saturating_sub(r.applied.index.0));
         unapplied > 0 && self.replays.contains(group)
             || unapplied > self.limits.lag_entries_max && self.is_overloaded()
+            || self.disk.is_unavailable(group, self.now)
     }
 
     /// Call it when this node has won an election.

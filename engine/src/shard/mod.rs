@@ -13,6 +13,7 @@ mod config;
 mod cut;
 mod deadlines;
 mod deferred;
+pub(crate) mod disk;
 mod effects;
 mod evaluation;
 mod forward;
@@ -104,6 +105,7 @@ pub(crate) struct Shard<S: Storage> {
     slice: Slice,
     backlog: backlog::Backlog,
     panics: panics::Panics,
+    disk: disk::DiskMachines,
     /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
     /// Groups that received reads in this turn.
@@ -167,6 +169,7 @@ impl<S: Storage> Shard<S> {
             slice: Slice::Unlimited,
             backlog: backlog::Backlog::default(),
             panics: panics::Panics::default(),
+            disk: disk::DiskMachines::default(),
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
             parked: BTreeSet::new(),
@@ -328,6 +331,7 @@ impl<S: Storage> Shard<S> {
             self.lagging_leaders.next_deadline(),
             self.next_forwarding(),
             self.mail.next_deadline(),
+            self.disk.next_deadline(),
             self.deferred.next_deadline(),
             self.next_machine_deadline(),
             self.next_stall_check(),

@@ -36,7 +36,7 @@ impl Panics {
     }
 
     #[cold]
-    fn contains(&self, group: GroupId) -> bool {
+    pub(super) fn contains(&self, group: GroupId) -> bool {
         self.caught.borrow().iter().any(|(other, _)| *other == group)
     }
 

@@ -77,6 +77,9 @@ impl<S: Storage> Shard<S> {
         if let Some(error) = self.order_violation(group, &to) {
             return self.reject(group, to, error, io);
         }
+        if self.disk.is_enabled() && self.is_disk_machine_busy(group) {
+            return self.refuse(group, to, BUSY_RETRY, io);
+        }
         let unix_ms = self.unix_ms;
         let Some(replica) = self.replicas.get(group) else { return };
         let admission = self.panics.guard(group, || match evaluated {

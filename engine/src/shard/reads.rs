@@ -187,6 +187,10 @@ impl<S: Storage> Shard<S> {
         early: bool,
         io: &mut impl Effects,
     ) -> Option<WaitingRead> {
+        if self.disk.is_enabled() {
+            self.queue_disk_read(group, read.query, read.reply_to);
+            return None;
+        }
         // All replies stay in memory until the turn ends.
         if self.answer_bytes > self.limits.answer_bytes_max {
             self.refuse_read(group, read, io);
@@ -239,8 +243,12 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        if self.answer_bytes > self.limits.answer_bytes_max {
+        let is_busy = self.disk.is_enabled() && self.is_disk_machine_busy(group);
+        if is_busy || self.answer_bytes > self.limits.answer_bytes_max {
             return self.refuse(group, to, BUSY_RETRY, io);
+        }
+        if self.disk.is_enabled() {
+            return self.queue_disk_read(group, query, to);
         }
         let mut answer = Vec::new();
         let served = self.replicas.get_mut(group).and_then(|replica| {

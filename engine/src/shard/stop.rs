@@ -66,6 +66,7 @@ impl<S: Storage> Shard<S> {
             self.fail_write(group, write, RequestError::Uncertain { id }, io);
         }
         self.drop_backlog(group, io);
+        self.stop_disk_machine(group, io);
         self.fail_deferred(group, io);
         for reply_to in reads.chain(parked.into_iter().map(|p| p.reply_to)) {
             self.reject(group, reply_to, RequestError::Stopped, io);

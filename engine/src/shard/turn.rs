@@ -40,7 +40,7 @@ impl<S: Storage> Shard<S> {
         more |= was_paused && !self.cuts.is_paused();
         self.report_disk_space();
         self.watch_replays();
-        self.drop_unwanted(io);
+        more |= self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired();
         self.expire(io);
         self.expire_deferred(io);
@@ -126,6 +126,9 @@ impl<S: Storage> Shard<S> {
         for (to, message) in ready.peer_shards.drain(..) {
             self.metrics.beats_sent.add(1);
             io.send_to_shard(to, message);
+        }
+        if self.disk.is_enabled() {
+            self.withhold_snapshots(ready, io);
         }
         for batch in &ready.messages {
             self.metrics.messages_sent.add(batch.messages.len() as u64);

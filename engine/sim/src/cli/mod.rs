@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use sim::{
-    AutopilotPlant, CutPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant, Scenario,
-    StallPlant, TransactionPlant,
+    AutopilotPlant, CutPlant, DiskPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant,
+    Scenario, StallPlant, TransactionPlant,
 };
 
 /// A value of `--plant`.
@@ -28,6 +28,7 @@ pub(crate) enum Bug {
     Script(sim::ScriptPlant),
     Autopilot(AutopilotPlant),
     Stall(StallPlant),
+    Disk(DiskPlant),
 }
 
 impl Bug {
@@ -39,6 +40,7 @@ impl Bug {
             Self::Messaging(plant) => plant.seeds(),
             Self::Repair(_) => RepairPlant::SEEDS,
             Self::Stall(_) => StallPlant::SEEDS,
+            Self::Disk(_) => DiskPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
@@ -57,6 +59,7 @@ impl Bug {
             | Self::Collection(_)
             | Self::Cut(_)
             | Self::Stall(_)
+            | Self::Disk(_)
             | Self::Autopilot(_) => false,
         }
     }
@@ -79,7 +82,9 @@ impl ValueEnum for Bug {
             let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
             let collections = sim::CollectionPlant::value_variants().iter().copied();
             let stalls = StallPlant::value_variants().iter().copied().map(Bug::Stall);
-            all.chain(autopilot).chain(collections.map(Bug::Collection)).chain(stalls).collect()
+            let disks = DiskPlant::value_variants().iter().copied().map(Bug::Disk);
+            let all = all.chain(autopilot).chain(collections.map(Bug::Collection));
+            all.chain(stalls).chain(disks).collect()
         });
         &ALL
     }
@@ -93,6 +98,7 @@ impl ValueEnum for Bug {
             Self::Repair(plant) => plant.to_possible_value(),
             Self::Autopilot(plant) => plant.to_possible_value(),
             Self::Stall(plant) => plant.to_possible_value(),
+            Self::Disk(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Script(plant) => plant.to_possible_value(),
@@ -118,6 +124,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
             (scenario.stall_plant, scenario.options.leases) = (Some(plant), true);
             scenario.messaging |= plant == StallPlant::LaggingReplicaAccepts;
         }
+        Some(Bug::Disk(plant)) => scenario.disk_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
         Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),

@@ -39,13 +39,14 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let plant = plant.or(scenario.autopilot_plant.map(name));
     let plant = plant.or(scenario.collection_plant.map(name));
     let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
-    let plant = plant.or(scenario.script_plant.map(name));
+    let plant = plant.or(scenario.script_plant.map(name)).or(scenario.disk_plant.map(name));
     let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     how += if scenario.repair { " --repair" } else { "" };
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };
     how += if scenario.collections { " --collections" } else { "" };
     how += if scenario.short_turns { " --short-turns" } else { "" };
+    how += if scenario.on_disk { " --on-disk" } else { "" };
     how += if scenario.stalls { " --stalls" } else { "" };
     if let Some(plant) = scenario.stall_plant {
         how += &format!(" --plant {}", name(plant));

@@ -1,7 +1,8 @@
 //! Serves the snapshot and the log from which a caller rebuilds a group's state at a cut.
 //!
 //! Any replica can do so, because committed entries are the same everywhere. `Busy` means that the
-//! request will succeed here later; any other error, that the caller must try another replica.
+//! request will succeed here soon, and `Replaying` that it will once an on-disk state is exported.
+//! After any other error, the caller must try another replica.
 
 use std::time::Duration;
 
@@ -24,8 +25,16 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Replies with the index of the newest snapshot that is not after `last`.
-    pub(super) fn export_base(&mut self, group: GroupId, last: Index) -> Outcome {
+    pub(super) fn export_base(
+        &mut self,
+        group: GroupId,
+        last: Index,
+        io: &mut impl Effects,
+    ) -> Outcome {
         self.check_applied(group, last)?;
+        if self.disk.is_enabled() {
+            return self.export_for_cut(group, last, io).map(|base| encode([base.0]));
+        }
         let newest = self.replica(group).map(|replica| replica.snapshot);
         let older = self.cuts.older_snapshots.get(&group).copied();
         let base = newest.into_iter().chain(older).find(|snapshot| *snapshot <= last);

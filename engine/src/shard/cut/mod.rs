@@ -124,7 +124,7 @@ impl<S: Storage> Shard<S> {
             CutRequest::Health => Ok(self.health().encode()),
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
-            CutRequest::Base { group, last } => self.export_base(group, last),
+            CutRequest::Base { group, last } => self.export_base(group, last, io),
             CutRequest::Entries { group, first, last } => self.export_log(group, first, last, io),
         };
         self.reply(to, outcome, io);
@@ -134,13 +134,18 @@ impl<S: Storage> Shard<S> {
         self.end_pause(cut, io);
         // Parked writes must not time out.
         let until = Tick(self.now.0 + ticks.min(self.limits.leaderless_wait_ticks / 2).max(2));
-        let busy = self.replicas().filter(|r| r.leading && !r.is_drained()).map(|r| r.id).collect();
+        let busy = self.replicas().filter(|r| self.has_proposals(r)).map(|r| r.id).collect();
         let pause = Pause { until, waiter: Some(to), busy, positions: BTreeMap::new() };
         self.cuts.pauses.insert(cut, pause);
         if self.cuts.pins.is_empty() {
             self.cuts.log_budget = self.limits.snapshot_log_bytes.saturating_mul(PIN_LOG_FACTOR);
         }
         self.cuts.pins.insert(cut, self.after_timeouts(PIN_TIMEOUTS));
+    }
+
+    /// Whether a replica leads, and its state lacks entries that it has proposed.
+    fn has_proposals(&self, replica: &Replica) -> bool {
+        replica.leading && (!replica.is_drained() || self.disk.is_applying(replica.id))
     }
 
     /// Ends a pause. Returns the report if the pause has lasted since it was acknowledged.
@@ -198,7 +203,7 @@ impl<S: Storage> Shard<S> {
         for cut in Vec::from_iter(self.cuts.pauses.keys().copied()) {
             if self.cuts.pauses[&cut].until <= now {
                 self.end_pause(cut, io);
-            } else if let Some(waiter) = self.finish_draining(cut) {
+            } else if let Some(waiter) = self.finish_draining(cut, io) {
                 self.reply(waiter, Ok(Bytes::new()), io);
             }
         }
@@ -215,17 +220,20 @@ impl<S: Storage> Shard<S> {
 
     /// Records the positions of a pause and returns its waiter, once no proposal is in flight.
     /// Proposals that wait for full disks do not count: they are not acknowledged.
-    fn finish_draining(&mut self, cut: u64) -> Option<ReplyTo> {
+    fn finish_draining(&mut self, cut: u64, io: &mut impl Effects) -> Option<ReplyTo> {
         let mut pause = self.cuts.pauses.remove(&cut)?;
         let is_full = self.persistence.is_full(self.now);
         pause.busy.retain(|group| {
-            let is_busy = self.replica(*group).is_some_and(|r| r.leading && !r.is_drained());
+            let is_busy = self.replicas.get(*group).is_some_and(|r| self.has_proposals(r));
             is_busy && !is_full && !self.waits_for_full_disks(*group)
         });
         let waiter = pause.waiter.take_if(|_| pause.busy.is_empty());
         if waiter.is_some() {
             let leaders = self.replicas().filter(|r| r.leading && r.is_established());
             pause.positions = leaders.map(|replica| (replica.id, replica.applied)).collect();
+            if self.disk.is_enabled() {
+                pause.positions.keys().for_each(|group| self.pin_state(*group, io));
+            }
         }
         self.cuts.pauses.insert(cut, pause);
         waiter

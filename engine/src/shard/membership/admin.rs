@@ -105,7 +105,7 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, text("ok"), io);
             }
             AdminOp::Snapshot(through) => {
-                let newest = self.snapshot_through(here, through);
+                let newest = self.snapshot_through(here, through, io);
                 let newest = newest.ok_or(RequestError::UnknownGroup(group));
                 self.reply(to, newest.and_then(text), io);
             }

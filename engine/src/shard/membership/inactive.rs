@@ -142,6 +142,9 @@ impl<S: Storage> Shard<S> {
             return;
         };
         let (term, snapshot) = (core.term(), Box::new(core.storage().snapshot_meta()));
+        if self.disk.is_enabled() && self.request_export(group, through, io).is_none() {
+            return;
+        }
         if snapshot.last.index < through.max(Index(1)) {
             return self.want_snapshot(group);
         }
@@ -176,6 +179,9 @@ impl<S: Storage> Shard<S> {
                 );
             }
             return;
+        }
+        if self.disk.is_enabled() && self.replica(group).is_some_and(|replica| !replica.stopped) {
+            self.disk.restore(group, arrived.meta.clone());
         }
         tracing::info!(%group, %last, "replica repaired with a snapshot from the leader");
         self.metrics.snapshots_installed.add(1);

@@ -77,7 +77,8 @@ impl<S: Storage> Shard<S> {
         // A pending deletion of the old replica's snapshots would also delete the new replica's.
         let forgets = |ack: &Ack| matches!(ack, Ack::Forget(of) if *of == group);
         let forgets = self.persistence.acks().chain(&self.membership.acked).any(forgets);
-        if forgets || storage.first_index() > Index(1) || storage.last_index() > Index(0) {
+        let has_log = storage.first_index() > Index(1) || storage.last_index() > Index(0);
+        if forgets || has_log || self.disk.contains(group) {
             return Err((AdminError::Deleting, acks));
         }
         // Create the replica first, so that a failure leaves no record.
@@ -87,6 +88,7 @@ impl<S: Storage> Shard<S> {
             let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
             return Err((why, acks));
         }
+        self.disk.create(group);
         self.cancel_rebuild(group);
         self.record(record, acks, io);
         tracing::info!(%group, "replica created");
@@ -158,7 +160,10 @@ impl<S: Storage> Shard<S> {
         for ack in std::mem::take(&mut self.membership.acked) {
             match ack {
                 Ack::Reply(to, outcome) => self.reply(to, outcome, io),
-                Ack::Forget(group) => io.snapshot(SnapshotJob::Forget { group }),
+                Ack::Forget(group) => {
+                    io.snapshot(SnapshotJob::Forget { group });
+                    self.disk.destroy(group);
+                }
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
                 Ack::RollbackRecorded => self.rollback_recorded(),
             }

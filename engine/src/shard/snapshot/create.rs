@@ -5,6 +5,7 @@ use raft_core::{GroupId, Index, PeerState, RaftCore, SnapshotMeta, Storage};
 use super::jobs::SnapshotJob;
 use super::schedule::UNSUPPORTED;
 use crate::api::state_machine::CHUNK_BYTES;
+use crate::shard::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
@@ -35,20 +36,21 @@ impl<S: Storage> Shard<S> {
     /// Advances the snapshot in progress, or starts the next one. Only one runs at a time, because
     /// a shard has one disk. Returns whether more work is ready.
     pub(in crate::shard) fn take_snapshots(&mut self, io: &mut impl Effects) -> bool {
-        while self.snapshots.creating.is_none() {
+        if self.disk.is_enabled() {
+            self.check_disk_machines(io);
+            while let Some(group) = self.snapshots.due.pop_front() {
+                self.request_checkpoint(group, io);
+            }
+            self.advance_exports(io);
+            return false;
+        }
+        while !self.is_writing_snapshot() {
             let Some(group) = self.snapshots.due.pop_front() else {
                 return false;
             };
             self.begin_snapshot(group, io);
         }
-        let Some(creating) = &mut self.snapshots.creating else {
-            return false;
-        };
-        if creating.over || creating.chunks >= CHUNKS_MAX {
-            return false;
-        }
-        creating.chunks += 1;
-        let group = creating.group;
+        let Some(group) = self.snapshot_awaiting_chunk() else { return false };
         let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         let more = self.replicas.get_mut(group).filter(|r| !r.stopped).and_then(|replica| {
             self.panics.guard(group, || replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece))
@@ -57,25 +59,49 @@ impl<S: Storage> Shard<S> {
             self.abort_snapshot(group, io);
             return false;
         };
-        if let Some(creating) = &mut self.snapshots.creating {
-            (creating.bytes, creating.over) = (creating.bytes + piece.len() as u64, !more);
-        }
-        io.snapshot(SnapshotJob::Piece(piece));
-        if !more {
-            io.snapshot(SnapshotJob::End);
-        }
+        self.write_snapshot_chunks([piece], !more, io);
         more
     }
 
-    fn begin_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
-        let replaces = self.snapshots.replacements.contains_key(&group);
-        let Some(replica) = self.replicas.get_mut(group).filter(|r| !r.stopped) else {
-            return;
-        };
-        let last = replica.applied;
-        if last.index <= replica.snapshot && !replaces || last.index == Index(0) {
-            return;
+    pub(in crate::shard) fn is_writing_snapshot(&self) -> bool {
+        self.snapshots.creating.is_some()
+    }
+
+    /// Returns the group of the snapshot in progress, if the worker has room for its next chunk.
+    pub(in crate::shard) fn snapshot_awaiting_chunk(&self) -> Option<GroupId> {
+        let creating = self.snapshots.creating.as_ref()?;
+        (!creating.over && creating.chunks < CHUNKS_MAX).then_some(creating.group)
+    }
+
+    pub(in crate::shard) fn write_snapshot_chunks(
+        &mut self,
+        chunks: impl IntoIterator<Item = Vec<u8>>,
+        is_last: bool,
+        io: &mut impl Effects,
+    ) {
+        let Some(creating) = &mut self.snapshots.creating else { return };
+        for chunk in chunks {
+            creating.chunks += 1;
+            creating.bytes += chunk.len() as u64;
+            io.snapshot(SnapshotJob::Piece(chunk));
         }
+        if is_last {
+            creating.over = true;
+            io.snapshot(SnapshotJob::End);
+        }
+    }
+
+    /// Whether a replica runs, and has applied entries since its snapshot or has a corrupt file.
+    pub(in crate::shard) fn is_snapshot_useful(&self, group: GroupId) -> bool {
+        let replaces = self.snapshots.replacements.contains_key(&group);
+        let replica = self.replicas.get(group).filter(|replica| !replica.stopped);
+        replica.is_some_and(|it| it.applied.index > if replaces { Index(0) } else { it.snapshot })
+    }
+
+    fn begin_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
+        let is_useful = self.is_snapshot_useful(group);
+        let Some(replica) = self.replicas.get_mut(group).filter(|_| is_useful) else { return };
+        let last = replica.applied;
         // Bytes applied from here on count toward the next snapshot.
         replica.log_bytes = 0;
         if self.panics.guard(group, || replica.machine.begin_snapshot()) != Some(true) {
@@ -87,8 +113,18 @@ impl<S: Storage> Shard<S> {
             tracing::error!(%group, %last, "snapshot skipped: configuration not found");
             return;
         };
+        self.begin_snapshot_file(group, SnapshotMeta { last, conf }, io);
+    }
+
+    pub(in crate::shard) fn begin_snapshot_file(
+        &mut self,
+        group: GroupId,
+        meta: SnapshotMeta,
+        io: &mut impl Effects,
+    ) {
+        let last = meta.last;
         tracing::debug!(%group, %last, "snapshot started");
-        io.snapshot(SnapshotJob::Begin { group, meta: SnapshotMeta { last, conf } });
+        io.snapshot(SnapshotJob::Begin { group, meta });
         self.snapshots.creating =
             Some(Creating { group, index: last.index, chunks: 0, bytes: 0, over: false });
     }
@@ -109,7 +145,7 @@ impl<S: Storage> Shard<S> {
     /// Ends the snapshot in progress if it matches, and returns its size. Events of an
     /// aborted snapshot may arrive after another has started.
     fn finish_creating(&mut self, group: GroupId, index: Index) -> Option<u64> {
-        let ends = |creating: &mut Creating| (creating.group, creating.index) == (group, index);
+        let ends = |it: &mut Creating| it.over && (it.group, it.index) == (group, index);
         self.snapshots.creating.take_if(ends).map(|creating| creating.bytes)
     }
 
@@ -120,8 +156,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Handles a durable snapshot. The log is compacted only up to the previous snapshot, so that
-    /// the replica survives corruption of the new one and a slightly lagging follower needs none.
+    /// Handles a durable snapshot file.
     pub(super) fn snapshot_taken(
         &mut self,
         group: GroupId,
@@ -129,12 +164,26 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let Some(bytes) = self.finish_creating(group, meta.last.index) else { return };
-        self.schedule_next_snapshot(group, bytes);
         self.metrics.snapshots_taken.add(1);
         self.view.events().publish(Event::SnapshotTaken { group, last: meta.last });
-        let Some(replica) = self.replica(group).filter(|r| !r.stopped) else {
-            return;
-        };
+        if self.disk.is_enabled() {
+            return self.finish_export(group, bytes);
+        }
+        self.schedule_next_snapshot(group, bytes);
+        self.compact_to_snapshot(group, meta, io);
+    }
+
+    /// Records a snapshot or checkpoint. The log is compacted only up to the previous one, so that
+    /// the replica survives corruption of a new file and a slightly lagging follower needs none.
+    pub(in crate::shard) fn compact_to_snapshot(
+        &mut self,
+        group: GroupId,
+        meta: &SnapshotMeta,
+        io: &mut impl Effects,
+    ) {
+        // An installed snapshot may have overtaken a checkpoint.
+        let is_current = |r: &&mut Replica| !r.stopped && r.snapshot <= meta.last.index;
+        let Some(replica) = self.replica(group).filter(is_current) else { return };
         let older = replica.snapshot;
         replica.snapshot = meta.last.index;
         let obsolete = self.finish_replacement(group, (older, meta.last.index), io);
@@ -158,9 +207,15 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Handles a failed snapshot.
-    pub(super) fn snapshot_not_taken(&mut self, group: GroupId, index: Index) {
+    pub(super) fn snapshot_not_taken(
+        &mut self,
+        group: GroupId,
+        index: Index,
+        io: &mut impl Effects,
+    ) {
         if self.finish_creating(group, index).is_some() {
             tracing::warn!(%group, "failed to write a snapshot; the log keeps growing");
+            self.fail_export(group, index, io);
             self.schedule_snapshot_retry(group);
         }
     }

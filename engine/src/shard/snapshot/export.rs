@@ -25,9 +25,13 @@ impl<S: Storage> Shard<S> {
         &mut self,
         group: GroupId,
         through: Index,
+        io: &mut impl Effects,
     ) -> Option<Index> {
         let replica = self.replica(group).filter(|replica| !replica.stopped)?;
         let newest = replica.snapshot;
+        if self.disk.is_enabled() {
+            return Some(self.request_export(group, through, io).unwrap_or_default());
+        }
         // The caller polls until a corrupt snapshot has been replaced.
         let newest = if self.is_snapshot_corrupt(group, newest) { Index(0) } else { newest };
         let covers = |creating: &Creating| creating.covers(group, through);
@@ -53,6 +57,7 @@ impl<S: Storage> Shard<S> {
         if self.is_snapshot_corrupt(group, index) {
             return self.reply(to, Err(RequestError::Refused(AdminError::NoSnapshot)), io);
         }
+        self.renew_export(group);
         self.snapshots.readers.push_back(to);
         io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });
     }

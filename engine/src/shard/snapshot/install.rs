@@ -1,5 +1,5 @@
 //! Installs received snapshots atomically: a separate state machine is restored, and replaces the
-//! old one when the core accepts the snapshot.
+//! old one when the core accepts the snapshot. An on-disk state machine is restored after that.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl<S: Storage> Shard<S> {
         match event {
             SnapshotEvent::Wrote => self.snapshot_wrote(),
             SnapshotEvent::Taken { group, meta } => self.snapshot_taken(group, &meta, io),
-            SnapshotEvent::NotTaken { group, index } => self.snapshot_not_taken(group, index),
+            SnapshotEvent::NotTaken { group, index } => self.snapshot_not_taken(group, index, io),
             SnapshotEvent::Loaded { group, index, piece } => {
                 let staging = self.snapshots.staging.as_mut();
                 let Some(staging) = staging.filter(|s| s.waits_for(group, index)) else {
@@ -73,10 +73,11 @@ impl<S: Storage> Shard<S> {
                 if self.snapshots.staging.as_ref().is_some_and(|s| s.waits_for(group, index)) {
                     self.unstage(io);
                 } else {
-                    self.snapshot_unreadable(group, index);
+                    self.snapshot_unreadable(group, index, io);
                 }
             }
             SnapshotEvent::Arrived(arrived) => {
+                self.disk.note_file(arrived.group, arrived.meta.last.index);
                 self.snapshots.arrived.push_back(arrived);
                 self.stage_next(io);
             }
@@ -89,7 +90,9 @@ impl<S: Storage> Shard<S> {
     /// Starts restoring the next received snapshot.
     fn stage_next(&mut self, io: &mut impl Effects) {
         while self.snapshots.staging.is_none() {
-            let Some(arrived) = self.snapshots.arrived.pop_front() else {
+            let queue = &mut self.snapshots.arrived;
+            let next = queue.iter().position(|arrived| !self.disk.is_restoring(arrived.group));
+            let Some(arrived) = next.and_then(|place| queue.remove(place)) else {
                 return;
             };
             let (group, index) = (arrived.group, arrived.meta.last.index);
@@ -103,6 +106,10 @@ impl<S: Storage> Shard<S> {
             } else if let Some(machines) = &self.snapshots.machines {
                 let machine = machines(group);
                 self.snapshots.staging = Some(Staging { arrived, machine, complete: false });
+                if self.disk.is_enabled() {
+                    self.staged(io);
+                    continue;
+                }
                 let took = Duration::ZERO;
                 io.snapshot(SnapshotJob::Load { group, index, first: true, took });
             }
@@ -149,11 +156,12 @@ impl<S: Storage> Shard<S> {
     }
 
     /// At the end of a turn, discards a restored state machine that the core did not accept, and
-    /// starts the next restore.
-    pub(in crate::shard) fn drop_unwanted(&mut self, io: &mut impl Effects) {
+    /// starts the next restore. Returns whether the core has a new snapshot to accept.
+    pub(in crate::shard) fn drop_unwanted(&mut self, io: &mut impl Effects) -> bool {
         let unwanted = self.snapshots.staging.take_if(|staging| staging.complete);
         self.snapshots.retired.extend(unwanted.map(|staging| staging.machine));
         self.stage_next(io);
+        self.snapshots.staging.as_ref().is_some_and(|staging| staging.complete)
     }
 
     /// Replaces a group's state with the snapshot that the core accepted. Returns false if it is
@@ -179,6 +187,9 @@ impl<S: Storage> Shard<S> {
             None => return false,
         };
         self.panics.guard(group, || replica.machine.installed());
+        if self.disk.is_enabled() && old.is_some() {
+            self.disk.restore(group, meta.clone());
+        }
         replica.applied = meta.last;
         replica.snapshot = meta.last.index;
         replica.log_bytes = 0;

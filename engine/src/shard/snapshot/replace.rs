@@ -28,12 +28,20 @@ impl<S: Storage> Shard<S> {
         if self.replica(group).is_some_and(|r| !r.stopped && index < r.snapshot) {
             io.snapshot(SnapshotJob::Reject { group, index });
         } else {
-            self.snapshot_unreadable(group, index);
+            self.snapshot_unreadable(group, index, io);
         }
     }
 
     /// Schedules a new snapshot if the unreadable one at `index` is the group's newest.
-    pub(crate) fn snapshot_unreadable(&mut self, group: GroupId, index: Index) {
+    pub(crate) fn snapshot_unreadable(
+        &mut self,
+        group: GroupId,
+        index: Index,
+        io: &mut impl Effects,
+    ) {
+        if self.disk.is_enabled() {
+            return self.fail_export(group, index, io);
+        }
         let is_newest = self.replica(group).is_some_and(|r| !r.stopped && r.snapshot == index);
         if is_newest && index > Index(0) {
             if !self.is_snapshot_corrupt(group, index) {

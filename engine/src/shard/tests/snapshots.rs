@@ -349,19 +349,19 @@ fn only_an_unreadable_newest_snapshot_is_replaced() {
     member.shard.suggest_snapshot(GROUP);
     let (first, _) = finish_snapshot(member);
     for other in [first.prev(), first.next()] {
-        member.shard.snapshot_unreadable(GROUP, other);
+        member.shard.snapshot_unreadable(GROUP, other, &mut member.world);
         assert_eq!(apply_bytes(member, GROUP, 0), []);
     }
-    member.shard.snapshot_unreadable(GROUP, first);
-    assert_eq!(member.shard.snapshot_through(GROUP, first), Some(Index(0)));
+    member.shard.snapshot_unreadable(GROUP, first, &mut member.world);
+    assert_eq!(member.shard.snapshot_through(GROUP, first, &mut member.world), Some(Index(0)));
     assert!(matches!(finish_snapshot(member), (index, []) if index == first), "in place");
-    assert_eq!(member.shard.snapshot_through(GROUP, first), Some(first));
+    assert_eq!(member.shard.snapshot_through(GROUP, first, &mut member.world), Some(first));
     assert_eq!(apply_bytes(member, GROUP, 0), []);
 
     cluster.write(0, 1);
     cluster.settle();
     let member = &mut cluster.members[0];
-    member.shard.snapshot_unreadable(GROUP, first);
+    member.shard.snapshot_unreadable(GROUP, first, &mut member.world);
     let (second, jobs) = finish_snapshot(member);
     assert!(second > first);
     assert!(matches!(jobs, [SnapshotJob::Reject { index, .. }] if *index == first), "{jobs:?}");

@@ -1,0 +1,238 @@
+//! On-disk state machines. Their tasks take time, a crash loses their unsynced state, and a node may
+//! crash between any two of their file operations.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use clap::ValueEnum;
+use engine::bare::{DiskRunner, DiskTask, ReplicaFiles};
+use engine::{
+    ApplyBatch, DiskStateMachine, Entry, GroupId, Index, MachineResult, Mailbox, Replies,
+    SnapshotChunks, StateMachine,
+};
+
+use crate::NANOS_PER_MS;
+use crate::cluster::Cluster;
+use crate::machine::MachineFactory;
+use crate::node::Input;
+use crate::queue::Event;
+use crate::snapshots::Shelf;
+
+/// A batch that ends at a multiple of this index becomes durable without a sync.
+const FLUSH_EVERY: u64 = 29;
+
+/// A deliberate bug in the handling of on-disk state machines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[non_exhaustive]
+pub enum DiskPlant {
+    /// The log is compacted before the checkpoint is durable.
+    EarlyCompaction,
+    /// A checkpoint does not sync the state machine.
+    CheckpointWithoutSync,
+    /// After a restart, the state machine gets the entries since its checkpoint again.
+    AppliedIndexIgnored,
+}
+
+impl DiskPlant {
+    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
+    pub const SEEDS: u64 = 100;
+
+    pub(crate) fn in_engine(self) -> engine::plant::Plant {
+        match self {
+            Self::EarlyCompaction => engine::plant::Plant::EarlyCompaction,
+            Self::CheckpointWithoutSync => engine::plant::Plant::CheckpointWithoutSync,
+            Self::AppliedIndexIgnored => engine::plant::Plant::AppliedIndexIgnored,
+        }
+    }
+}
+
+/// The part of a replica's directory that survives a crash.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DurableState {
+    checkpoint: Option<Vec<u8>>,
+    applied: Index,
+    chunks: Vec<Vec<u8>>,
+}
+
+/// The directory of one replica.
+#[derive(Clone)]
+pub(crate) struct Files {
+    group: GroupId,
+    shelf: Rc<RefCell<Shelf>>,
+    machines: MachineFactory,
+    /// Counts the writes down to the one before which the node crashes.
+    crash_at: Rc<Cell<u64>>,
+}
+
+impl Files {
+    fn write(&self, change: impl FnOnce(&mut DurableState)) -> MachineResult {
+        self.crash_at.set(self.crash_at.get() - 1);
+        if self.crash_at.get() == 0 {
+            return Err("the node crashes".into());
+        }
+        change(self.shelf.borrow_mut().states.entry(self.group).or_default());
+        Ok(())
+    }
+}
+
+impl ReplicaFiles for Files {
+    type Machine = DiskMachine;
+
+    fn exists(&self) -> bool {
+        self.shelf.borrow().states.contains_key(&self.group)
+    }
+
+    fn open(&mut self) -> MachineResult<DiskMachine> {
+        self.write(|_| ())?;
+        let (shelf, mut state) = (self.shelf.borrow(), (self.machines)(self.group));
+        let DurableState { applied, chunks, .. } = &shelf.states[&self.group];
+        chunks.iter().try_for_each(|chunk| state.restore_piece(chunk))?;
+        Ok(DiskMachine { state, applied: *applied, files: self.clone() })
+    }
+
+    fn destroy(&mut self) -> MachineResult {
+        self.write(|state| state.checkpoint = None)?;
+        self.write(|_| ())?;
+        self.shelf.borrow_mut().states.remove(&self.group);
+        Ok(())
+    }
+
+    fn read_checkpoint(&self) -> MachineResult<Option<Vec<u8>>> {
+        Ok(self.shelf.borrow().states.get(&self.group).and_then(|it| it.checkpoint.clone()))
+    }
+
+    fn write_checkpoint(&mut self, checkpoint: &[u8]) -> MachineResult {
+        self.write(|state| state.checkpoint = Some(checkpoint.to_vec()))
+    }
+
+    fn restore(&self, index: Index, machine: &mut DiskMachine) -> MachineResult {
+        let shelf = self.shelf.borrow();
+        let file = shelf.find(self.group, index).ok_or("the snapshot file is missing")?;
+        file.pieces.iter().try_for_each(|chunk| machine.restore(chunk))
+    }
+}
+
+/// The usual simulated state machine, which a sync copies to its directory.
+pub(crate) struct DiskMachine {
+    state: Box<dyn StateMachine>,
+    applied: Index,
+    files: Files,
+}
+
+impl DiskMachine {
+    fn chunks(&mut self) -> Vec<Vec<u8>> {
+        let (mut chunks, mut has_more) = (Vec::new(), self.state.begin_snapshot());
+        while has_more {
+            let mut chunk = Vec::new();
+            has_more = self.state.snapshot_piece(64 << 10, &mut chunk);
+            chunks.push(chunk);
+        }
+        chunks
+    }
+}
+
+impl DiskStateMachine for DiskMachine {
+    fn applied_index(&self) -> Index {
+        self.applied
+    }
+
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
+        let mut replies = Replies::default();
+        while let Some((id, command, reply)) = batch.next_entry() {
+            if std::mem::replace(&mut self.applied, id.index) >= id.index {
+                return Err(format!("entry {id} is applied again").into());
+            }
+            let entries = [Entry::command(id, command.clone())];
+            self.state.apply(&mut ApplyBatch::new(&entries, &mut replies));
+            reply.extend_from_slice(replies.reply(0));
+        }
+        if self.applied.0 % FLUSH_EVERY == 0 { self.sync() } else { Ok(()) }
+    }
+
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult {
+        self.state.read(query, reply);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> MachineResult {
+        let chunks = self.chunks();
+        self.files.write(|state| (state.applied, state.chunks) = (self.applied, chunks))
+    }
+
+    fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
+        Ok(Box::new(self.chunks().into_iter().map(Ok)))
+    }
+
+    fn restore(&mut self, chunk: &[u8]) -> MachineResult {
+        Ok(self.state.restore_piece(chunk)?)
+    }
+
+    fn mailbox(&self) -> Option<&Mailbox> {
+        self.state.mailbox()
+    }
+}
+
+/// The on-disk state machines of a running shard.
+pub(crate) struct Runners {
+    files: Files,
+    runners: BTreeMap<GroupId, DiskRunner<Files>>,
+    tasks: BTreeMap<GroupId, DiskTask>,
+}
+
+impl Runners {
+    pub(crate) fn new(shelf: &Rc<RefCell<Shelf>>, machines: MachineFactory) -> Self {
+        let (shelf, crash_at) = (Rc::clone(shelf), Rc::new(Cell::new(u64::MAX)));
+        let files = Files { group: GroupId(0), shelf, machines, crash_at };
+        Self { files, runners: BTreeMap::new(), tasks: BTreeMap::new() }
+    }
+
+    pub(crate) fn of(&mut self, group: GroupId) -> &mut DiskRunner<Files> {
+        let create = || DiskRunner::new(Files { group, ..self.files.clone() });
+        self.runners.entry(group).or_insert_with(create)
+    }
+
+    pub(crate) fn digest(&self, group: GroupId) -> Option<u64> {
+        Some(self.runners.get(&group)?.machine()?.state.digest())
+    }
+}
+
+impl Cluster {
+    /// Call it after each turn.
+    pub(crate) fn start_disk_tasks(&mut self, place: usize) {
+        let node = &mut self.nodes[place];
+        let Some(host) = &mut node.host else { return };
+        let Some(runners) = &mut host.runners else { return };
+        host.shard.start_disk_tasks(|task| {
+            let group = task.group();
+            let mut at = self.now + self.rng.between(10, 2000) * 1000 * node.disk_slowness;
+            if self.healed.is_none() && self.rng.one_in(100) {
+                let pause_ms = if self.rng.one_in(30) { 12_000 } else { self.rng.below(500) };
+                at = (at + pause_ms * NANOS_PER_MS).min(self.plan.faults_for).max(at);
+            }
+            assert!(runners.tasks.insert(group, task).is_none(), "group {group} has two tasks");
+            self.queue.push(at, Event::DiskTask { node: place, life: node.life, group });
+        });
+    }
+
+    pub(crate) fn run_disk_task(&mut self, place: usize, life: u64, group: GroupId) {
+        let node = &mut self.nodes[place];
+        let host = node.host.as_mut().filter(|_| node.life == life);
+        let Some(runners) = host.and_then(|host| host.runners.as_mut()) else { return };
+        let Some(task) = runners.tasks.remove(&group) else { return };
+        // Most tasks write twice at most, and restores five times.
+        let write = self.rng.between(1, 5);
+        let crashes = self.healed.is_none()
+            && !self.plan.faults.is_empty()
+            && self.rng.one_in(if write > 2 { 4 } else { 60 });
+        runners.files.crash_at.set(if crashes { write } else { u64::MAX });
+        let report = runners.of(group).run(task);
+        self.trace.note(self.now, &[41, place as u64, group.0], || {
+            format!("node {} ends a task: {report:?}", self.plan.name(place))
+        });
+        if runners.files.crash_at.get() == 0 {
+            return self.kill(place, true);
+        }
+        self.give(place, Input::DiskReport(report));
+    }
+}

@@ -1,0 +1,107 @@
+//! The interface of state machines that keep their state on disk.
+
+use std::error::Error;
+use std::path::Path;
+
+use bytes::Bytes;
+use raft_core::{GroupId, Index};
+
+use super::apply_batch::ApplyBatch;
+use super::mailbox::Mailbox;
+
+/// The result of a [`DiskStateMachine`]. An error stops the replica until its node restarts.
+pub type MachineResult<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// The chunks of a snapshot. About 1 MiB each is best, and 64 MiB is the limit.
+pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send>;
+
+/// A replicated state machine that stores its own state, for example in redb or RocksDB. See
+/// `docs/ON-DISK.md`.
+///
+/// Its methods run on a thread pool, one at a time, and may block. `apply` must be
+/// [deterministic](crate::StateMachine#determinism). An error or a panic stops only this replica,
+/// so return errors for local faults, and reply to invalid input instead.
+pub trait DiskStateMachine: 'static {
+    /// Returns the index that [`DiskStateMachine::apply`] has stored last, or zero if there is
+    /// none. After a restore, it may be zero or the value in the snapshot.
+    fn applied_index(&self) -> Index;
+
+    /// Applies entries until [`ApplyBatch::next_entry`] returns `None`.
+    ///
+    /// Store the index of the last entry **atomically with its changes**. They need not be durable:
+    /// a crash may undo any number of the latest calls, back to the last [`sync`](Self::sync).
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult;
+
+    /// Runs a query on the current state and appends the result to `reply`.
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult;
+
+    /// Makes the current state durable. The engine may then compact the log.
+    fn sync(&mut self) -> MachineResult;
+
+    /// Returns the current state. Entries are applied between the chunks, and must not appear in
+    /// them. The chunks may never be read, so pin the state instead of copying it.
+    fn snapshot(&mut self) -> MachineResult<SnapshotChunks>;
+
+    /// Stores the next chunk of a snapshot in a new, empty state machine. This need not be atomic:
+    /// after a crash, the state is destroyed and the restore starts again.
+    fn restore(&mut self, chunk: &[u8]) -> MachineResult;
+
+    /// Called after the last chunk.
+    fn finish_restore(&mut self) -> MachineResult {
+        Ok(())
+    }
+
+    /// Like [`StateMachine::command_version`](crate::StateMachine::command_version). This one runs
+    /// on the shard's thread.
+    #[must_use]
+    fn command_version(command: &[u8]) -> u8 {
+        let _ = command;
+        0
+    }
+
+    /// Like [`StateMachine::mailbox`](crate::StateMachine::mailbox). Store [`Mailbox::encode`] with
+    /// the applied index. The shard gets a copy of the mailbox after each batch.
+    fn mailbox(&self) -> Option<&Mailbox> {
+        None
+    }
+
+    /// Like [`StateMachine::timer_command`](crate::StateMachine::timer_command).
+    fn timer_command(&self) -> Option<Bytes> {
+        None
+    }
+
+    /// Like [`StateMachine::is_settled`](crate::StateMachine::is_settled).
+    fn is_settled(&self) -> bool {
+        true
+    }
+}
+
+/// Opens and destroys the on-disk state machines of a node. A function with the signature of `open`
+/// implements it.
+pub trait DiskStore: Send + Sync + 'static {
+    /// The state machine of each group.
+    type Machine: DiskStateMachine + Send;
+
+    /// Opens the state machine of a group, or creates an empty one. `dir` exists, lies within the
+    /// data directory, and belongs to this replica alone.
+    fn open(&self, group: GroupId, dir: &Path) -> MachineResult<Self::Machine>;
+
+    /// Durably deletes a group's state outside its directory, such as its range of a shared
+    /// database. Its state machine is not open, and there may be no state.
+    fn destroy(&self, group: GroupId) -> MachineResult {
+        let _ = group;
+        Ok(())
+    }
+}
+
+impl<M, F> DiskStore for F
+where
+    M: DiskStateMachine + Send,
+    F: Fn(GroupId, &Path) -> MachineResult<M> + Send + Sync + 'static,
+{
+    type Machine = M;
+
+    fn open(&self, group: GroupId, dir: &Path) -> MachineResult<M> {
+        self(group, dir)
+    }
+}

@@ -1,0 +1,269 @@
+//! Checkpoints and exports of on-disk state machines.
+//!
+//! A checkpoint takes the place of a snapshot, and copies nothing. An *export* is a checkpoint whose
+//! state is pinned, and written to a snapshot file once a follower, a cut or an operator asks for
+//! it. There is no later checkpoint while it exists, so the log continues it.
+
+use multi_raft::MultiReady;
+use raft_core::{
+    GroupId, Index, Message, PeerState, RaftCore, SnapshotMeta, SnapshotStatus, Storage, Tick,
+};
+
+use super::task::Job;
+use crate::api::request::RequestError;
+use crate::plant::Plant;
+use crate::shard::{Effects, Shard, SnapshotJob};
+
+/// An export ends after this many election timeouts without use.
+const IDLE_TIMEOUTS: u64 = 10;
+/// An export may retain this many times `snapshot_log_bytes` of log, or twice its own size.
+const LOG_FACTOR: u64 = 16;
+
+#[derive(Debug)]
+pub(super) struct Export {
+    serial: u64,
+    meta: SnapshotMeta,
+    stage: Stage,
+    expires_at: Tick,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Pinned,
+    /// The file is wanted, and the runner has no job for it.
+    Wanted,
+    /// The runner is reading chunks.
+    Reading,
+    /// The file is complete, and has this many bytes.
+    Written(u64),
+}
+
+impl<S: Storage> Shard<S> {
+    fn export(&mut self, group: GroupId) -> Option<&mut Export> {
+        self.disk.replicas.get_mut(&group)?.export.as_deref_mut()
+    }
+
+    /// Queues a checkpoint, unless there is an export or nothing new.
+    pub(in crate::shard) fn request_checkpoint(&mut self, group: GroupId, io: &mut impl Effects) {
+        if self.export(group).is_some() || !self.is_snapshot_useful(group) {
+            return;
+        }
+        let checkpoint = self.queue_checkpoint(group);
+        if let Some(meta) = checkpoint.filter(|_| Plant::EarlyCompaction.is_enabled()) {
+            io.compact(group, meta.last.index);
+            let _ = self.raft.compacted(group, meta.last.index);
+        }
+    }
+
+    fn queue_checkpoint(&mut self, group: GroupId) -> Option<SnapshotMeta> {
+        let replica = self.replicas.get_mut(group).filter(|replica| !replica.stopped)?;
+        let last = Some(replica.applied).filter(|last| last.index > Index(0))?;
+        replica.log_bytes = 0;
+        let conf = self.raft.replica(group)?.conf_at(last.index)?.clone();
+        let meta = SnapshotMeta { last, conf };
+        self.disk.enqueue(group).jobs.push_back(Job::Checkpoint(meta.clone()));
+        Some(meta)
+    }
+
+    /// Pins the current state, unless the group has a recent export.
+    pub(in crate::shard) fn pin_state(&mut self, group: GroupId, io: &mut impl Effects) {
+        if self.is_export_outdated(group) && !self.is_sending_snapshot(group) {
+            self.end_export(group, io);
+        }
+        self.begin_export(group);
+        self.renew_export(group);
+    }
+
+    fn begin_export(&mut self, group: GroupId) {
+        let disk = self.disk.replicas.get(&group);
+        let is_free = disk.is_some_and(|it| it.export.is_none() && it.export_retry_at <= self.now);
+        if !is_free || self.disk.is_unavailable(group, self.now) {
+            return;
+        }
+        let Some(meta) = self.queue_checkpoint(group) else { return };
+        let (serial, expires_at) = (self.disk.next_serial(), self.after_timeouts(IDLE_TIMEOUTS));
+        let disk = self.disk.watch(group);
+        disk.jobs.push_back(Job::BeginExport);
+        disk.export = Some(Box::new(Export { serial, meta, stage: Stage::Pinned, expires_at }));
+    }
+
+    /// Returns the index of a snapshot file that covers `through`. If there is none, starts writing
+    /// one, and the caller asks again later.
+    pub(in crate::shard) fn request_export(
+        &mut self,
+        group: GroupId,
+        through: Index,
+        io: &mut impl Effects,
+    ) -> Option<Index> {
+        self.replicas.get(group).filter(|replica| replica.applied.index >= through)?;
+        if self.export(group).is_some_and(|export| export.meta.last.index < through) {
+            if self.is_sending_snapshot(group) || self.cuts.retains(0) {
+                return None;
+            }
+            self.end_export(group, io);
+        }
+        self.begin_export(group);
+        let export = self.export(group)?;
+        match export.stage {
+            Stage::Written(_) => return Some(export.meta.last.index),
+            Stage::Pinned => export.stage = Stage::Wanted,
+            Stage::Wanted | Stage::Reading => return None,
+        }
+        self.disk.exports_due.push_back(group);
+        None
+    }
+
+    /// Returns the snapshot from which a cut at `last` is read. Zero means that the log is complete.
+    pub(in crate::shard) fn export_for_cut(
+        &mut self,
+        group: GroupId,
+        last: Index,
+        io: &mut impl Effects,
+    ) -> Result<Index, RequestError> {
+        if self.replicas.get(group).is_some_and(|replica| replica.applied.index == last) {
+            self.begin_export(group);
+        }
+        if self.export(group).is_some_and(|export| export.meta.last.index <= last) {
+            self.renew_export(group);
+            return self.request_export(group, Index(0), io).ok_or(RequestError::Replaying);
+        }
+        let first = self.raft.replica(group).map(|core| core.storage().first_index());
+        if first == Some(Index(1)) { Ok(Index(0)) } else { Err(RequestError::Stopped) }
+    }
+
+    /// Removes the snapshots that have no file yet from Raft's messages. Raft sends them again.
+    #[inline(never)]
+    pub(in crate::shard) fn withhold_snapshots(
+        &mut self,
+        ready: &mut MultiReady,
+        io: &mut impl Effects,
+    ) {
+        for batch in &mut ready.messages {
+            batch.messages.retain(|(group, message)| {
+                let Message::InstallSnapshot(install) = message else { return true };
+                let file = self.request_export(*group, Index(0), io);
+                if file != Some(install.snapshot.last.index) {
+                    self.report_snapshot(*group, batch.to, SnapshotStatus::Failed);
+                    return false;
+                }
+                true
+            });
+        }
+    }
+
+    /// Asks for the next chunks of the file that is being written, or starts the next file.
+    pub(in crate::shard) fn advance_exports(&mut self, io: &mut impl Effects) {
+        while !self.is_writing_snapshot() {
+            let Some(group) = self.disk.exports_due.pop_front() else { return };
+            if let Some(export) = self.export(group).filter(|it| it.stage == Stage::Wanted) {
+                let meta = export.meta.clone();
+                self.begin_snapshot_file(group, meta, io);
+            }
+        }
+        let Some(group) = self.snapshot_awaiting_chunk() else { return };
+        if let Some(export) = self.export(group).filter(|it| it.stage == Stage::Wanted) {
+            export.stage = Stage::Reading;
+            let job = Job::ExportChunks(export.serial);
+            self.disk.enqueue(group).jobs.push_back(job);
+        }
+    }
+
+    pub(super) fn write_export(
+        &mut self,
+        group: GroupId,
+        serial: u64,
+        chunks: Vec<Vec<u8>>,
+        io: &mut impl Effects,
+    ) {
+        let Some(export) = self.export(group).filter(|it| it.serial == serial) else { return };
+        export.stage = Stage::Wanted;
+        let (index, is_last) = (export.meta.last.index, chunks.is_empty());
+        self.write_snapshot_chunks(chunks, is_last, io);
+        if is_last {
+            let disk = self.disk.enqueue(group);
+            disk.jobs.push_back(Job::EndExport);
+            disk.files.insert(index);
+        }
+    }
+
+    /// Records that the file of an export is durable.
+    pub(in crate::shard) fn finish_export(&mut self, group: GroupId, bytes: u64) {
+        self.export(group).into_iter().for_each(|export| export.stage = Stage::Written(bytes));
+        self.renew_export(group);
+    }
+
+    /// Ends the export at `index`, if any, because its file cannot be written or read.
+    pub(in crate::shard) fn fail_export(
+        &mut self,
+        group: GroupId,
+        index: Index,
+        io: &mut impl Effects,
+    ) {
+        if self.export(group).is_some_and(|export| export.meta.last.index == index) {
+            self.end_export(group, io);
+            self.disk.watch(group).export_retry_at = self.after_timeouts(IDLE_TIMEOUTS);
+        }
+    }
+
+    pub(in crate::shard) fn renew_export(&mut self, group: GroupId) {
+        let expires_at = self.after_timeouts(IDLE_TIMEOUTS);
+        self.export(group).into_iter().for_each(|export| export.expires_at = expires_at);
+    }
+
+    fn end_export(&mut self, group: GroupId, io: &mut impl Effects) {
+        self.abort_snapshot(group, io);
+        let disk = self.disk.enqueue(group);
+        disk.export = None;
+        disk.jobs.push_back(Job::EndExport);
+        self.schedule_next_snapshot(group, 0);
+    }
+
+    fn is_sending_snapshot(&self, group: GroupId) -> bool {
+        let mut peers = self.raft.replica(group).into_iter().flat_map(RaftCore::peers);
+        peers.any(|peer| peer.state == PeerState::Snapshot)
+    }
+
+    /// Whether an export retains more log than it is worth. One that is being written never does.
+    fn is_export_outdated(&mut self, group: GroupId) -> bool {
+        let bytes = match self.export(group).map(|export| export.stage) {
+            Some(Stage::Pinned) => 0,
+            Some(Stage::Written(bytes)) => bytes,
+            _ => return false,
+        };
+        let budget = self.limits.snapshot_log_bytes.saturating_mul(LOG_FACTOR).max(2 * bytes);
+        self.persistence.is_stuck() || self.replica(group).is_some_and(|it| it.log_bytes > budget)
+    }
+
+    /// Ends an export that nobody needs.
+    pub(super) fn check_export(&mut self, group: GroupId, io: &mut impl Effects) {
+        let Some(&mut Export { stage, expires_at, .. }) = self.export(group) else { return };
+        let is_writing = matches!(stage, Stage::Wanted | Stage::Reading);
+        // A follower that is restoring the file needs the log after it.
+        let is_awaited = self.cuts.retains(0) || self.has_lagging_follower(group);
+        if is_writing && self.disk.replicas[&group].has_stalled(self.now) {
+            // The other groups wait for their turn to write.
+            self.end_export(group, io);
+        } else if is_writing
+            || self.is_sending_snapshot(group)
+            || is_awaited && !self.is_export_outdated(group)
+        {
+            self.renew_export(group);
+        } else if expires_at <= self.now {
+            self.end_export(group, io);
+        }
+    }
+
+    /// Deletes the snapshot files that the state includes, except that of the export.
+    pub(super) fn delete_obsolete_files(&mut self, group: GroupId, io: &mut impl Effects) {
+        let disk = self.disk.replicas.get_mut(&group).filter(|disk| !disk.is_restoring);
+        let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else { return };
+        let exported = disk.export.as_ref().map(|export| export.meta.last.index);
+        disk.files.retain(|&index| {
+            let is_obsolete = index <= replica.applied.index && Some(index) != exported;
+            if is_obsolete {
+                io.snapshot(SnapshotJob::Reject { group, index });
+            }
+            !is_obsolete
+        });
+    }
+}
