@@ -29,6 +29,7 @@
 //! | `transport` | Peer connections, client connections, snapshot transfers |
 //! | `io` | io_uring, the WAL, snapshot files, threads and their glommio executors |
 //! | `shard` | Proposals, reads, apply, snapshots and membership, without I/O |
+//! | [`placement`] | The steps that add, remove and replace replicas |
 //! | `api` | Configuration, requests, errors and traits |
 //! | `telemetry` | Metrics and events |
 //!
@@ -39,6 +40,7 @@ mod api;
 mod host;
 mod io;
 mod node;
+pub mod placement;
 #[cfg(feature = "planted-bugs")]
 pub mod plant;
 #[cfg(not(feature = "planted-bugs"))]
@@ -50,7 +52,7 @@ mod telemetry;
 mod transport;
 
 pub use api::admin::{AdminError, AdminOp, DRAINING, SNAPSHOT_PART_BYTES};
-pub use api::admin_step::{AdminStep, AdminStepError};
+pub use api::admin_step::{AdminStep, AdminStepError, UnsafeChange};
 pub use api::apply_batch::{ApplyBatch, Replies};
 pub use api::busy::BusyCause;
 pub use api::config::EngineConfig;
@@ -82,6 +84,7 @@ pub use api::waker::ConnectionWaker;
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{TaskError, TaskHandle};
+pub use io::disk::snapshot_files::SnapshotFiles;
 pub use io::identity::{check_data_directory, key_groups_of, shards_of};
 #[doc(hidden)]
 pub use net::prometheus;
@@ -89,6 +92,7 @@ pub use net::shard_counts_fit;
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::admin::PendingAdmin;
 pub use node::client::{Client, Pending};
+pub use node::cluster_admin::{ClusterAdmin, ClusterAdminError};
 pub use node::cut::{CutReader, CutTransport};
 pub use node::engine::{Engine, EngineBuilder};
 pub use node::inquiry::ask_key_groups;

@@ -23,7 +23,8 @@ pub enum AdminOp {
     /// or its disk is full.
     Groups,
     /// Changes the membership of a group that this node leads. Replies with the index of the entry
-    /// once it is committed.
+    /// once it is committed. Unlike [`AdminStep::change`](crate::AdminStep::change), it does not
+    /// check that the group stays available.
     Change {
         /// The change to propose.
         change: ConfChange,

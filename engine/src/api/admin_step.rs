@@ -4,15 +4,18 @@ use bytes::Bytes;
 use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::admin::AdminOp;
+use super::admin_wire::AdminRequest;
+use super::cut::{address, is_address};
 use super::nodes::NodeRecord;
 use super::report::{GroupReport, ShardReport};
-use super::request::{Outcome, RequestError};
+use super::request::{Op, Outcome, RequestError};
+use super::view::NodeView;
 
 /// An [`AdminOp`] whose reply decodes to a `T`.
 ///
 /// Run it with [`Client::admin_step`](crate::Client::admin_step). To use another way of submitting
 /// requests, submit [`AdminStep::op`] to [`AdminStep::target`] and pass the outcome to
-/// [`AdminStep::decode`].
+/// [`AdminStep::decode`]. The step then runs on the node that gets it, and is forced.
 ///
 /// ```
 /// use engine::{AdminOp, AdminStep, GroupId};
@@ -26,6 +29,42 @@ use super::request::{Outcome, RequestError};
 pub struct AdminStep<T> {
     op: AdminOp,
     parse: fn(Bytes) -> Option<T>,
+    recipient: Recipient,
+    is_checked: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Recipient {
+    Local,
+    Node(NodeId),
+    Leader,
+}
+
+/// The reason that [`AdminStep::change`] was refused. [`AdminStep::force`] overrides it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnsafeChange {
+    /// The leader has no record of this node.
+    #[error("node {0} is not in the cluster; add the node first")]
+    UnknownNode(NodeId),
+    /// Half of the new voters or more do not respond. This is one of them.
+    #[error("the new voters would have no quorum, because node {0} does not respond")]
+    NoQuorum(NodeId),
+}
+
+impl UnsafeChange {
+    /// Returns the reply that takes the place of the entry's index.
+    pub(crate) fn encode(self) -> Bytes {
+        Bytes::from(match self {
+            Self::UnknownNode(node) => format!("unknown-node {node}"),
+            Self::NoQuorum(node) => format!("no-quorum {node}"),
+        })
+    }
+
+    fn decode(reply: &[u8]) -> Option<Self> {
+        let node = NodeId(text(reply)?.split_once(' ')?.1.parse().ok()?);
+        [Self::UnknownNode(node), Self::NoQuorum(node)].into_iter().find(|it| it.encode() == reply)
+    }
 }
 
 /// The reason an [`AdminStep`] has no result.
@@ -38,9 +77,45 @@ pub enum AdminStepError {
     /// The operation succeeded, but its reply is not of the kind that this step expects.
     #[error("malformed admin reply; it may belong to another operation or version")]
     MalformedReply,
+    /// The membership change could make the group unavailable. The state is unchanged.
+    #[error("membership change refused: {0}")]
+    Unsafe(UnsafeChange),
+    /// The step was sent to a node whose version accepts none from other nodes.
+    #[error("the node does not support forwarded admin steps; upgrade it")]
+    Unsupported,
 }
 
 impl<T> AdminStep<T> {
+    fn new(op: AdminOp, parse: fn(Bytes) -> Option<T>) -> Self {
+        Self { op, parse, recipient: Recipient::Local, is_checked: false }
+    }
+
+    /// Runs the step on `node` instead of the local node. It fails with [`RequestError::Stopped`]
+    /// if that is not connected, and with [`RequestError::Uncertain`] if the reply is lost.
+    pub fn on(self, node: NodeId) -> Self {
+        Self { recipient: Recipient::Node(node), ..self }
+    }
+
+    /// Like [`AdminStep::on`], with the group's leader as far as the local node knows it.
+    pub fn on_leader(self) -> Self {
+        Self { recipient: Recipient::Leader, ..self }
+    }
+
+    /// Returns the request that runs the step.
+    pub(crate) fn request(&self, group: GroupId, view: &NodeView) -> (GroupId, Op) {
+        let node = match self.recipient {
+            Recipient::Local => view.node(),
+            Recipient::Node(node) => node,
+            Recipient::Leader => view.leader(group).unwrap_or(view.node()),
+        };
+        let (group, op, is_checked) = (self.target(group), self.op.clone(), self.is_checked);
+        if node == view.node() && !is_checked {
+            return (group, Op::Admin(Box::new(op)));
+        }
+        let request = AdminRequest { node, group, is_checked, op: Some(op) };
+        (address(view.shard_of(group), view.shards().len()), Op::Read(request.encode()))
+    }
+
     /// Returns the operation to submit.
     #[must_use]
     pub fn op(&self) -> &AdminOp {
@@ -59,14 +134,21 @@ impl<T> AdminStep<T> {
     /// # Errors
     /// [`AdminStepError`] if the request failed or its reply is malformed.
     pub fn decode(&self, outcome: Outcome) -> Result<T, AdminStepError> {
-        (self.parse)(outcome?).ok_or(AdminStepError::MalformedReply)
+        if matches!(outcome, Err(RequestError::UnknownGroup(group)) if is_address(group)) {
+            return Err(AdminStepError::Unsupported);
+        }
+        let reply = outcome?;
+        (self.parse)(reply.clone()).ok_or_else(|| {
+            UnsafeChange::decode(&reply)
+                .map_or(AdminStepError::MalformedReply, AdminStepError::Unsafe)
+        })
     }
 }
 
 impl AdminStep<GroupReport> {
     /// [`AdminOp::Status`]: returns the status of the local replica.
     pub fn status() -> Self {
-        Self { op: AdminOp::Status, parse: |reply| GroupReport::parse(text(&reply)?) }
+        Self::new(AdminOp::Status, |reply| GroupReport::parse(text(&reply)?))
     }
 }
 
@@ -74,14 +156,14 @@ impl AdminStep<ShardReport> {
     /// [`AdminOp::Groups`]: returns the status of the shard that owns the addressed group, which
     /// need not exist.
     pub fn groups() -> Self {
-        Self { op: AdminOp::Groups, parse: |reply| ShardReport::parse(text(&reply)?) }
+        Self::new(AdminOp::Groups, |reply| ShardReport::parse(text(&reply)?))
     }
 }
 
 impl AdminStep<Vec<NodeRecord>> {
     /// [`AdminOp::Nodes`]: returns the node table, including removed nodes. The group is ignored.
     pub fn nodes() -> Self {
-        Self { op: AdminOp::Nodes, parse: |reply| NodeRecord::parse_table(text(&reply)?) }
+        Self::new(AdminOp::Nodes, |reply| NodeRecord::parse_table(text(&reply)?))
     }
 }
 
@@ -89,22 +171,28 @@ impl AdminStep<GroupId> {
     /// [`AdminOp::Life`]: returns the ID, including the generation, that the group number has on
     /// this node or would be created with.
     pub fn generation() -> Self {
-        Self { op: AdminOp::Life, parse: |reply| number(&reply).map(GroupId) }
+        Self::new(AdminOp::Life, |reply| number(&reply).map(GroupId))
     }
 }
 
 impl AdminStep<Term> {
     /// [`AdminOp::Join`]: creates an empty replica and returns its initial term.
     pub fn join() -> Self {
-        Self { op: AdminOp::Join, parse: |reply| number(&reply).map(Term) }
+        Self::new(AdminOp::Join, |reply| number(&reply).map(Term))
     }
 }
 
 impl AdminStep<Index> {
     /// [`AdminOp::Change`]: changes the membership and returns the index of the committed entry.
-    /// With an `epoch`, it is refused unless that equals [`GroupReport::epoch`].
+    /// With an `epoch`, it is refused unless that equals [`GroupReport::epoch`]. An
+    /// [`UnsafeChange`] is refused too.
     pub fn change(change: ConfChange, epoch: Option<Index>) -> Self {
-        Self::indexed(AdminOp::Change { change, epoch })
+        Self { is_checked: true, ..Self::indexed(AdminOp::Change { change, epoch }) }
+    }
+
+    /// Accepts an [`UnsafeChange`]. The group may then be unavailable until its voters return.
+    pub fn force(self) -> Self {
+        Self { is_checked: false, ..self }
     }
 
     /// [`AdminOp::Snapshot`]: starts a snapshot unless one covers `through`, and returns the last
@@ -114,14 +202,14 @@ impl AdminStep<Index> {
     }
 
     fn indexed(op: AdminOp) -> Self {
-        Self { op, parse: |reply| number(&reply).map(Index) }
+        Self::new(op, |reply| number(&reply).map(Index))
     }
 }
 
 impl AdminStep<Bytes> {
     /// [`AdminOp::SnapshotPart`]: returns a part of the snapshot file that ends at `index`.
     pub fn snapshot_part(index: Index, offset: u64) -> Self {
-        Self { op: AdminOp::SnapshotPart { index, offset }, parse: Some }
+        Self::new(AdminOp::SnapshotPart { index, offset }, Some)
     }
 }
 
@@ -163,7 +251,7 @@ impl AdminStep<()> {
     }
 
     fn acknowledged(op: AdminOp) -> Self {
-        Self { op, parse: |reply| (reply == "ok").then_some(()) }
+        Self::new(op, |reply| (reply == "ok").then_some(()))
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod admin_step;
+pub(crate) mod admin_wire;
 pub(crate) mod apply_batch;
 pub(crate) mod busy;
 pub(crate) mod codec;

@@ -21,6 +21,17 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
+    /// Returns its line in the reply to `AdminOp::Nodes`.
+    pub(crate) fn line(&self) -> String {
+        let Self { spec, version, removed } = self;
+        let client = spec.client_addr.map(|addr| addr.to_string()).unwrap_or_default();
+        let removed = u8::from(*removed);
+        format!(
+            "node={} peer={} client={client} version={version} removed={removed}\n",
+            spec.id, spec.peer_addr
+        )
+    }
+
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.spec.id.0);
         out.put_u64_le(self.version);

@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 
 use super::Host;
 use super::time::SLICE;
+use crate::api::busy::BusyCause;
 use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, RequestError};
 use crate::api::slice::Slice;
 use crate::shard::Effects;
+
+/// The stale reads of a `Client` are refused while this many requests wait for a slice.
+const POSTPONED_MAX: usize = 4096;
 
 impl Host {
     /// Dispatches the queued requests. Stale reads run at once, so they share one slice: those that
@@ -23,10 +27,16 @@ impl Host {
                 && request.group != TIMER
                 && self.view.shard_of(request.group) == self.index;
             let number = request.group.number();
-            // A `Client` sends no stale reads, and nothing would limit its requests here.
-            let follows =
-                || groups.contains(&number) && !matches!(request.reply_to, ReplyTo::Client(_));
+            // A `Client` needs no order with stale reads, and nothing else limits its requests.
+            let is_client = matches!(request.reply_to, ReplyTo::Client(_));
+            let follows = || groups.contains(&number) && !is_client;
             if slice.is_some_and(|slice| slice.is_spent()) && (runs_at_once || follows()) {
+                if is_client && postponed.len() >= POSTPONED_MAX {
+                    let busy =
+                        RequestError::Busy { retry_after: BusyCause::Requests.retry_after() };
+                    self.with_shard(|_, io| io.reply(request.reply_to, Err(busy)));
+                    continue;
+                }
                 groups.insert(number);
                 postponed.push(request);
                 continue;

@@ -141,7 +141,8 @@ impl ShardHandle {
         group: GroupId,
         step: AdminStep<T>,
     ) -> impl Future<Output = Result<T, AdminStepError>> + use<T> {
-        let pending = self.admin_async(step.target(group), step.op().clone());
+        let (group, op) = step.request(group, self.view());
+        let pending = self.submit_async(group, op);
         async move { step.decode(pending.await) }
     }
 

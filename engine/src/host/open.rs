@@ -36,7 +36,7 @@ use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore;
 use crate::io::snapshot::worker::Worker;
 use crate::io::versions::KnownVersions;
-use crate::shard::{InactiveReplica, Origin, Shard, core_config, limits};
+use crate::shard::{InactiveReplica, LeaderPolicy, Origin, Shard, core_config, limits};
 use crate::transport::client::Connections;
 use crate::transport::peer::PeerConnections;
 use crate::transport::peer::handshake::Handshakes;
@@ -44,6 +44,16 @@ use crate::transport::snapshots::Transfers;
 
 /// Maximum distinct configurations to deduplicate. A cluster has few, each used by many groups.
 const CONFS_SHARED_MAX: usize = 64;
+
+/// The code of the embedder that runs on every shard.
+#[derive(Clone)]
+pub(crate) struct Application {
+    pub(crate) machines: Arc<MachineFactory>,
+    /// Set if the state machines are on disk. `machines` then creates their placeholders.
+    pub(crate) store: Option<SharedStore>,
+    pub(crate) node_messages: Option<(Messenger, Arc<MessageHandler>)>,
+    pub(crate) leaders: LeaderPolicy,
+}
 
 /// The inputs of a shard's thread.
 pub(crate) struct ShardInit {
@@ -56,14 +66,11 @@ pub(crate) struct ShardInit {
     pub(crate) view: Arc<NodeView>,
     pub(crate) mesh: Mesh,
     pub(crate) receiver: MeshReceiver,
-    pub(crate) machines: Arc<MachineFactory>,
-    /// Set if the state machines are on disk. `machines` then creates their placeholders.
-    pub(crate) store: Option<SharedStore>,
+    pub(crate) application: Application,
     /// This shard's listeners for peers and for clients.
     pub(crate) listeners: (Option<TcpListener>, Vec<ClientListener>),
     pub(crate) tls: Option<Tls>,
     pub(crate) client_tls: Option<ClientTls>,
-    pub(crate) node_messages: Option<(Messenger, Arc<MessageHandler>)>,
 }
 
 /// Recovers the WAL and replicas of a shard, and builds its host.
@@ -77,12 +84,10 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         view,
         mesh,
         receiver,
-        machines,
-        store,
+        application: Application { machines, store, node_messages, leaders },
         listeners,
         tls,
         client_tls,
-        node_messages,
     } = seed;
     let end = EndGuard::new(Arc::clone(&view.shards()[index]));
     let now = Instant::now();
@@ -110,6 +115,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     let catalogue = load_catalogue(index, &config, &mut wal, &recovered, &repair)?;
     let mut shard = Shard::new(index, limits(&config).with_slice(SLICE), Arc::clone(&view));
     shard.catch_panics();
+    shard.set_leader_policy(leaders);
     shard.remember(&catalogue);
     shard.enable_repair(repair.incarnations, repair.is_automatic);
     shard.coalesce_heartbeats(&config, identity.incarnation);

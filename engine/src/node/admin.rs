@@ -61,6 +61,7 @@ impl Client {
     /// }
     /// ```
     pub fn admin_step<T>(&self, group: GroupId, step: AdminStep<T>) -> PendingAdmin<T> {
-        PendingAdmin { pending: self.admin(step.target(group), step.op().clone()), step }
+        let (group, op) = step.request(group, self.view());
+        PendingAdmin { pending: self.submit(group, op), step }
     }
 }

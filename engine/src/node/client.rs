@@ -94,7 +94,8 @@ impl Client {
     }
 
     /// Returns a client whose writes and reads reach the group's leader on any node, even if this
-    /// node has no replica of the group. Admin requests stay on this node.
+    /// node has no replica of the group. Admin requests stay on this node, unless they
+    /// [name another](crate::AdminStep::on).
     ///
     /// Forwarded requests to one group take effect in the order of submission. A refused request is
     /// retried for eight election timeouts, and then fails with the last refusal. A write is never
@@ -115,6 +116,12 @@ impl Client {
     /// Runs a linearizable query. Completes with the state machine's reply.
     pub fn read(&self, group: GroupId, query: impl Into<Bytes>) -> Pending {
         self.submit(group, Op::Read(query.into()))
+    }
+
+    /// Runs a query on this node's replica, even without a leader. The reply may be arbitrarily
+    /// old, and may lack this client's own writes.
+    pub fn read_stale(&self, group: GroupId, query: impl Into<Bytes>) -> Pending {
+        self.submit(group, Op::ReadHere(query.into()))
     }
 
     /// Runs an administrative operation on the shard that owns `group`. Except when a replica is
@@ -145,7 +152,7 @@ impl Client {
         &self.view
     }
 
-    fn submit(&self, group: GroupId, op: Op) -> Pending {
+    pub(super) fn submit(&self, group: GroupId, op: Op) -> Pending {
         let (sender, receiver) = oneshot::channel();
         let reply = ClientReply::new(sender, &op, &self.writes);
         let request =

@@ -23,7 +23,7 @@ use crate::api::view::{GroupSpec, NodeView};
 use crate::host::handle::{ShardHandle, ShardTask};
 use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
-use crate::host::open::{ShardInit, open_shard, own_hello};
+use crate::host::open::{Application, ShardInit, open_shard, own_hello};
 use crate::host::repair::NodeRepair;
 use crate::host::tasks::{self, TaskError, TaskHandle};
 use crate::io::disk::SharedStore;
@@ -31,6 +31,7 @@ use crate::io::identity::Identity;
 use crate::io::runtime::{EventLoop, ShardThread};
 use crate::io::versions::KnownVersions;
 use crate::io::{identity, incarnations, log, ring, runtime};
+use crate::shard::LeaderPolicy;
 use crate::shard::disk::disk_placeholder;
 use crate::telemetry::blocking;
 use crate::telemetry::events::Events;
@@ -53,6 +54,7 @@ pub struct EngineBuilder {
     listen: Option<(SocketAddr, SocketAddr)>,
     placed_by_shards: bool,
     auto_repair: bool,
+    leaders: LeaderPolicy,
     node_messages: Option<(Messenger, Arc<MessageHandler>)>,
 }
 
@@ -146,6 +148,26 @@ impl EngineBuilder {
         self
     }
 
+    /// Sets whether the node transfers leaders to the nodes that have fewer. Default: `true`.
+    #[must_use]
+    pub fn balance_leaders(mut self, enabled: bool) -> Self {
+        self.leaders.is_balancing_off = !enabled;
+        self
+    }
+
+    /// Names the node that should lead each group whenever it is a healthy voter. Groups without one
+    /// are balanced. `choose` runs on the shards, and must give the same result on every node.
+    ///
+    /// A changed result takes effect at the group's next election or transfer.
+    #[must_use]
+    pub fn preferred_leader<F>(mut self, choose: F) -> Self
+    where
+        F: Fn(GroupId) -> Option<NodeId> + Send + Sync + 'static,
+    {
+        self.leaders.preferred = Some(Arc::new(choose));
+        self
+    }
+
     /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
     /// continue in the background. If the data directory has another shard count, its WALs are
     /// rewritten first.
@@ -161,10 +183,12 @@ impl EngineBuilder {
             listen,
             placed_by_shards,
             auto_repair,
+            leaders,
             node_messages,
         } = self;
         config.validate()?;
-        let machines = machines.ok_or(StartError::Config("a state machine is required"))?;
+        let (machines, store) =
+            machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
         let reported = inquiry::ask_versions(&config);
@@ -204,7 +228,8 @@ impl EngineBuilder {
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine { view, mesh, threads: Vec::new(), _watchdog: None };
         let stored = (identity, repair, versions);
-        engine.spawn(config, stored, receivers, machines, listeners, node_messages)?;
+        let application = Application { machines, store, node_messages, leaders };
+        engine.spawn(config, stored, receivers, &application, listeners)?;
         Ok(engine)
     }
 }
@@ -221,6 +246,7 @@ impl Engine {
             listen: None,
             placed_by_shards: false,
             auto_repair: false,
+            leaders: LeaderPolicy::default(),
             node_messages: None,
         }
     }
@@ -359,9 +385,8 @@ impl Engine {
         config: EngineConfig,
         (identity, repair, versions): (Identity, NodeRepair, KnownVersions),
         receivers: Vec<MeshReceiver>,
-        (machines, store): (Arc<MachineFactory>, Option<SharedStore>),
+        application: &Application,
         mut listeners: Listeners,
-        node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     ) -> Result<(), StartError> {
         let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
@@ -380,12 +405,10 @@ impl Engine {
                 view: Arc::clone(&self.view),
                 mesh: self.mesh.clone(),
                 receiver,
-                machines: Arc::clone(&machines),
-                store: store.clone(),
+                application: application.clone(),
                 listeners: listeners.of_next_shard(),
                 tls: tls.clone(),
                 client_tls: client_tls.clone(),
-                node_messages: node_messages.clone(),
             };
             let report = started.clone();
             let name = format!("n{}-shard-{index}", config.node);

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod client;
+pub(crate) mod cluster_admin;
 pub(crate) mod cut;
 pub(crate) mod engine;
 mod health;

@@ -60,6 +60,8 @@ use self::membership::balance::Balance;
 pub(crate) use self::membership::catalogue::{CATALOGUE, Catalogue, Mark, Origin};
 pub(crate) use self::membership::control::ControlMessage;
 pub(crate) use self::membership::inactive::InactiveReplica;
+pub(crate) use self::membership::preference::LeaderPolicy;
+use self::membership::preference::Preferences;
 use self::persist::Persistence;
 use self::pipeline::Pipelines;
 use self::queue::Queue;
@@ -133,6 +135,7 @@ pub(crate) struct Shard<S: Storage> {
     snapshots: Snapshots,
     membership: Membership<S>,
     balance: Balance,
+    preferences: Preferences,
     /// The nodes that have connected since this shard started.
     peers_seen: BTreeSet<NodeId>,
     /// The write sampled for commit latency, and its start time.
@@ -191,6 +194,7 @@ impl<S: Storage> Shard<S> {
             membership: Membership::new(),
             // Half the outcome timeout is one election timeout.
             balance: Balance::new(limits.outcome_timeout_ticks / 2),
+            preferences: Preferences::default(),
             peers_seen: BTreeSet::new(),
             timed: None,
             led: 0,
@@ -328,6 +332,7 @@ impl<S: Storage> Shard<S> {
             outcome_deadlines,
             log,
             balance,
+            self.preferences.next_deadline(),
             self.lagging_leaders.next_deadline(),
             self.next_forwarding(),
             self.mail.next_deadline(),

@@ -136,6 +136,7 @@ impl<S: Storage> Shard<S> {
         if leading && !led {
             self.metrics.elections_won.add(1);
             self.schedule_mail(group);
+            self.preferences.note_leader(group, self.node);
             self.watch_new_leader(group, term);
             tracing::info!(%group, %term, "became leader");
         }

@@ -11,7 +11,18 @@ use super::{assert_none, files};
 const LAYERS: &[(&str, &[&str])] = &[
     (
         "engine/src/",
-        &["node", "host", "transport", "io", "shard", "api", "telemetry", "plant", "plant_switch"],
+        &[
+            "node",
+            "host",
+            "transport",
+            "io",
+            "shard",
+            "placement",
+            "api",
+            "telemetry",
+            "plant",
+            "plant_switch",
+        ],
     ),
     (
         "engine/flaredb/src/",

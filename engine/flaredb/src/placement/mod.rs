@@ -1,9 +1,14 @@
 //! Placement decisions without I/O, shared by `flaredb admin` and the autopilot.
-//!
-//! [`goals`] computes target placements, [`plan`] the next step for one group, and [`conductor`]
-//! schedules steps across groups.
 
-pub mod conductor;
-pub mod goals;
-pub mod plan;
 pub(crate) mod split;
+
+pub use engine::placement::{conductor, goals, plan};
+
+/// Returns the text that `flaredb admin` appends to an error.
+pub(crate) fn remedy(error: &goals::GoalError) -> &'static str {
+    match error {
+        goals::GoalError::NoGroup(_) => "; `flaredb admin status` lists the groups",
+        goals::GoalError::NoRoom(_) => ", or pass --shrink to reduce the replica count",
+        _ => "",
+    }
+}

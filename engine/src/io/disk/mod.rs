@@ -2,6 +2,7 @@
 
 mod files;
 mod pool;
+pub(crate) mod snapshot_files;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -15,6 +15,7 @@ use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
 use super::replica::Replica;
 use super::{Effects, Shard};
+use crate::api::admin_wire::AdminRequest;
 use crate::api::cut::{CutRequest, LeaderReport, ReplicaReport};
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
@@ -97,6 +98,9 @@ impl<S: Storage> Shard<S> {
         let (Op::Read(bytes) | Op::Write(bytes)) = op else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
+        if let Some(request) = AdminRequest::decode(&bytes) {
+            return self.admin_request(request, to, io);
+        }
         let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
         let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
@@ -105,7 +109,7 @@ impl<S: Storage> Shard<S> {
             if self.failed {
                 return self.reply(to, Err(RequestError::Stopped), io);
             }
-            return self.relay(node, address, bytes, to, io);
+            return self.relay(node, address, bytes, to, RequestError::Stopped, io);
         }
         let outcome = match request {
             CutRequest::Take(options) => return self.queue_cut(options, to),

@@ -9,30 +9,41 @@ use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, Record};
+use crate::api::cut::address;
 use crate::api::protocol::PipelineId;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, Outcome, RequestError};
+use crate::api::view::shard_of;
 use crate::shard::{Effects, Shard};
 
 /// How long a reply may take, in election timeouts.
 const REPLY_TIMEOUTS: u64 = 2;
 
-/// The relayed requests that have no outcome yet, by ID, with their receiver and deadline.
+#[derive(Debug)]
+struct Relayed {
+    node: NodeId,
+    address: GroupId,
+    deadline: Tick,
+    to: ReplyTo,
+    /// The outcome if no reply arrives.
+    if_lost: RequestError,
+}
+
+/// The relayed requests that have no outcome yet, by ID.
 #[derive(Debug, Default)]
 pub(super) struct Relays {
-    pending: BTreeMap<u64, ((NodeId, GroupId), Tick, ReplyTo)>,
+    pending: BTreeMap<u64, Relayed>,
     last_id: u64,
 }
 
 impl Relays {
     pub(super) fn next_deadline(&self) -> Option<Tick> {
-        self.pending.values().map(|(_, deadline, _)| *deadline).min()
+        self.pending.values().map(|relayed| relayed.deadline).min()
     }
 
     pub(super) fn peer_lost(&mut self, lost: PeerShard) {
-        let pending = self.pending.values_mut();
-        for (_, deadline, _) in pending.filter(|((node, to), ..)| lost.serves(*node, *to)) {
-            *deadline = Tick(0);
+        for relayed in self.pending.values_mut().filter(|it| lost.serves(it.node, it.address)) {
+            relayed.deadline = Tick(0);
         }
     }
 }
@@ -44,6 +55,7 @@ impl<S: Storage> Shard<S> {
         address: GroupId,
         request: Bytes,
         to: ReplyTo,
+        if_lost: RequestError,
         io: &mut impl Effects,
     ) {
         let (id, deadline) =
@@ -62,21 +74,28 @@ impl<S: Storage> Shard<S> {
             Body::Request { op: Op::Read(request), pipeline: PipelineId::FIRST, follows: false };
         Record { group: address, id, body }.encode(&mut link.output);
         self.forwarding.relays.last_id = id;
-        self.forwarding.relays.pending.insert(id, ((node, address), deadline, to));
+        self.forwarding.relays.pending.insert(id, Relayed { node, address, deadline, to, if_lost });
     }
 
     pub(super) fn finish_relay(&mut self, id: u64, outcome: Outcome, io: &mut impl Effects) {
-        if let Some((.., to)) = self.forwarding.relays.pending.remove(&id) {
+        if let Some(Relayed { to, .. }) = self.forwarding.relays.pending.remove(&id) {
             self.reply(to, outcome, io);
         }
     }
 
     /// Fails the relayed requests whose deadline is not after `now`.
     pub(super) fn expire_relays(&mut self, now: Tick, io: &mut impl Effects) {
-        let due = self.forwarding.relays.pending.iter().filter(|(_, (_, at, _))| *at <= now);
-        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
-            self.finish_relay(id, Err(RequestError::Stopped), io);
+        let due = self.forwarding.relays.pending.iter().filter(|(_, it)| it.deadline <= now);
+        for (id, error) in Vec::from_iter(due.map(|(id, it)| (*id, it.if_lost))) {
+            self.finish_relay(id, Err(error), io);
         }
+    }
+
+    /// Returns an address that maps to the shard of `group`, both here and on `node`.
+    pub(in crate::shard) fn address_on(&self, node: NodeId, group: GroupId) -> GroupId {
+        let peer = self.forwarding.links.keys().find(|peer| peer.serves(node, group));
+        let modulus = self.shards as usize * peer.map_or(1, |peer| peer.shards() as usize);
+        address(shard_of(group, modulus), modulus)
     }
 
     /// A connected peer whose version has no forwarding stream, if there is one.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
+use crate::api::admin::AdminError;
 use crate::api::protocol::PipelineId;
 use crate::api::request::{Op, Outcome, RequestError};
 
@@ -120,8 +121,12 @@ fn encode_error(error: RequestError) -> (u8, u64, u64) {
         RequestError::Busy { retry_after } => (5, retry_after.as_millis() as u64, 0),
         RequestError::TooLarge => (6, 0, 0),
         RequestError::TooNew { node } => (7, node.0, 0),
-        // Only a relayed read of a snapshot file can be `Refused`.
-        RequestError::Stopped | RequestError::Refused(_) => (8, 0, 0),
+        // Versions without code 10 read snapshot files too, but send no admin requests.
+        RequestError::Stopped | RequestError::Refused(AdminError::NoSnapshot) => (8, 0, 0),
+        RequestError::Refused(error) => {
+            let [number, operand] = error.encode();
+            (10, number, operand)
+        }
         RequestError::Uncertain { id } => (9, id.term.0, id.index.0),
     }
 }
@@ -138,6 +143,9 @@ fn decode_error(code: u8, mut payload: Bytes) -> Result<RequestError, Forwarding
         7 => RequestError::TooNew { node: NodeId(first) },
         8 => RequestError::Stopped,
         9 => RequestError::Uncertain { id: LogId::new(Term(first), Index(second)) },
+        10 => RequestError::Refused(
+            AdminError::decode([first, second]).ok_or(ForwardingError::Malformed)?,
+        ),
         _ => return Err(ForwardingError::Malformed),
     })
 }

@@ -97,7 +97,7 @@ impl<S: Storage> Shard<S> {
             AdminOp::Node(record) => self.set_node(record, to, io),
             AdminOp::Nodes => {
                 let records = self.membership.nodes.records();
-                let all: String = records.map(node_line).collect();
+                let all: String = records.map(NodeRecord::line).collect();
                 self.reply(to, text(all), io);
             }
             AdminOp::Drain(draining) => {
@@ -327,14 +327,4 @@ impl<S: Storage> Shard<S> {
     fn refuse_admin(&mut self, to: ReplyTo, why: AdminError, io: &mut impl Effects) {
         self.reply(to, Err(RequestError::Refused(why)), io);
     }
-}
-
-fn node_line(record: &NodeRecord) -> String {
-    let NodeRecord { spec, version, removed } = record;
-    let client = spec.client_addr.map(|addr| addr.to_string()).unwrap_or_default();
-    let removed = u8::from(*removed);
-    format!(
-        "node={} peer={} client={client} version={version} removed={removed}\n",
-        spec.id, spec.peer_addr
-    )
 }

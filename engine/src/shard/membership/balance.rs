@@ -151,6 +151,11 @@ impl Balance {
         self.now.0 >= load.since.0 + 4 * self.interval && self.now >= load.backoff.until
     }
 
+    /// Whether `node` may receive `group`, whatever its load.
+    pub(super) fn accepts(&self, node: NodeId, group: GroupId) -> bool {
+        self.load_of(node, group).is_some_and(|(_, load)| self.is_settled(&load))
+    }
+
     /// Returns the peer that should receive groups, and how many. The `skipped` ones can take none.
     fn least_loaded(&self, led: u64, skipped: &[PeerShard]) -> Option<(PeerShard, u64)> {
         let takers = self.peers.iter().filter(|(peer, load)| {
@@ -220,6 +225,7 @@ impl<S: Storage> Shard<S> {
                 self.membership.send(node, ControlMessage::Load { led, draining });
             }
         }
+        self.transfer_to_preferred();
         if now < self.balance.next {
             return;
         }
@@ -227,6 +233,9 @@ impl<S: Storage> Shard<S> {
         self.balance.next = Tick(now.0 + pause);
         if state.1 {
             return self.transfer_all();
+        }
+        if !self.preferences.allows_balancing() {
+            return;
         }
         // A peer shard that shares only some of this shard's groups may have none that it leads.
         let mut skipped = Vec::new();
@@ -255,7 +264,9 @@ impl<S: Storage> Shard<S> {
             }
             if self.is_transferring(group) {
                 pending += 1;
-            } else if self.successors(group).any(|id| id == node) {
+            } else if self.preferences.of(group).is_none()
+                && self.successors(group).any(|id| id == node)
+            {
                 transferred += u64::from(self.raft.transfer_leader(group, node).is_ok());
             }
         }

@@ -3,18 +3,20 @@
 //! - `catalogue` and `records`: the durable list of this shard's replicas and tombstones.
 //! - `lifecycle`: creates and destroys replicas. `inactive`: replicas that cannot start.
 //! - `publish`: lists the groups in the node's view.
-//! - `admin`: executes operator requests.
+//! - `admin`: executes operator requests. `admin_request`: relays and checks them.
 //! - `control` and `gossip`: control messages between nodes, and their handling.
-//! - `balance`: leader balancing.
+//! - `balance`: leader balancing. `preference`: the leaders that an embedder chooses.
 //! - `repair`: detects a rolled-back data directory and rebuilds lost replicas.
 
 mod admin;
+mod admin_request;
 pub(super) mod balance;
 pub(super) mod catalogue;
 pub(super) mod control;
 mod gossip;
 pub(super) mod inactive;
 mod lifecycle;
+pub(super) mod preference;
 mod publish;
 mod records;
 pub(super) mod redistribute;

@@ -8,6 +8,7 @@ use engine::{GroupId, NodeId};
 use super::goals::GoalError;
 use super::remote::AskError;
 use super::run::RunError;
+use crate::placement::remedy;
 
 /// Why an admin command failed. Completed steps are kept; repeating the command resumes it.
 #[derive(Debug, thiserror::Error)]
@@ -16,7 +17,7 @@ pub enum AdminError {
     #[error(transparent)]
     Ask(#[from] AskError),
     /// The requested placement is not possible.
-    #[error(transparent)]
+    #[error("{}{}", .0, remedy(.0))]
     Goal(#[from] GoalError),
     /// The placement change did not complete.
     #[error(transparent)]

@@ -274,17 +274,7 @@ impl Cluster {
                 answers.push((node, shards));
             }
         }
-        let reachable = answers.iter().map(|(node, _)| *node).collect();
-        let draining = answers.iter().filter(|(_, s)| s.draining).map(|(node, _)| *node).collect();
-        let blank = Seen { reachable, draining, ..Seen::default() };
-        let mut all: BTreeMap<GroupId, Seen> = BTreeMap::new();
-        for (node, shards) in answers {
-            for report in shards.groups {
-                let seen = all.entry(report.group).or_insert_with(|| blank.clone());
-                seen.reports.insert(node, report);
-            }
-        }
-        all
+        Seen::collect(answers)
     }
 }
 

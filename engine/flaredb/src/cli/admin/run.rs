@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use engine::{AdminStep, ConfStep, GroupId, NodeId};
+use engine::placement::{self, Executor, Unfinished};
+use engine::{AdminStep, ConfStep, GroupId, Term};
 
-use super::conductor::{Conductor, Round};
+use super::conductor::Conductor;
 use super::goals::Goals;
 use super::plan::{Seen, Step};
 use super::remote::{AskError, Cluster, decode};
 
-/// Interval between polls of the groups' state.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between progress messages while waiting.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -49,84 +48,42 @@ pub enum RunError {
 /// # Errors
 /// Fails if the remaining groups are blocked, or if none makes progress for `timeout`.
 pub fn reach(cluster: &mut Cluster, goals: Goals, timeout: Duration) -> Result<usize, RunError> {
-    let mut conductor = Conductor::new(goals);
-    let mut moved = Instant::now();
-    let mut last_printed = Instant::now();
-    let mut before = BTreeMap::new();
-    loop {
-        let seen = cluster.look();
-        let round = conductor.round(&seen);
-        if conductor.left() == 0 {
-            return Ok(conductor.done());
+    let mut executor = Printing { cluster, printed_at: Instant::now() };
+    placement::reach(&mut executor, goals, timeout).map_err(|unfinished| {
+        let Unfinished { group, cause: why, remaining: left, is_blocked, .. } = unfinished;
+        match is_blocked {
+            true => RunError::Blocked { group, why },
+            false => RunError::Stuck { left, patience: timeout, group, why },
         }
-        let progress = progress(&seen);
-        let mut moves = progress != before;
-        before = progress;
-        let mut refused = None;
-        for (group, step) in &round.steps {
-            match execute(cluster, *group, step) {
-                Ok(reply) => {
-                    // A leader that changes is no progress: it may change for ever.
-                    moves |= !matches!(step, Step::Transfer(..));
-                    println!("group {group}: {}", describe(step));
-                    if let (Step::Join(node), Ok(term)) = (step, decode(&AdminStep::join(), reply))
-                    {
-                        conductor.note_joined(*group, *node, term);
-                    }
-                }
-                // Nothing depends on it: the next look shows what it came to.
-                Err(error) => {
-                    println!("group {group}: {} failed, retrying: {error}", describe(step));
-                    refused = refused.or(Some((*group, error.to_string())));
-                }
-            }
-        }
-        if moves {
-            moved = Instant::now();
-        }
-        check_progress(&conductor, &round, refused, moved, timeout)?;
-        if round.steps.is_empty() && last_printed.elapsed() > PROGRESS_INTERVAL {
-            last_printed = Instant::now();
-            if let Some((group, why)) = round.waiting.first() {
-                let (done, left) = (conductor.done(), conductor.left());
-                println!("{done} groups done, {left} remaining; group {group}: {why}");
-            }
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    })
 }
 
-fn check_progress(
-    conductor: &Conductor,
-    round: &Round,
-    refused: Option<(GroupId, String)>,
-    moved: Instant,
-    timeout: Duration,
-) -> Result<(), RunError> {
-    let idle = round.steps.is_empty();
-    if let Some((group, why)) = round.blocked.first().filter(|_| idle && round.waiting.is_empty()) {
-        return Err(RunError::Blocked { group: *group, why: why.clone() });
-    }
-    if moved.elapsed() > timeout {
-        let first = round.waiting.first().or(round.blocked.first()).cloned();
-        let (group, why) = refused.or(first).unwrap_or_default();
-        return Err(RunError::Stuck { left: conductor.left(), patience: timeout, group, why });
-    }
-    Ok(())
+struct Printing<'a> {
+    cluster: &'a mut Cluster,
+    printed_at: Instant,
 }
 
-/// How far the learners of each group have come.
-fn progress(seen: &BTreeMap<GroupId, Seen>) -> BTreeMap<(GroupId, NodeId), u64> {
-    let mut all = BTreeMap::new();
-    for (group, seen) in seen {
-        let Some((_, report)) = seen.leader() else { continue };
-        for learner in &report.conf.learners {
-            // A snapshot that moves shows in the applied index of whoever gets it, at its end.
-            let matched = report.peer(*learner).map_or(0, |peer| peer.matched.0);
-            all.insert((*group, *learner), matched);
+impl Executor for Printing<'_> {
+    fn observe(&mut self) -> BTreeMap<GroupId, Seen> {
+        self.cluster.look()
+    }
+
+    fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String> {
+        let reply = execute(self.cluster, group, step);
+        match &reply {
+            Ok(_) => println!("group {group}: {}", describe(step)),
+            Err(error) => println!("group {group}: {} failed, retrying: {error}", describe(step)),
+        }
+        reply.map(|text| decode(&AdminStep::join(), text).ok()).map_err(|error| error.to_string())
+    }
+
+    fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
+        if self.printed_at.elapsed() > PROGRESS_INTERVAL {
+            self.printed_at = Instant::now();
+            let (done, left) = (conductor.done(), conductor.left());
+            println!("{done} groups done, {left} remaining; group {group}: {cause}");
         }
     }
-    all
 }
 
 fn execute(cluster: &mut Cluster, group: GroupId, step: &Step) -> Result<String, AskError> {

@@ -7,6 +7,7 @@ use engine::{GROUP_NUMBER_MAX, NodeId};
 use crate::cli::admin::error::AdminError;
 use crate::cli::admin::goals::GoalError;
 use crate::cli::admin::remote::AskError;
+use crate::placement::remedy;
 use crate::slots::SlotSet;
 
 /// Why a resharding command failed. Groups are identified by number.
@@ -14,7 +15,7 @@ use crate::slots::SlotSet;
 pub(in crate::cli::admin) enum ReshardError {
     #[error(transparent)]
     Ask(#[from] AskError),
-    #[error(transparent)]
+    #[error("{}{}", .0, remedy(.0))]
     Goal(#[from] GoalError),
     #[error("cannot merge group {0} into itself; name another group to receive its slots")]
     SameGroup(u64),

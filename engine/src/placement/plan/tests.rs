@@ -1,9 +1,10 @@
 //! Tests the planner against a model group that applies each step immediately.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use engine::{ConfState, GroupId, PeerReport};
+use raft_core::ConfState;
 
 use super::*;
+use crate::api::report::PeerReport;
 
 fn ids(list: &[u64]) -> BTreeSet<NodeId> {
     list.iter().copied().map(NodeId).collect()

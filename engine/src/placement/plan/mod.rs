@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{ConfStep, GroupReport, Index, NodeId, Term};
+use raft_core::{ConfStep, GroupId, Index, NodeId, Term};
 
 use super::goals::Goal;
+use crate::api::report::{GroupReport, ShardReport};
 
 /// Entries that a learner may lack when it is promoted.
 const LAG_MAX: u64 = 64;
@@ -45,6 +46,22 @@ pub enum Step {
 }
 
 impl Seen {
+    /// Sorts the reports of all shards of the reachable nodes by group.
+    #[must_use]
+    pub fn collect(reports: Vec<(NodeId, ShardReport)>) -> BTreeMap<GroupId, Self> {
+        let reachable = reports.iter().map(|(node, _)| *node).collect();
+        let draining = reports.iter().filter(|(_, s)| s.draining).map(|(node, _)| *node).collect();
+        let blank = Self { reachable, draining, ..Self::default() };
+        let mut all: BTreeMap<GroupId, Self> = BTreeMap::new();
+        for (node, shard) in reports {
+            for report in shard.groups {
+                let seen = all.entry(report.group).or_insert_with(|| blank.clone());
+                seen.reports.insert(node, report);
+            }
+        }
+        all
+    }
+
     /// Returns the leader with the highest term, and its report.
     #[must_use]
     pub fn leader(&self) -> Option<(NodeId, &GroupReport)> {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{GroupId, NodeId};
+use raft_core::{GroupId, NodeId};
 
 use super::plan::Seen;
 
@@ -32,7 +32,7 @@ pub type Goals = BTreeMap<GroupId, Goal>;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GoalError {
     /// The group does not exist.
-    #[error("group {0} not found; `flaredb admin status` lists the groups")]
+    #[error("group {0} not found")]
     NoGroup(GroupId),
     /// The group has no reachable leader.
     #[error("group {0} has no reachable leader; wait for an election and retry")]
@@ -41,10 +41,7 @@ pub enum GoalError {
     #[error("cannot remove the last replica of group {0}; add another first, or destroy the group")]
     Empty(GroupId),
     /// No other node can take the replica.
-    #[error(
-        "no node is available to take the replica of group {0}; add a node, or pass --shrink to \
-         reduce the replica count"
-    )]
+    #[error("no node is available to take the replica of group {0}; add a node")]
     NoRoom(GroupId),
 }
 
@@ -153,7 +150,9 @@ pub fn drained(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engine::{ConfState, GroupReport, Index, Term};
+    use raft_core::{ConfState, Index, Term};
+
+    use crate::api::report::GroupReport;
 
     fn ids(list: &[u64]) -> BTreeSet<NodeId> {
         list.iter().copied().map(NodeId).collect()

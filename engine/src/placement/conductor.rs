@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::{ConfStep, GroupId, NodeId, Term};
+use raft_core::{ConfStep, GroupId, NodeId, Term};
 
 use super::goals::Goals;
 use super::plan::{Seen, Step};
@@ -114,7 +114,9 @@ fn begun_by(step: &Step, seen: &Seen) -> Vec<(NodeId, NodeId)> {
 mod tests {
     use super::*;
     use crate::placement::goals::Goal;
-    use engine::{ConfState, GroupReport, Index, PeerReport};
+    use raft_core::{ConfState, Index};
+
+    use crate::api::report::{GroupReport, PeerReport};
 
     /// A group led by one of three voters, with a learner that lags if one is given.
     fn group(id: u64, leader: u64, learner: Option<u64>) -> (GroupId, Seen) {

@@ -1,0 +1,277 @@
+//! Changes the nodes and groups of a whole cluster, from a thread that may block.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use raft_core::{ConfChange, GroupId, NodeId, Term};
+
+use super::client::Client;
+use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::admin_wire::AdminRequest;
+use crate::api::cut::address;
+use crate::api::nodes::NodeRecord;
+use crate::api::report::ShardReport;
+use crate::api::request::RequestError;
+use crate::api::view::NodeSpec;
+use crate::placement::goals::{self, GoalError, Goals};
+use crate::placement::plan::{Seen, Step};
+use crate::placement::{self, Executor, POLL_INTERVAL, Unfinished};
+use crate::telemetry::blocking;
+
+/// Adds, drains and replaces nodes, and creates groups, through any node. Created by
+/// [`Client::cluster_admin`].
+///
+/// Every call blocks, and keeps each group available. It stores nothing of its own, so repeat it
+/// after an error or a crash.
+#[derive(Clone, Debug)]
+pub struct ClusterAdmin {
+    client: Client,
+    timeout: Duration,
+}
+
+/// The reason that a call of [`ClusterAdmin`] did not complete.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClusterAdminError {
+    /// A step failed on this node.
+    #[error("node {0}: {1}")]
+    Step(NodeId, AdminStepError),
+    /// This node is needed, but does not respond.
+    #[error("node {0} is unreachable; check that it runs with the right address and cluster ID")]
+    Unreachable(NodeId),
+    /// The node cannot be removed, because it may be a member of this group.
+    #[error("node {0} may still be a member of group {1}; drain the node first")]
+    NotDrained(NodeId, GroupId),
+    /// The arguments or the calling thread are wrong.
+    #[error("{0}")]
+    Usage(&'static str),
+    /// The requested placement is not possible.
+    #[error(transparent)]
+    Goal(#[from] GoalError),
+    /// The replicas did not finish moving.
+    #[error(transparent)]
+    Unfinished(#[from] Unfinished),
+}
+
+type Result<T = (), E = ClusterAdminError> = std::result::Result<T, E>;
+
+impl Client {
+    /// Returns an interface for changes that take several steps. A change fails after `timeout`
+    /// without progress, which must exceed the time to transfer the largest snapshot.
+    #[must_use]
+    pub fn cluster_admin(&self, timeout: Duration) -> ClusterAdmin {
+        ClusterAdmin { client: self.clone(), timeout }
+    }
+}
+
+impl ClusterAdmin {
+    /// Adds a node without replicas, or changes its addresses, and waits until it responds. Start it
+    /// with [`EngineConfig::join`](crate::EngineConfig::join) and the addresses of the others.
+    pub fn add_node(&self, spec: &NodeSpec) -> Result {
+        let own = self.client.view().node();
+        self.retry(|| self.set_record(own, spec, false))?;
+        self.retry(|| self.run(spec.id, GroupId(0), AdminStep::nodes()).map(drop))
+    }
+
+    /// Moves every replica of a node, which may be down, to the other nodes.
+    pub fn drain_node(&self, node: NodeId) -> Result {
+        self.drain(node, None)
+    }
+
+    /// Removes a drained node from the cluster.
+    pub fn remove_node(&self, node: NodeId) -> Result {
+        let view = self.client.view();
+        self.retry(|| {
+            let Some(spec) = view.node_spec(node) else { return Ok(()) };
+            let seen = self.observe();
+            for group in self.groups(&seen)? {
+                let leader = seen.get(&group).and_then(Seen::leader);
+                let (_, report) = leader.ok_or(GoalError::NoLeader(group))?;
+                if report.conf.contains(node) || report.epoch > report.commit {
+                    return Err(ClusterAdminError::NotDrained(node, group));
+                }
+            }
+            if node != view.node() {
+                return self.set_record(view.node(), &spec, true);
+            }
+            // A node cannot remove itself, and the one that removes it then disconnects.
+            let nodes = view.nodes();
+            let other = nodes.iter().find(|other| other.id != node && view.is_connected(other.id));
+            let other = other.ok_or(ClusterAdminError::Usage("no other node is connected"))?.id;
+            self.set_record(other, &spec, true).or_else(|error| match error {
+                ClusterAdminError::Step(_, AdminStepError::Request(RequestError::LOST)) => Ok(()),
+                error => Err(error),
+            })
+        })
+    }
+
+    /// [Adds](Self::add_node) `new`, moves the replicas of `old` to it, and removes `old`, which may
+    /// be down. Call it on any node that is in the cluster already.
+    pub fn replace_node(&self, old: NodeId, new: &NodeSpec) -> Result {
+        if old == new.id {
+            return Err(ClusterAdminError::Usage("the replacement needs another node ID"));
+        }
+        self.add_node(new)?;
+        self.drain(old, Some(new.id))?;
+        self.remove_node(old)
+    }
+
+    /// Gives a group a voter on `added` and no replica on `removed`.
+    pub fn change_replicas(
+        &self,
+        group: GroupId,
+        added: Option<NodeId>,
+        removed: Option<NodeId>,
+    ) -> Result {
+        self.reach(|seen| {
+            goals::changed(seen, &goals::chosen(seen, Some(group.number()))?, added, removed)
+        })
+    }
+
+    /// Creates a group on `voters`, and returns its ID with its generation. Every node must respond,
+    /// because any of them may know of an earlier group with this number.
+    pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
+        let first = voters.first().ok_or(ClusterAdminError::Usage("a group needs a voter"))?;
+        let mut group = GroupId(number);
+        let nodes = BTreeSet::from_iter(self.client.view().nodes().iter().map(|node| node.id));
+        for node in &nodes {
+            group = self
+                .retry(|| self.run(*node, GroupId(number), AdminStep::generation()))?
+                .max(group);
+        }
+        // A repeated call may find the group, but only with its initial voters.
+        for node in &nodes {
+            let is_other = self.retry(|| match self.run(*node, group, AdminStep::status()) {
+                Err(ClusterAdminError::Step(_, error)) if is_missing(error) => Ok(false),
+                report => Ok(!report?.conf.voters.iter().eq(BTreeSet::from_iter(voters))),
+            });
+            if is_other? {
+                return Err(ClusterAdminError::Usage("the group exists with other voters"));
+            }
+        }
+        for node in voters {
+            self.retry(|| self.run(*node, group, AdminStep::create(voters.iter().copied())))?;
+        }
+        self.retry(|| self.run(*first, group, AdminStep::campaign())).map(|()| group)
+    }
+
+    /// Returns the replicas of each group on the nodes that respond.
+    #[must_use]
+    pub fn observe(&self) -> BTreeMap<GroupId, Seen> {
+        let nodes = self.client.view().nodes();
+        Seen::collect(nodes.iter().filter_map(|node| self.reports(node.id)).flatten().collect())
+    }
+
+    /// Returns the reports of all shards of a node, or none.
+    fn reports(&self, node: NodeId) -> Option<Vec<(NodeId, ShardReport)>> {
+        let request = AdminRequest { node, group: GroupId(0), is_checked: false, op: None };
+        let first = address(0, self.client.view().shards().len());
+        let count = self.client.read(first, request.encode()).wait().ok()?;
+        let shards = 0..std::str::from_utf8(&count).ok()?.parse().ok()?;
+        shards
+            .map(|it| Some((node, self.run(node, GroupId(it), AdminStep::groups()).ok()?)))
+            .collect()
+    }
+
+    /// Returns all groups, including those whose replicas do not respond.
+    fn groups(&self, seen: &BTreeMap<GroupId, Seen>) -> Result<Vec<GroupId>, GoalError> {
+        let mut groups = goals::chosen(seen, None)?;
+        let numbers = BTreeSet::from_iter(groups.iter().map(|group| group.number()));
+        let known = self.client.view().groups();
+        groups.extend(known.iter().map(|it| it.id).filter(|it| !numbers.contains(&it.number())));
+        Ok(groups)
+    }
+
+    fn drain(&self, node: NodeId, replacement: Option<NodeId>) -> Result {
+        self.reach(|seen| {
+            let up = seen.values().take(1).flat_map(|it| it.reachable.difference(&it.draining));
+            let candidates = up.copied().filter(|other| *other != node).collect();
+            goals::drained(seen, &self.groups(seen)?, node, replacement, &candidates, false)
+        })
+    }
+
+    fn reach(&self, plan: impl Fn(&BTreeMap<GroupId, Seen>) -> Result<Goals, GoalError>) -> Result {
+        let goals = self.retry(|| Ok(plan(&self.observe())?))?;
+        Ok(placement::reach(&mut &*self, goals, self.timeout).map(drop)?)
+    }
+
+    /// Stores a node's record on the node `on`, which tells the others.
+    fn set_record(&self, on: NodeId, spec: &NodeSpec, removed: bool) -> Result {
+        let mut records = self.run(on, GroupId(0), AdminStep::nodes())?;
+        records.retain(|record| record.spec.id == spec.id);
+        // Records of version 0 come from a node's configuration, and stay on that node.
+        let version = records.first().map_or(1, |known| {
+            let is_same = (&known.spec, known.removed) == (spec, removed);
+            (known.version + u64::from(!is_same)).max(1)
+        });
+        let record = NodeRecord { spec: spec.clone(), version, removed };
+        self.run(on, GroupId(0), AdminStep::set_node(record))
+    }
+
+    fn run<T>(&self, node: NodeId, group: GroupId, step: AdminStep<T>) -> Result<T> {
+        let result = self.client.admin_step(group, step.on(node)).wait_timeout(self.timeout);
+        result.unwrap_or(Err(RequestError::LOST.into())).map_err(|error| match error {
+            AdminStepError::Request(RequestError::Stopped) => ClusterAdminError::Unreachable(node),
+            error => ClusterAdminError::Step(node, error),
+        })
+    }
+
+    /// Repeats `attempt` while it fails for a reason that may pass, until the timeout.
+    fn retry<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
+        if blocking::refuse("ClusterAdmin") {
+            return Err(ClusterAdminError::Usage("this call would block a shard's thread"));
+        }
+        let started = Instant::now();
+        loop {
+            match attempt() {
+                Err(error) if error.may_pass() && started.elapsed() < self.timeout => {
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+fn is_missing(error: AdminStepError) -> bool {
+    matches!(error, AdminStepError::Request(RequestError::UnknownGroup(_)))
+}
+
+impl ClusterAdminError {
+    fn may_pass(&self) -> bool {
+        match self {
+            Self::Step(_, AdminStepError::Request(error)) => {
+                error.is_retryable() || *error == RequestError::LOST
+            }
+            _ => matches!(self, Self::Unreachable(_) | Self::Goal(GoalError::NoLeader(_))),
+        }
+    }
+}
+
+impl Executor for &ClusterAdmin {
+    fn observe(&mut self) -> BTreeMap<GroupId, Seen> {
+        ClusterAdmin::observe(self)
+    }
+
+    fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String> {
+        tracing::info!(%group, ?step, "changing the placement");
+        let change =
+            |leader, change, epoch| self.run(leader, group, AdminStep::change(change, epoch));
+        let done = match *step {
+            Step::Join(node) => {
+                return self
+                    .run(node, group, AdminStep::join())
+                    .map(Some)
+                    .map_err(|it| it.to_string());
+            }
+            Step::Drop(node, epoch) => self.run(node, group, AdminStep::drop_replica(epoch)),
+            Step::Transfer(leader, to) => self.run(leader, group, AdminStep::transfer(to)),
+            Step::Leave(leader) => change(leader, ConfChange::Leave, None).map(drop),
+            Step::Change(leader, epoch, ref steps) => {
+                change(leader, ConfChange::new(steps.iter().copied()), Some(epoch)).map(drop)
+            }
+            Step::Done | Step::Wait(_) | Step::Blocked(_) => Ok(()),
+        };
+        done.map(|()| None).map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,106 @@
+//! Executes planned steps until every group has its target placement.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use raft_core::{GroupId, NodeId, Term};
+
+use super::conductor::Conductor;
+use super::goals::Goals;
+use super::plan::{Seen, Step};
+
+/// The interval between observations of the groups.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Gives [`reach`] access to a cluster.
+pub trait Executor {
+    /// Returns the current state of all groups; see [`Seen::collect`].
+    fn observe(&mut self) -> BTreeMap<GroupId, Seen>;
+
+    /// Runs a step. For [`Step::Join`], returns the initial term of the new replica.
+    ///
+    /// # Errors
+    /// The cause of the failure. The step is planned again if it is still needed.
+    fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String>;
+
+    /// Reports that no step is due, with the first group that is waiting.
+    fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
+        let _ = (conductor, group, cause);
+    }
+}
+
+/// Why a placement change did not complete. Completed steps are kept, and a retry resumes it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{remaining} groups are unfinished; group {group}: {cause}. Repeat the change to resume it"
+)]
+#[non_exhaustive]
+pub struct Unfinished {
+    /// The first affected group.
+    pub group: GroupId,
+    /// The condition that it was waiting for, or its last error.
+    pub cause: String,
+    /// The number of unfinished groups.
+    pub remaining: usize,
+    /// Whether an operator must act. Otherwise the timeout has expired.
+    pub is_blocked: bool,
+}
+
+/// Blocks until every group in `goals` has its target placement. Returns the number of groups.
+///
+/// # Errors
+/// If the remaining groups are blocked, or none makes progress for `timeout`.
+pub fn reach(
+    cluster: &mut impl Executor,
+    goals: Goals,
+    timeout: Duration,
+) -> Result<usize, Unfinished> {
+    let mut conductor = Conductor::new(goals);
+    let (mut progressed_at, mut learners) = (Instant::now(), BTreeMap::new());
+    loop {
+        let seen = cluster.observe();
+        let round = conductor.round(&seen);
+        if conductor.left() == 0 {
+            return Ok(conductor.done());
+        }
+        let mut has_progressed = std::mem::replace(&mut learners, progress(&seen)) != learners;
+        let mut failure = None;
+        for (group, step) in &round.steps {
+            let reply = cluster.execute(*group, step);
+            // Leaders could change for ever.
+            has_progressed |= reply.is_ok() && !matches!(step, Step::Transfer(..));
+            match (step, reply) {
+                (Step::Join(node), Ok(Some(term))) => conductor.note_joined(*group, *node, term),
+                (_, Err(cause)) => failure = failure.or(Some((*group, cause))),
+                _ => {}
+            }
+        }
+        if has_progressed {
+            progressed_at = Instant::now();
+        }
+        let is_blocked = round.steps.is_empty() && round.waiting.is_empty();
+        if is_blocked || progressed_at.elapsed() > timeout {
+            let first = round.waiting.first().or(round.blocked.first()).cloned();
+            let (group, cause) = failure.or(first).unwrap_or_default();
+            return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked });
+        }
+        if let Some((group, cause)) = round.waiting.first().filter(|_| round.steps.is_empty()) {
+            cluster.note_wait(&conductor, *group, cause);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Returns the matched index of each learner.
+fn progress(seen: &BTreeMap<GroupId, Seen>) -> BTreeMap<(GroupId, NodeId), u64> {
+    let mut all = BTreeMap::new();
+    for (group, seen) in seen {
+        let Some((_, report)) = seen.leader() else { continue };
+        for learner in &report.conf.learners {
+            // A snapshot transfer shows no progress until it ends.
+            let matched = report.peer(*learner).map_or(0, |peer| peer.matched.0);
+            all.insert((*group, *learner), matched);
+        }
+    }
+    all
+}

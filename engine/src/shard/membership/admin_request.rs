@@ -1,0 +1,66 @@
+//! Relays administrative operations to other nodes, and checks membership changes.
+
+use std::collections::BTreeSet;
+
+use raft_core::{ConfChange, ConfStep, GroupId, NodeId, Storage};
+
+use crate::api::admin::AdminOp;
+use crate::api::admin_step::UnsafeChange;
+use crate::api::admin_wire::AdminRequest;
+use crate::api::reply::ReplyTo;
+use crate::api::request::RequestError;
+use crate::shard::{Effects, Shard};
+
+impl<S: Storage> Shard<S> {
+    pub(in crate::shard) fn admin_request(
+        &mut self,
+        request: AdminRequest,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let AdminRequest { node, group, is_checked, .. } = request;
+        if self.failed || self.view.shard_of(group) != self.index {
+            return self.reply(to, Err(RequestError::Stopped), io);
+        }
+        if node != self.node {
+            let address = self.address_on(node, group);
+            return self.relay(node, address, request.encode(), to, RequestError::LOST, io);
+        }
+        let Some(op) = request.op else {
+            return self.reply(to, Ok(self.shards.to_string().into()), io);
+        };
+        let refusal = match &op {
+            AdminOp::Change { change, .. } if is_checked => {
+                self.check_change(self.resolve(group), change)
+            }
+            _ => None,
+        };
+        match refusal {
+            Some(refusal) => self.reply(to, Ok(refusal.encode()), io),
+            None => self.admin(group, op, to, io),
+        }
+    }
+
+    /// Returns why a change is unsafe. Raft refuses those that are invalid, or sent to a follower.
+    fn check_change(&self, group: GroupId, change: &ConfChange) -> Option<UnsafeChange> {
+        let core = self.raft.replica(group).filter(|core| core.status().established)?;
+        let ConfChange::Steps { steps, .. } = change else { return None };
+        let mut voters = BTreeSet::from_iter(core.conf().voters.iter().copied());
+        for step in steps {
+            let node = step.node();
+            if !matches!(step, ConfStep::Remove(_)) && self.view.node_spec(node).is_none() {
+                return Some(UnsafeChange::UnknownNode(node));
+            }
+            match step {
+                ConfStep::AddVoter(_) => voters.insert(node),
+                ConfStep::AddLearner(_) | ConfStep::Remove(_) => voters.remove(&node),
+            };
+        }
+        let is_down = |node: &&NodeId| {
+            let is_silent = core.peers().any(|peer| peer.id == **node && !peer.active);
+            **node != self.node && (is_silent || !self.view.is_connected(**node))
+        };
+        let down = Vec::from_iter(voters.iter().filter(is_down).copied());
+        down.first().filter(|_| 2 * down.len() >= voters.len()).copied().map(UnsafeChange::NoQuorum)
+    }
+}
