@@ -1,0 +1,101 @@
+//! Panics of in-memory state machines and of shards.
+
+use std::sync::mpsc;
+
+use engine::{ApplyBatch, Event, ReplicaFault, RequestError, StateMachine};
+
+use super::*;
+
+/// Counts commands. A request that names one of its methods makes that panic.
+#[derive(Default)]
+pub(crate) struct Fragile(u8);
+
+impl StateMachine for Fragile {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        while let Some((_, command, reply)) = batch.next_entry() {
+            assert_ne!(command, "apply");
+            self.0 += 1;
+            reply.push(self.0);
+        }
+    }
+
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
+        assert_ne!(query, b"read");
+        reply.push(self.0);
+    }
+
+    fn command_version(&self, command: &[u8]) -> u8 {
+        assert_ne!(command, b"command_version");
+        0
+    }
+
+    fn begin_snapshot(&mut self) -> bool {
+        panic!("no snapshot");
+    }
+
+    fn digest(&self) -> u64 {
+        self.0.into()
+    }
+}
+
+pub(crate) fn in_memory(_: u64, builder: EngineBuilder) -> EngineBuilder {
+    builder.state_machine(|_| Box::<Fragile>::default()).balance_leaders(false)
+}
+
+pub(crate) fn wait_until_stopped(client: &Client, node: u64, group: GroupId) {
+    wait_for("the health report", || {
+        let health = client.health(TIMEOUT).groups.into_iter().find(|it| it.group == group);
+        health.is_some_and(|it| it.voter_faults.get(&NodeId(node)) == Some(&ReplicaFault::Stopped))
+    });
+}
+
+#[test]
+fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
+    let mut cluster = Cluster::new(in_memory);
+    cluster.make_leader(1, GROUP);
+    let events = cluster.engines[&1].events();
+    // The task runs on the other shard.
+    let task = cluster.engines[&1].spawn_on(0, |shard| shard.write_async(GROUP, "apply"));
+    assert!(matches!(task.unwrap().wait(), Ok(Err(RequestError::Uncertain { .. }))));
+    wait_for("the event", || events.take() == Some(Event::Faulted { group: GROUP }));
+    for round in 1..=2 {
+        let client = cluster.client(2);
+        wait_for("the loss of the quorum", || {
+            let health = client.health(TIMEOUT).groups;
+            matches!(&health[..], [only] if only.group == GROUP && !only.has_quorum)
+        });
+        assert_eq!(client.write(NEIGHBOUR, "").wait().unwrap()[..], [round]);
+        assert!(cluster.engines.values().all(Engine::is_running));
+        cluster.restart_all();
+    }
+}
+
+#[test]
+fn a_panic_in_another_method_stops_only_its_replica() {
+    let cluster = Cluster::new(in_memory);
+    let (local, groups) = (cluster.engines[&2].client(), [1, 2, 3, 4].map(GroupId));
+    groups.into_iter().for_each(|group| cluster.make_leader(2, group));
+    assert_eq!(local.read(groups[0], "read").wait(), Err(RequestError::Stopped));
+    assert_eq!(local.read_stale(groups[1], "read").wait(), Err(RequestError::Stopped));
+    assert_eq!(local.write(groups[2], "command_version").wait(), Err(RequestError::Stopped));
+    local.admin_step(groups[3], AdminStep::snapshot(engine::Index(1))).wait().unwrap();
+    for group in groups {
+        wait_until_stopped(&local, 2, group);
+        assert_eq!(cluster.client(2).write(group, "").wait().unwrap()[..], [1]);
+    }
+}
+
+#[test]
+fn a_task_does_not_wait_for_a_shard_that_has_failed() {
+    let cluster = Cluster::new(in_memory);
+    let (engine, (release, released)) = (&cluster.engines[&1], mpsc::channel::<()>());
+    assert!(engine.run_on(1, move |_| released.recv().unwrap()));
+    let task = engine.spawn_on(0, |shard| async move {
+        let write = shard.write_async(GROUP, "");
+        // The write is in the queue of the other shard by then.
+        engine::glommio::timer::sleep(Duration::from_millis(50)).await;
+        drop(release);
+        write.await
+    });
+    assert_eq!(task.unwrap().wait(), Ok(Err(RequestError::Stopped)));
+}

@@ -1,0 +1,95 @@
+//! Membership changes, node replacement and the placement of leaders.
+
+use engine::{
+    AdminError, AdminStepError, ClusterAdminError, ConfChange, ConfStep, RequestError, UnsafeChange,
+};
+
+use super::faults::in_memory;
+use super::*;
+
+fn voters(client: &Client) -> Vec<Vec<u64>> {
+    let seen = client.cluster_admin(TIMEOUT).observe();
+    let leaders = seen.values().filter_map(|seen| seen.leader());
+    leaders.map(|(_, report)| report.conf.voters.iter().map(|it| it.0).collect()).collect()
+}
+
+#[test]
+fn a_change_that_would_lose_the_quorum_is_refused_unless_forced() {
+    let mut cluster = Cluster::new(in_memory);
+    cluster.stop(3);
+    cluster.make_leader(1, GROUP);
+    let step = |step| AdminStep::change(ConfChange::new([step]), None).on(NodeId(1));
+    let (remove, add) = (step(ConfStep::Remove(NodeId(2))), step(ConfStep::AddLearner(NodeId(9))));
+    for client in [cluster.client(1), cluster.client(2)] {
+        for (step, refusal) in [
+            (remove.clone(), UnsafeChange::NoQuorum(NodeId(3))),
+            (step(ConfStep::AddLearner(NodeId(2))), UnsafeChange::NoQuorum(NodeId(3))),
+            (add.clone(), UnsafeChange::UnknownNode(NodeId(9))),
+        ] {
+            assert_eq!(client.admin_step(GROUP, step).wait(), Err(AdminStepError::Unsafe(refusal)));
+        }
+        let dropped =
+            client.admin_step(GROUP, AdminStep::drop_replica(engine::Index(0)).on(NodeId(1)));
+        assert_eq!(dropped.wait(), Err(RequestError::Refused(AdminError::Member).into()));
+    }
+    let client = cluster.client(2);
+    for step in [add.force(), step(ConfStep::Remove(NodeId(3))), remove] {
+        client.admin_step(GROUP, step).wait().unwrap();
+    }
+    assert_eq!(client.write(GROUP, "").wait().unwrap()[..], [1]);
+}
+
+#[test]
+fn one_call_replaces_a_dead_node_or_the_calling_node() {
+    let mut cluster = Cluster::new(in_memory);
+    let admin = cluster.client(2).cluster_admin(TIMEOUT);
+    cluster.client(1).write(GROUP, "").wait().unwrap();
+    assert!(matches!(admin.remove_node(NodeId(3)), Err(ClusterAdminError::NotDrained(..))));
+    assert!(matches!(admin.drain_node(NodeId(3)), Err(ClusterAdminError::Goal(_))));
+    cluster.stop(3);
+    for (old, new, expected) in [(3, 4, [1, 2, 4]), (2, 5, [1, 4, 5])] {
+        cluster.start(new);
+        admin.replace_node(NodeId(old), &cluster.specs[new as usize - 1]).unwrap();
+        let client = cluster.client(new);
+        wait_for("the new placement", || voters(&client) == [expected; 4]);
+        wait_for("the removal", || client.view().node_spec(NodeId(old)).is_none());
+        wait_for("the state", || client.read_stale(GROUP, "").wait().unwrap()[..] == [1]);
+    }
+}
+
+#[test]
+fn a_group_is_created_once_and_moved() {
+    let cluster = Cluster::new(in_memory);
+    let admin = cluster.client(3).cluster_admin(TIMEOUT);
+    let group = admin.create_group(7, &[NodeId(1)]).unwrap();
+    assert_eq!(admin.create_group(7, &[NodeId(1)]).unwrap(), group);
+    assert!(matches!(admin.create_group(7, &[NodeId(2)]), Err(ClusterAdminError::Usage(_))));
+    cluster.client(1).write(group, "").wait().unwrap();
+    admin.change_replicas(group, Some(NodeId(2)), Some(NodeId(1))).unwrap();
+    assert_eq!(cluster.engines[&2].client().read(group, "").wait().unwrap()[..], [1]);
+}
+
+/// The balancer would act after four election timeouts.
+fn assert_leaders_stay(cluster: &Cluster, node: u64) {
+    std::thread::sleep(Duration::from_secs(6));
+    assert!((1..=4).all(|group| cluster.leads(node, GroupId(group))));
+}
+
+#[test]
+fn leaders_stay_if_balancing_is_off() {
+    let cluster = Cluster::new(in_memory);
+    (1..=4).for_each(|group| cluster.make_leader(2, GroupId(group)));
+    assert_leaders_stay(&cluster, 2);
+}
+
+#[test]
+fn leaders_return_to_their_preferred_node() {
+    let mut cluster = Cluster::new(|node, builder| {
+        in_memory(node, builder).balance_leaders(true).preferred_leader(|_| Some(NodeId(2)))
+    });
+    cluster.stop(2);
+    cluster.client(1).write(GROUP, "").wait().unwrap();
+    cluster.start(2);
+    wait_for("the transfers", || (1..=4).all(|group| cluster.leads(2, GroupId(group))));
+    assert_leaders_stay(&cluster, 2);
+}
