@@ -55,7 +55,7 @@ pub fn reach(
     goals: Goals,
     timeout: Duration,
 ) -> Result<usize, Unfinished> {
-    let mut conductor = Conductor::new(goals);
+    let mut conductor = Conductor::new(goals.clone());
     let (mut progressed_at, mut learners) = (Instant::now(), BTreeMap::new());
     loop {
         let seen = cluster.observe();
@@ -63,7 +63,8 @@ pub fn reach(
         if conductor.left() == 0 {
             return Ok(conductor.done());
         }
-        let mut has_progressed = std::mem::replace(&mut learners, progress(&seen)) != learners;
+        let mut has_progressed =
+            std::mem::replace(&mut learners, progress(&seen, &goals)) != learners;
         let mut failure = None;
         for (group, step) in &round.steps {
             let reply = cluster.execute(*group, step);
@@ -91,12 +92,12 @@ pub fn reach(
     }
 }
 
-/// Returns the matched index of each learner.
-fn progress(seen: &BTreeMap<GroupId, Seen>) -> BTreeMap<(GroupId, NodeId), u64> {
+/// Returns the matched index of each learner that a goal adds.
+fn progress(seen: &BTreeMap<GroupId, Seen>, goals: &Goals) -> BTreeMap<(GroupId, NodeId), u64> {
     let mut all = BTreeMap::new();
-    for (group, seen) in seen {
-        let Some((_, report)) = seen.leader() else { continue };
-        for learner in &report.conf.learners {
+    for (group, goal) in goals {
+        let Some((_, report)) = seen.get(group).and_then(Seen::leader) else { continue };
+        for learner in report.conf.learners.iter().filter(|node| goal.with.contains(node)) {
             // A snapshot transfer shows no progress until it ends.
             let matched = report.peer(*learner).map_or(0, |peer| peer.matched.0);
             all.insert((*group, *learner), matched);

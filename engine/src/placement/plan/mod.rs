@@ -243,11 +243,15 @@ fn lag(report: &GroupReport, node: NodeId) -> Option<String> {
     }
 }
 
-/// Why a group cannot be left to these voters yet: should its leader die now, those of them that
-/// have its entries would be no quorum, and nobody could be elected.
+/// Why a group cannot be left to the voters in `stay` yet: those that respond and have its entries
+/// would be no quorum.
 fn quorum_risk(leader: NodeId, report: &GroupReport, stay: &BTreeSet<NodeId>) -> Option<String> {
-    let lags: Vec<String> =
-        stay.iter().filter(|node| **node != leader).filter_map(|node| lag(report, *node)).collect();
+    // In an idle group, a dead voter does not lag.
+    let problem = |node: &NodeId| {
+        let is_silent = report.peer(*node).is_some_and(|peer| !peer.active);
+        lag(report, *node).or_else(|| is_silent.then(|| format!("node {node} does not respond")))
+    };
+    let lags = Vec::from_iter(stay.iter().filter(|node| **node != leader).filter_map(problem));
     (2 * lags.len() >= stay.len()).then(|| lags.join(", "))
 }
 

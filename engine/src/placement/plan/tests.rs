@@ -381,3 +381,11 @@ fn who_comes_back_at_once_begins_anew() {
         assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(2)));
     }
 }
+
+#[test]
+fn a_live_voter_of_an_idle_group_stays_while_another_is_dead() {
+    let seen = Model::new(&[1, 2, 3], &[1, 2]).seen;
+    let remove = |node| seen.towards(&Goal { with: ids(&[]), without: ids(&[node]) });
+    assert_eq!(remove(2), Step::Wait("node 3 does not respond".to_owned()));
+    assert!(matches!(remove(3), Step::Change(..)));
+}
