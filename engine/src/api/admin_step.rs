@@ -91,7 +91,8 @@ impl<T> AdminStep<T> {
     }
 
     /// Runs the step on `node` instead of the local node. It fails with [`RequestError::Stopped`]
-    /// if that is not connected, and with [`RequestError::Uncertain`] if the reply is lost.
+    /// if that is not connected or lacks a requested snapshot file, and with
+    /// [`RequestError::Uncertain`] if the reply is lost.
     pub fn on(self, node: NodeId) -> Self {
         Self { recipient: Recipient::Node(node), ..self }
     }
@@ -134,14 +135,7 @@ impl<T> AdminStep<T> {
     /// # Errors
     /// [`AdminStepError`] if the request failed or its reply is malformed.
     pub fn decode(&self, outcome: Outcome) -> Result<T, AdminStepError> {
-        if matches!(outcome, Err(RequestError::UnknownGroup(group)) if is_address(group)) {
-            return Err(AdminStepError::Unsupported);
-        }
-        let reply = outcome?;
-        (self.parse)(reply.clone()).ok_or_else(|| {
-            UnsafeChange::decode(&reply)
-                .map_or(AdminStepError::MalformedReply, AdminStepError::Unsafe)
-        })
+        decode_with(self.parse, outcome)
     }
 }
 
@@ -253,6 +247,20 @@ impl AdminStep<()> {
     fn acknowledged(op: AdminOp) -> Self {
         Self::new(op, |reply| (reply == "ok").then_some(()))
     }
+}
+
+fn decode_with<T>(parse: fn(Bytes) -> Option<T>, outcome: Outcome) -> Result<T, AdminStepError> {
+    if matches!(outcome, Err(RequestError::UnknownGroup(group)) if is_address(group)) {
+        return Err(AdminStepError::Unsupported);
+    }
+    let reply = outcome?;
+    parse(reply.clone()).ok_or_else(|| {
+        UnsafeChange::decode(&reply).map_or(AdminStepError::MalformedReply, AdminStepError::Unsafe)
+    })
+}
+
+pub(crate) fn decode_number(outcome: Outcome) -> Result<u64, AdminStepError> {
+    decode_with(|reply| number(&reply), outcome)
 }
 
 fn text(reply: &[u8]) -> Option<&str> {

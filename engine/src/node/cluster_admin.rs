@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use raft_core::{ConfChange, GroupId, NodeId, Term};
+use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::client::Client;
-use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::admin_step::{AdminStep, AdminStepError, decode_number};
 use crate::api::admin_wire::AdminRequest;
 use crate::api::cut::address;
 use crate::api::nodes::NodeRecord;
@@ -39,6 +39,9 @@ pub enum ClusterAdminError {
     /// This node is needed, but does not respond.
     #[error("node {0} is unreachable; check that it runs with the right address and cluster ID")]
     Unreachable(NodeId),
+    /// The cluster has never had this node.
+    #[error("node {0} is not in the cluster")]
+    UnknownNode(NodeId),
     /// The node cannot be removed, because it may be a member of this group.
     #[error("node {0} may still be a member of group {1}; drain the node first")]
     NotDrained(NodeId, GroupId),
@@ -65,16 +68,21 @@ impl Client {
 }
 
 impl ClusterAdmin {
-    /// Adds a node without replicas, or changes its addresses, and waits until it responds. Start it
-    /// with [`EngineConfig::join`](crate::EngineConfig::join) and the addresses of the others.
+    /// Adds a node without replicas, and waits until it responds. Start it with
+    /// [`EngineConfig::join`](crate::EngineConfig::join) and the addresses of the others.
     pub fn add_node(&self, spec: &NodeSpec) -> Result {
-        let own = self.client.view().node();
-        self.retry(|| self.set_record(own, spec, false))?;
+        let view = self.client.view();
+        let is_other = view.node_spec(spec.id).is_some_and(|it| it.peer_addr != spec.peer_addr);
+        if is_other && view.is_connected(spec.id) {
+            return Err(ClusterAdminError::Usage("a node with this ID runs at another address"));
+        }
+        self.retry(|| self.run(view.node(), GroupId(0), self.record_step(spec, false)?))?;
         self.retry(|| self.run(spec.id, GroupId(0), AdminStep::nodes()).map(drop))
     }
 
     /// Moves every replica of a node, which may be down, to the other nodes.
     pub fn drain_node(&self, node: NodeId) -> Result {
+        self.retry(|| self.known_record(node))?;
         self.drain(node, None)
     }
 
@@ -82,8 +90,8 @@ impl ClusterAdmin {
     pub fn remove_node(&self, node: NodeId) -> Result {
         let view = self.client.view();
         self.retry(|| {
-            let Some(spec) = view.node_spec(node) else { return Ok(()) };
-            let seen = self.observe();
+            let spec = self.known_record(node)?.spec;
+            let seen = self.observe()?;
             for group in self.groups(&seen)? {
                 let leader = seen.get(&group).and_then(Seen::leader);
                 let (_, report) = leader.ok_or(GoalError::NoLeader(group))?;
@@ -91,17 +99,18 @@ impl ClusterAdmin {
                     return Err(ClusterAdminError::NotDrained(node, group));
                 }
             }
+            let removal = self.record_step(&spec, true)?;
             if node != view.node() {
-                return self.set_record(view.node(), &spec, true);
+                return self.run(view.node(), GroupId(0), removal);
             }
             // A node cannot remove itself, and the one that removes it then disconnects.
             let nodes = view.nodes();
-            let other = nodes.iter().find(|other| other.id != node && view.is_connected(other.id));
-            let other = other.ok_or(ClusterAdminError::Usage("no other node is connected"))?.id;
-            self.set_record(other, &spec, true).or_else(|error| match error {
-                ClusterAdminError::Step(_, AdminStepError::Request(RequestError::LOST)) => Ok(()),
-                error => Err(error),
-            })
+            let responds =
+                |other: &NodeId| self.run(*other, GroupId(0), AdminStep::nodes()).is_ok();
+            let other = nodes.iter().map(|it| it.id).filter(|other| *other != node).find(responds);
+            let other = other.ok_or(ClusterAdminError::Usage("no other node responds"))?;
+            let removed = self.run(other, GroupId(0), removal);
+            removed.or_else(|error| if view.is_connected(other) { Err(error) } else { Ok(()) })
         })
     }
 
@@ -111,6 +120,7 @@ impl ClusterAdmin {
         if old == new.id {
             return Err(ClusterAdminError::Usage("the replacement needs another node ID"));
         }
+        self.retry(|| self.known_record(old))?;
         self.add_node(new)?;
         self.drain(old, Some(new.id))?;
         self.remove_node(old)
@@ -128,49 +138,61 @@ impl ClusterAdmin {
         })
     }
 
-    /// Creates a group on `voters`, and returns its ID with its generation. Every node must respond,
-    /// because any of them may know of an earlier group with this number.
+    /// Creates a group on `voters`, and returns its ID with its generation. Every node must
+    /// respond, because any of them may know of an earlier group with this number.
+    ///
+    /// **Concurrent calls need different numbers**, for example from a replicated counter. If the
+    /// group has entries already, no replica is created: [`Self::change_replicas`] adds them safely.
     pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
         let first = voters.first().ok_or(ClusterAdminError::Usage("a group needs a voter"))?;
-        let mut group = GroupId(number);
-        let nodes = BTreeSet::from_iter(self.client.view().nodes().iter().map(|node| node.id));
-        for node in &nodes {
-            group = self
-                .retry(|| self.run(*node, GroupId(number), AdminStep::generation()))?
-                .max(group);
+        let (group, has_entries) = self.retry(|| self.find_group(GroupId(number), voters))?;
+        if !has_entries {
+            for node in voters {
+                self.retry(|| self.run(*node, group, AdminStep::create(voters.iter().copied())))?;
+            }
+            self.retry(|| self.run(*first, group, AdminStep::campaign()))?;
         }
-        // A repeated call may find the group, but only with its initial voters.
-        for node in &nodes {
-            let is_other = self.retry(|| match self.run(*node, group, AdminStep::status()) {
-                Err(ClusterAdminError::Step(_, error)) if is_missing(error) => Ok(false),
-                report => Ok(!report?.conf.voters.iter().eq(BTreeSet::from_iter(voters))),
-            });
-            if is_other? {
+        Ok(group)
+    }
+
+    /// Returns the ID that a group has or would get, and whether any replica has entries.
+    fn find_group(&self, number: GroupId, voters: &[NodeId]) -> Result<(GroupId, bool)> {
+        let (nodes, mut group, mut has_entries) = (self.client.view().nodes(), number, false);
+        for node in nodes.iter() {
+            group = self.run(node.id, number, AdminStep::generation())?.max(group);
+        }
+        for node in nodes.iter() {
+            let report = match self.run(node.id, group, AdminStep::status()) {
+                Err(ClusterAdminError::Step(_, error)) if is_missing(error) => continue,
+                report => report?,
+            };
+            if !report.conf.voters.iter().eq(BTreeSet::from_iter(voters)) {
                 return Err(ClusterAdminError::Usage("the group exists with other voters"));
             }
+            has_entries |= report.last > Index(0);
         }
-        for node in voters {
-            self.retry(|| self.run(*node, group, AdminStep::create(voters.iter().copied())))?;
-        }
-        self.retry(|| self.run(*first, group, AdminStep::campaign())).map(|()| group)
+        Ok((group, has_entries))
     }
 
     /// Returns the replicas of each group on the nodes that respond.
-    #[must_use]
-    pub fn observe(&self) -> BTreeMap<GroupId, Seen> {
-        let nodes = self.client.view().nodes();
-        Seen::collect(nodes.iter().filter_map(|node| self.reports(node.id)).flatten().collect())
+    pub fn observe(&self) -> Result<BTreeMap<GroupId, Seen>> {
+        let mut reports = Vec::new();
+        for node in self.client.view().nodes().iter() {
+            match self.reports(node.id) {
+                Err(error) if error.may_pass() => {}
+                shards => reports.extend(shards?),
+            }
+        }
+        Ok(Seen::collect(reports))
     }
 
-    /// Returns the reports of all shards of a node, or none.
-    fn reports(&self, node: NodeId) -> Option<Vec<(NodeId, ShardReport)>> {
+    /// Returns the reports of all shards of a node.
+    fn reports(&self, node: NodeId) -> Result<Vec<(NodeId, ShardReport)>> {
         let request = AdminRequest { node, group: GroupId(0), is_checked: false, op: None };
         let first = address(0, self.client.view().shards().len());
-        let count = self.client.read(first, request.encode()).wait().ok()?;
-        let shards = 0..std::str::from_utf8(&count).ok()?.parse().ok()?;
-        shards
-            .map(|it| Some((node, self.run(node, GroupId(it), AdminStep::groups()).ok()?)))
-            .collect()
+        let count = decode_number(self.client.read(first, request.encode()).wait());
+        let shards = 0..count.map_err(|error| ClusterAdminError::Step(node, error))?;
+        shards.map(|it| Ok((node, self.run(node, GroupId(it), AdminStep::groups())?))).collect()
     }
 
     /// Returns all groups, including those whose replicas do not respond.
@@ -191,21 +213,29 @@ impl ClusterAdmin {
     }
 
     fn reach(&self, plan: impl Fn(&BTreeMap<GroupId, Seen>) -> Result<Goals, GoalError>) -> Result {
-        let goals = self.retry(|| Ok(plan(&self.observe())?))?;
+        let goals = self.retry(|| Ok(plan(&self.observe()?)?))?;
         Ok(placement::reach(&mut &*self, goals, self.timeout).map(drop)?)
     }
 
-    /// Stores a node's record on the node `on`, which tells the others.
-    fn set_record(&self, on: NodeId, spec: &NodeSpec, removed: bool) -> Result {
-        let mut records = self.run(on, GroupId(0), AdminStep::nodes())?;
-        records.retain(|record| record.spec.id == spec.id);
+    /// Returns a node's record, also after its removal.
+    fn record(&self, node: NodeId) -> Result<Option<NodeRecord>> {
+        let records = self.run(self.client.view().node(), GroupId(0), AdminStep::nodes())?;
+        Ok(records.into_iter().find(|record| record.spec.id == node))
+    }
+
+    fn known_record(&self, node: NodeId) -> Result<NodeRecord> {
+        self.record(node)?.ok_or(ClusterAdminError::UnknownNode(node))
+    }
+
+    /// Returns the step that stores a node's record. The node that runs it tells the others.
+    fn record_step(&self, spec: &NodeSpec, removed: bool) -> Result<AdminStep<()>> {
         // Records of version 0 come from a node's configuration, and stay on that node.
-        let version = records.first().map_or(1, |known| {
+        let version = self.record(spec.id)?.map_or(1, |known| {
             let is_same = (&known.spec, known.removed) == (spec, removed);
             (known.version + u64::from(!is_same)).max(1)
         });
         let record = NodeRecord { spec: spec.clone(), version, removed };
-        self.run(on, GroupId(0), AdminStep::set_node(record))
+        Ok(AdminStep::set_node(record))
     }
 
     fn run<T>(&self, node: NodeId, group: GroupId, step: AdminStep<T>) -> Result<T> {
@@ -250,7 +280,7 @@ impl ClusterAdminError {
 
 impl Executor for &ClusterAdmin {
     fn observe(&mut self) -> BTreeMap<GroupId, Seen> {
-        ClusterAdmin::observe(self)
+        ClusterAdmin::observe(self).unwrap_or_default()
     }
 
     fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String> {

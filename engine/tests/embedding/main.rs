@@ -60,6 +60,7 @@ impl Cluster {
         let mut cluster = Self { engines: BTreeMap::new(), specs, configure, dir: data_dir() };
         (1..=3).for_each(|node| cluster.start(node));
         assert!(cluster.engines.values().all(|engine| engine.wait_for_leaders(TIMEOUT)));
+        wait_for("healthy groups", || cluster.client(2).health(TIMEOUT).groups.is_empty());
         cluster
     }
 

@@ -8,7 +8,7 @@ use super::faults::in_memory;
 use super::*;
 
 fn voters(client: &Client) -> Vec<Vec<u64>> {
-    let seen = client.cluster_admin(TIMEOUT).observe();
+    let seen = client.cluster_admin(TIMEOUT).observe().unwrap();
     let leaders = seen.values().filter_map(|seen| seen.leader());
     leaders.map(|(_, report)| report.conf.voters.iter().map(|it| it.0).collect()).collect()
 }
@@ -46,6 +46,9 @@ fn one_call_replaces_a_dead_node_or_the_calling_node() {
     cluster.client(1).write(GROUP, "").wait().unwrap();
     assert!(matches!(admin.remove_node(NodeId(3)), Err(ClusterAdminError::NotDrained(..))));
     assert!(matches!(admin.drain_node(NodeId(3)), Err(ClusterAdminError::Goal(_))));
+    let mistyped = NodeSpec { id: NodeId(1), ..cluster.specs[3].clone() };
+    assert!(matches!(admin.replace_node(NodeId(3), &mistyped), Err(ClusterAdminError::Usage(_))));
+    assert!(matches!(admin.drain_node(NodeId(9)), Err(ClusterAdminError::UnknownNode(_))));
     cluster.stop(3);
     for (old, new, expected) in [(3, 4, [1, 2, 4]), (2, 5, [1, 4, 5])] {
         cluster.start(new);
