@@ -8,6 +8,8 @@
 //! [`Engine::builder`]. Submit requests with a [`Client`] from any thread, with a [`ShardHandle`]
 //! on a shard's own thread, or over TCP by implementing [`Protocol`].
 //!
+//! State in a database uses [`DiskStateMachine`], and [`ClusterAdmin`] adds and replaces nodes.
+//!
 //! ```
 #![doc = include_str!("../examples/counter.rs")]
 //! ```

@@ -65,7 +65,8 @@ impl Node {
             // What was being installed on an empty disk is nothing yet.
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
             let storage = self.storage(&log, origin, &newest, plant);
-            let opened = runners.as_mut().map(|runners| runners.of(group).open());
+            let opened =
+                runners.as_mut().map(|runners| runners.of(group).open(log.last(group) > Index(0)));
             let mut state = opened.transpose().map_err(|cause| self.cannot_start(&cause))?;
             let file = || Some(self.shelf.borrow().newest(group)?.meta.clone());
             let restored = match &mut state {

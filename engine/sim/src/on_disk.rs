@@ -79,10 +79,6 @@ impl Files {
 impl ReplicaFiles for Files {
     type Machine = DiskMachine;
 
-    fn exists(&self) -> bool {
-        self.shelf.borrow().states.contains_key(&self.group)
-    }
-
     fn open(&mut self) -> MachineResult<DiskMachine> {
         self.write(|_| ())?;
         let (shelf, mut state) = (self.shelf.borrow(), (self.machines)(self.group));
@@ -91,7 +87,7 @@ impl ReplicaFiles for Files {
         Ok(DiskMachine { state, applied: *applied, files: self.clone() })
     }
 
-    fn destroy(&mut self) -> MachineResult {
+    fn destroy(&mut self, _calls_hook: bool) -> MachineResult {
         self.write(|state| state.checkpoint = None)?;
         self.write(|_| ())?;
         self.shelf.borrow_mut().states.remove(&self.group);

@@ -19,7 +19,19 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 
 /// A replicated state machine. Each replica has one instance, which stays on one shard.
 ///
-/// It need not be `Send`: the shard's thread creates, calls and drops it.
+/// It need not be `Send`: the shard's thread creates, calls and drops it. For state that is
+/// stored in a database, implement [`DiskStateMachine`](crate::DiskStateMachine) instead.
+///
+/// | For | Implement |
+/// |---|---|
+/// | Every state machine | `apply`, `read`, `digest` |
+/// | Log compaction | `begin_snapshot`, `snapshot_piece`, `restore_piece` |
+/// | Rolling upgrades | `command_version` |
+/// | Messages and transactions | `mailbox`, `timer_command`, `is_settled` |
+/// | Decisions on the leader | `defers_replies`, `admit`, `proposed`, `evaluate`, `is_final` |
+/// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
+/// | State that other threads see | `installed` |
+/// | Speed | `read_shared`, `read_step`, `expect`, `prefetch_apply`, `free_piece` |
 ///
 /// # Determinism
 /// `apply` receives the same entries in the same order on every replica and must produce the same
@@ -29,7 +41,8 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// # Panics
 /// A panic stops only this replica, with [`Event::Faulted`](crate::Event::Faulted), until its node
 /// restarts. The same request may stop the other replicas too, so reply to invalid input with an
-/// error instead. A panic in the constructor, `free_piece` or `drop` stops the shard.
+/// error instead. A panic in the constructor, `defers_replies`, `free_piece` or `drop` stops the
+/// shard, and one during the restore at startup fails the start.
 pub trait StateMachine: 'static {
     /// Applies committed entries in order. Call [`ApplyBatch::next_entry`] until it returns `None`,
     /// and append one reply per entry.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::{GroupId, Index, SnapshotMeta};
-use wal::WalStorage;
+use wal::{Wal, WalStorage};
 
 use super::Host;
 use super::mesh::{Mesh, ShardMessage};
@@ -29,7 +29,7 @@ impl DiskStartup {
         store: SharedStore,
         (index, mesh): (usize, Mesh),
         config: &EngineConfig,
-        catalogue: &Catalogue,
+        (catalogue, wal): (&Catalogue, &Wal),
         snapshots: SnapshotDir,
     ) -> Result<Self, StartError> {
         let failed = |error| StartError::Folder { path: config.data.clone(), error };
@@ -41,7 +41,8 @@ impl DiskStartup {
         let mut workers =
             DiskWorkers::new(format!("n{}-state-{index}", config.node), store, dir, wake)
                 .map_err(|error| StartError::Thread(error.to_string()))?;
-        let opened = workers.open(catalogue.origins().map(|origin| origin.group));
+        let with_log = |group| (group, wal.reader().last_index(group) > Index(0));
+        let opened = workers.open(catalogue.origins().map(|origin| with_log(origin.group)));
         Ok(Self { workers, snapshots, opened, leftovers })
     }
 
@@ -70,8 +71,8 @@ impl DiskStartup {
                 tracing::error!(
                     %group, cause, dir = %dir.display(),
                     "replica not started: its state machine failed to open. Other groups are \
-                     unaffected. To rebuild the state from the log or the leader, stop this node \
-                     and delete the file CHECKPOINT in this directory"
+                     unaffected. If the state is lost and the group has a leader, stop this node \
+                     and delete the file CHECKPOINT in this directory to rebuild it"
                 );
                 Err(false)
             }

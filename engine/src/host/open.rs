@@ -126,8 +126,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         .map_err(|error| StartError::Folder { path: path.clone(), error })?;
     let found = dir.list().map_err(|error| StartError::Folder { path, error })?;
     let snapshots = SnapshotTable::default();
-    let open_disk =
-        |store| DiskStartup::open(store, (index, mesh.clone()), &config, &catalogue, dir.clone());
+    let open_disk = |store| {
+        DiskStartup::open(store, (index, mesh.clone()), &config, (&catalogue, &wal), dir.clone())
+    };
     let mut disk = store.map(open_disk).transpose()?;
     let mut confs: Vec<Rc<ConfState>> = Vec::new();
     for origin in catalogue.origins().cloned() {

@@ -233,6 +233,10 @@ fn a_corrupt_state_is_kept_until_its_checkpoint_is_deleted() {
     let (mut cluster, _) = start();
     increment(&cluster.client(1), GROUP).wait().unwrap();
     fill(&cluster.client(1), 4);
+    let has_last = |reply: bytes::Bytes| reply.len() > 100_000;
+    wait_for("the last key", || {
+        cluster.client(3).read_stale(GROUP, "39").wait().is_ok_and(has_last)
+    });
     cluster.stop(3);
     let file = state_dir(&cluster, 3).join("data/range.redb");
     fs::write(&file, "not a database").unwrap();

@@ -73,10 +73,6 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 impl<S: DiskStore> ReplicaFiles for Files<S> {
     type Machine = S::Machine;
 
-    fn exists(&self) -> bool {
-        self.dir.exists()
-    }
-
     fn open(&mut self) -> MachineResult<S::Machine> {
         let data = self.dir.join("data");
         if !data.exists() {
@@ -89,11 +85,13 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
         self.store.open(self.group, &data)
     }
 
-    fn destroy(&mut self) -> MachineResult {
+    fn destroy(&mut self, calls_hook: bool) -> MachineResult {
         if if_found(fs::remove_file(self.dir.join(CHECKPOINT)))?.is_some() {
             sync(&self.dir)?;
         }
-        self.store.destroy(self.group)?;
+        if calls_hook {
+            self.store.destroy(self.group)?;
+        }
         if if_found(fs::remove_dir_all(&self.dir))?.is_some() {
             sync(&self.shared.path)?;
         }

@@ -20,15 +20,15 @@ use crate::shard::disk::{DiskRecovery, DiskReport, DiskRunner, DiskTask};
 
 /// A [`DiskRunner`] without the type of its state machine.
 trait Runner: Send + Sync {
-    fn open(&self) -> Result<DiskRecovery, String>;
+    fn open(&self, has_log: bool) -> Result<DiskRecovery, String>;
     fn run(&self, task: DiskTask) -> DiskReport;
     fn close(&self) -> Result<(), String>;
 }
 
 /// Only `close` can find the mutex locked, because a group has one task at a time.
 impl<S: DiskStore> Runner for Mutex<DiskRunner<Files<S>>> {
-    fn open(&self) -> Result<DiskRecovery, String> {
-        self.lock().unwrap_or_else(PoisonError::into_inner).open()
+    fn open(&self, has_log: bool) -> Result<DiskRecovery, String> {
+        self.lock().unwrap_or_else(PoisonError::into_inner).open(has_log)
     }
 
     fn run(&self, task: DiskTask) -> DiskReport {
@@ -92,15 +92,16 @@ impl DiskWorkers {
         Arc::clone(self.runners.entry(group).or_insert_with(create))
     }
 
-    /// Opens state machines in parallel, and blocks until all are open or have failed.
+    /// Opens state machines in parallel, and blocks until all are open or have failed. Each group
+    /// comes with whether it has a log.
     pub(crate) fn open(
         &mut self,
-        groups: impl Iterator<Item = GroupId>,
+        groups: impl Iterator<Item = (GroupId, bool)>,
     ) -> BTreeMap<GroupId, Result<DiskRecovery, String>> {
         let (sender, results) = unbounded();
-        for group in groups {
+        for (group, has_log) in groups {
             let (runner, sender) = (self.runner(group), sender.clone());
-            self.pool.run(move || drop(sender.send((group, runner.open()))));
+            self.pool.run(move || drop(sender.send((group, runner.open(has_log)))));
         }
         drop(sender);
         results.into_iter().inspect(|_| self.pool.note_finished()).collect()

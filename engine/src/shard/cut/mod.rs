@@ -234,6 +234,7 @@ impl<S: Storage> Shard<S> {
         let waiter = pause.waiter.take_if(|_| pause.busy.is_empty());
         if waiter.is_some() {
             let leaders = self.replicas().filter(|r| r.leading && r.is_established());
+            let leaders = leaders.filter(|replica| !self.disk.is_applying(replica.id));
             pause.positions = leaders.map(|replica| (replica.id, replica.applied)).collect();
             if self.disk.is_enabled() {
                 pause.positions.keys().for_each(|group| self.pin_state(*group, io));

@@ -12,12 +12,15 @@ use raft_core::{
 use super::task::Job;
 use crate::api::request::RequestError;
 use crate::plant::Plant;
+use crate::shard::membership::inactive::ASK_TICKS;
 use crate::shard::{Effects, Shard, SnapshotJob};
 
-/// An export ends after this many election timeouts without use.
+/// An export ends after at least this many election timeouts without use.
 const IDLE_TIMEOUTS: u64 = 10;
 /// An export may retain this many times `snapshot_log_bytes` of log, or twice its own size.
 const LOG_FACTOR: u64 = 16;
+/// Followers get no further export while a shard writes or sends this many. Each takes disk space.
+const TRANSFERS_MAX: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Export {
@@ -141,14 +144,32 @@ impl<S: Storage> Shard<S> {
         for batch in &mut ready.messages {
             batch.messages.retain(|(group, message)| {
                 let Message::InstallSnapshot(install) = message else { return true };
-                let file = self.request_export(*group, Index(0), io);
-                if file != Some(install.snapshot.last.index) {
+                let index = install.snapshot.last.index;
+                if !self.admit_transfer(*group)
+                    || self.request_export(*group, Index(0), io) != Some(index)
+                {
                     self.report_snapshot(*group, batch.to, SnapshotStatus::Failed);
                     return false;
                 }
                 true
             });
         }
+    }
+
+    /// Whether a group may export its state for a follower now.
+    fn admit_transfer(&mut self, group: GroupId) -> bool {
+        let mut groups = std::mem::take(&mut self.disk.transfers);
+        groups.retain(|&other| match self.export(other).map(|export| export.stage) {
+            Some(Stage::Written(_)) => self.is_sending_snapshot(other),
+            Some(Stage::Wanted | Stage::Reading) => true,
+            Some(Stage::Pinned) | None => false,
+        });
+        let is_written = self.export(group).is_some_and(|it| matches!(it.stage, Stage::Written(_)));
+        if groups.len() < TRANSFERS_MAX || is_written {
+            groups.insert(group);
+        }
+        self.disk.transfers = groups;
+        self.disk.transfers.contains(&group)
     }
 
     /// Asks for the next chunks of the file that is being written, or starts the next file.
@@ -192,7 +213,7 @@ impl<S: Storage> Shard<S> {
         self.renew_export(group);
     }
 
-    /// Ends the export at `index`, if any, because its file cannot be written or read.
+    /// Ends the export at `index`, if any, and begins no other for a while.
     pub(in crate::shard) fn fail_export(
         &mut self,
         group: GroupId,
@@ -206,7 +227,8 @@ impl<S: Storage> Shard<S> {
     }
 
     pub(in crate::shard) fn renew_export(&mut self, group: GroupId) {
-        let expires_at = self.after_timeouts(IDLE_TIMEOUTS);
+        // It must last until an inactive replica asks again.
+        let expires_at = self.after_timeouts(IDLE_TIMEOUTS).max(Tick(self.now.0 + 2 * ASK_TICKS));
         self.export(group).into_iter().for_each(|export| export.expires_at = expires_at);
     }
 
@@ -215,7 +237,7 @@ impl<S: Storage> Shard<S> {
         let disk = self.disk.enqueue(group);
         disk.export = None;
         disk.jobs.push_back(Job::EndExport);
-        self.schedule_next_snapshot(group, 0);
+        self.want_snapshot(group);
     }
 
     fn is_sending_snapshot(&self, group: GroupId) -> bool {
@@ -231,18 +253,20 @@ impl<S: Storage> Shard<S> {
             _ => return false,
         };
         let budget = self.limits.snapshot_log_bytes.saturating_mul(LOG_FACTOR).max(2 * bytes);
-        self.persistence.is_stuck() || self.replica(group).is_some_and(|it| it.log_bytes > budget)
+        self.replica(group).is_some_and(|it| it.log_bytes > budget)
     }
 
     /// Ends an export that nobody needs.
     pub(super) fn check_export(&mut self, group: GroupId, io: &mut impl Effects) {
-        let Some(&mut Export { stage, expires_at, .. }) = self.export(group) else { return };
+        let Some(export) = self.export(group) else { return };
+        let (stage, expires_at, index) = (export.stage, export.expires_at, export.meta.last.index);
         let is_writing = matches!(stage, Stage::Wanted | Stage::Reading);
         // A follower that is restoring the file needs the log after it.
         let is_awaited = self.cuts.retains(0) || self.has_lagging_follower(group);
-        if is_writing && self.disk.replicas[&group].has_stalled(self.now) {
-            // The other groups wait for their turn to write.
-            self.end_export(group, io);
+        // Other groups may be waiting for their turn to write.
+        let has_stalled = is_writing && self.disk.replicas[&group].has_stalled(self.now);
+        if has_stalled || self.persistence.is_full(self.now) {
+            self.fail_export(group, index, io);
         } else if is_writing
             || self.is_sending_snapshot(group)
             || is_awaited && !self.is_export_outdated(group)

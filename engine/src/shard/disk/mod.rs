@@ -57,6 +57,8 @@ pub(super) struct DiskMachines {
     next_check: Tick,
     /// The groups whose exports wait to be written.
     exports_due: VecDeque<GroupId>,
+    /// The groups whose exports may be in the process of reaching a follower.
+    transfers: BTreeSet<GroupId>,
     last_serial: u64,
 }
 
@@ -258,6 +260,7 @@ impl<S: Storage> Shard<S> {
     fn check_stall(&mut self, group: GroupId, io: &mut impl Effects) {
         if self.disk.replicas[&group].has_stalled(self.now) {
             self.fail_disk_requests(group, io);
+            self.fail_unqueued_requests(group, io);
         }
         if self.disk.is_unavailable(group, self.now) && !self.is_transferring(group) {
             let targets = Vec::from_iter(self.successors(group));

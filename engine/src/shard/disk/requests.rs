@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, LogId, Storage};
+use raft_core::{Entry, GroupId, LogId, Storage, Term};
 
 use super::task::Job;
 use crate::api::apply_batch::Replies;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 use crate::shard::persist::weight;
+use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
 /// Raft delivers no more entries of a group while this many bytes of them are queued.
@@ -38,7 +39,8 @@ impl<S: Storage> Shard<S> {
     /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
     #[inline(never)]
     pub(in crate::shard) fn is_disk_machine_busy(&self, group: GroupId) -> bool {
-        let disk = self.disk.replicas.get(&group).filter(|disk| disk.stalls_at.is_some());
+        let disk =
+            self.disk.replicas.get(&group).filter(|it| it.stalls_at.is_some() || it.is_restoring);
         let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else { return false };
         let mut requests =
             disk.callers.writes.len() + disk.callers.reads.len() + replica.writes.len();
@@ -47,7 +49,7 @@ impl<S: Storage> Shard<S> {
             requests += replica.reads_asked.iter().map(|batch| batch.reads.len()).sum::<usize>();
             bytes = self.raft.replica(group).map_or(0, |core| core.cached_log_bytes());
         }
-        disk.has_stalled(self.now)
+        self.disk.is_unavailable(group, self.now)
             || requests > self.limits.requests_max / REQUEST_SHARES
             || bytes > self.limits.log_fill_bytes_max
     }
@@ -118,6 +120,15 @@ impl<S: Storage> Shard<S> {
         if let Some(to) = disk.and_then(|disk| take_caller(&mut disk.callers.reads, serial)) {
             self.reply(to, Ok(reply), io);
         }
+    }
+
+    /// Fails the requests that wait for room in a full queue.
+    pub(super) fn fail_unqueued_requests(&mut self, group: GroupId, io: &mut impl Effects) {
+        let Some(replica) = self.replica(group) else { return };
+        let reads = std::mem::take(&mut replica.reads_asked).into_iter().flat_map(|it| it.reads);
+        let reads = self.hold_reads(group, reads);
+        self.give_up(group, Term(u64::MAX), io);
+        reads.into_iter().for_each(|read| self.refuse(group, read.reply_to, BUSY_RETRY, io));
     }
 
     /// Fails the requests that wait for the state machine.

@@ -26,14 +26,12 @@ pub trait ReplicaFiles {
     /// The state machine.
     type Machine: DiskStateMachine;
 
-    /// Returns whether `open` was called since the last complete `destroy`.
-    fn exists(&self) -> bool;
-
     /// Opens or creates the state machine.
     fn open(&mut self) -> MachineResult<Self::Machine>;
 
-    /// Deletes the checkpoint and then the state, if they exist.
-    fn destroy(&mut self) -> MachineResult;
+    /// Deletes the checkpoint and then the directory, if they exist. With `calls_hook`, calls
+    /// [`DiskStore::destroy`](crate::DiskStore::destroy) in between.
+    fn destroy(&mut self, calls_hook: bool) -> MachineResult;
 
     /// Returns the checkpoint, if there is one.
     fn read_checkpoint(&self) -> MachineResult<Option<Vec<u8>>>;
@@ -65,11 +63,11 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         self.machine.as_ref()
     }
 
-    /// Opens the state machine at the start of the node.
+    /// Opens the state machine at the start of the node. `has_log` is false if its log is empty.
     ///
     /// # Errors
     /// The reason that the replica cannot start.
-    pub fn open(&mut self) -> Result<DiskRecovery, String> {
+    pub fn open(&mut self, has_log: bool) -> Result<DiskRecovery, String> {
         self.attempt(|runner| {
             let checkpoint = match runner.files.read_checkpoint()? {
                 Some(bytes) => {
@@ -80,9 +78,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 }
                 None => {
                     // A node that was given an empty directory must not destroy a shared database.
-                    if runner.files.exists() {
-                        runner.destroy()?;
-                    }
+                    runner.files.destroy(has_log)?;
                     runner.machine = Some(runner.files.open()?);
                     runner.checkpoint(SnapshotMeta::default())?
                 }
@@ -232,7 +228,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     fn destroy(&mut self) -> MachineResult {
         drop((self.export.take(), self.machine.take()));
-        self.files.destroy()
+        self.files.destroy(true)
     }
 }
 

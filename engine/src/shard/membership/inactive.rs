@@ -16,7 +16,7 @@ use crate::shard::snapshot::jobs::{Arrived, SnapshotJob};
 use crate::shard::{Effects, Shard};
 
 /// Ticks between snapshot requests while no chunk arrives.
-const ASK_TICKS: u64 = 500;
+pub(in crate::shard) const ASK_TICKS: u64 = 500;
 
 /// A replica that does not run.
 #[derive(Clone, Debug)]
@@ -148,6 +148,7 @@ impl<S: Storage> Shard<S> {
         if snapshot.last.index < through.max(Index(1)) {
             return self.want_snapshot(group);
         }
+        self.renew_export(group);
         tracing::info!(%group, %to, last = %snapshot.last, "sending a repair snapshot");
         io.send(to, group, &Message::InstallSnapshot(InstallSnapshot { term, snapshot }));
     }
@@ -164,7 +165,7 @@ impl<S: Storage> Shard<S> {
         let Some(inactive) = self.membership.inactive.remove(&group) else { return };
         io.keep_snapshot(group, &arrived.meta);
         let (config, storage) = replica_factory(group, inactive.hard, inactive.origin.clone());
-        machine.installed();
+        self.panics.guard(group, || machine.installed());
         self.remove_replica(group);
         let members = inactive.origin.voters.clone();
         if let Err(error) = self.create(group, members, config, storage, machine) {

@@ -114,7 +114,7 @@ impl<S: Storage> Shard<S> {
 
     /// Records the size of a new snapshot. The log that was applied while it was written counts
     /// toward the next one.
-    pub(in crate::shard) fn schedule_next_snapshot(&mut self, group: GroupId, bytes: u64) {
+    pub(super) fn schedule_next_snapshot(&mut self, group: GroupId, bytes: u64) {
         let configured = self.snapshots.log_bytes_max;
         let Some(replica) = self.replica(group) else { return };
         replica.set_state_bytes(bytes);
