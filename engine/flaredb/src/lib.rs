@@ -24,7 +24,7 @@
 //! | `server` | node startup, client connections, the HTTP port |
 //! | `command` | the command table, command handlers, per-client session state |
 //! | `autopilot` | automatic repair, balancing, splits and merges, without I/O |
-//! | `placement` | the steps that change a group's members, without I/O |
+//! | `placement` | the choice of split points, without I/O |
 //! | `state` | state shared by all connections: client list, statistics, topology |
 //! | `config` | the configuration file and runtime parameters |
 //! | `kv` | the replicated state machine |

@@ -1,5 +1,5 @@
-//! On-disk state machines. Their tasks take time, a crash loses their unsynced state, and a node may
-//! crash between any two of their file operations.
+//! On-disk state machines. Their tasks take time, a crash loses their unsynced state, and a node
+//! may crash between any two of their file operations.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

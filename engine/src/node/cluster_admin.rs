@@ -114,8 +114,8 @@ impl ClusterAdmin {
         })
     }
 
-    /// [Adds](Self::add_node) `new`, moves the replicas of `old` to it, and removes `old`, which may
-    /// be down. Call it on any node that is in the cluster already.
+    /// [Adds](Self::add_node) `new`, moves the replicas of `old` to it, and removes `old`, which
+    /// may be down. Call it on any node that is in the cluster already.
     pub fn replace_node(&self, old: NodeId, new: &NodeSpec) -> Result {
         if old == new.id {
             return Err(ClusterAdminError::Usage("the replacement needs another node ID"));
@@ -142,7 +142,8 @@ impl ClusterAdmin {
     /// respond, because any of them may know of an earlier group with this number.
     ///
     /// **Concurrent calls need different numbers**, for example from a replicated counter. If the
-    /// group has entries already, no replica is created: [`Self::change_replicas`] adds them safely.
+    /// group has entries already, no replica is created: [`Self::change_replicas`] adds them
+    /// safely.
     pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
         let first = voters.first().ok_or(ClusterAdminError::Usage("a group needs a voter"))?;
         let (group, has_entries) = self.retry(|| self.find_group(GroupId(number), voters))?;

@@ -155,8 +155,8 @@ impl EngineBuilder {
         self
     }
 
-    /// Names the node that should lead each group whenever it is a healthy voter. Groups without one
-    /// are balanced. `choose` runs on the shards, and must give the same result on every node.
+    /// Names the node that should lead each group whenever it is a healthy voter. Groups without
+    /// one are balanced. `choose` runs on the shards, and must give the same result on every node.
     ///
     /// A changed result takes effect at the group's next election or transfer.
     #[must_use]

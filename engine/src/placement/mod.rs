@@ -1,8 +1,8 @@
 //! Plans changes of the members of groups.
 //!
 //! [`goals`] computes target placements, [`plan`] the next step for one group, and [`conductor`]
-//! schedules steps across groups, all without I/O. [`reach`] executes them. Most embedders need only
-//! [`ClusterAdmin`](crate::ClusterAdmin).
+//! schedules steps across groups, all without I/O. [`reach`] executes them. Most embedders need
+//! only [`ClusterAdmin`](crate::ClusterAdmin).
 
 pub mod conductor;
 pub mod goals;

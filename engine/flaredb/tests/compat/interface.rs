@@ -110,3 +110,18 @@ fn state_keys(web: SocketAddr) -> BTreeSet<String> {
     }
     keys
 }
+
+#[test]
+fn the_planner_keeps_its_released_paths() {
+    use flaredb::admin::conductor::{Conductor, Round};
+    use flaredb::admin::goals::{Goal, GoalError, Goals, changed, chosen, drained, voters};
+    use flaredb::admin::plan::{Seen, Step};
+
+    let (seen, group) = (&Default::default(), engine::GroupId(1));
+    assert_eq!(chosen(seen, Some(1)), Err(GoalError::NoGroup(group)));
+    assert_eq!(voters(seen, group), Err(GoalError::NoLeader(group)));
+    assert_eq!(changed(seen, &[], None, None), Ok(Goals::new()));
+    let goals = drained(seen, &[], engine::NodeId(1), None, &[].into(), false).unwrap();
+    assert_eq!(Conductor::new(goals).round(seen), Round::default());
+    assert!(matches!(Seen::default().towards(&Goal::default()), Step::Wait(_)));
+}

@@ -1,8 +1,8 @@
 //! Checkpoints and exports of on-disk state machines.
 //!
-//! A checkpoint takes the place of a snapshot, and copies nothing. An *export* is a checkpoint whose
-//! state is pinned, and written to a snapshot file once a follower, a cut or an operator asks for
-//! it. There is no later checkpoint while it exists, so the log continues it.
+//! A checkpoint takes the place of a snapshot, and copies nothing. An *export* is a checkpoint
+//! whose state is pinned, and written to a snapshot file once a follower, a cut or an operator asks
+//! for it. There is no later checkpoint while it exists, so the log continues it.
 
 use multi_raft::MultiReady;
 use raft_core::{
@@ -116,7 +116,8 @@ impl<S: Storage> Shard<S> {
         None
     }
 
-    /// Returns the snapshot from which a cut at `last` is read. Zero means that the log is complete.
+    /// Returns the snapshot from which a cut at `last` is read. Zero means that the log is
+    /// complete.
     pub(in crate::shard) fn export_for_cut(
         &mut self,
         group: GroupId,
