@@ -59,6 +59,7 @@ impl<S: Storage> Shard<S> {
         let transfer_waiters =
             std::mem::take(&mut replica.transfer_waiters).into_iter().map(|(_, reply_to)| reply_to);
         self.parked_bytes -= parked.iter().map(|p| p.op.bytes()).sum::<usize>();
+        self.stop_disk_machine(group, io);
         let reads = self.hold_reads(group, asked.chain(open)).into_iter().map(|r| r.reply_to);
         let writes = self.replica(group).map(|replica| std::mem::take(&mut replica.writes));
         for write in writes.unwrap_or_default() {
@@ -66,7 +67,6 @@ impl<S: Storage> Shard<S> {
             self.fail_write(group, write, RequestError::Uncertain { id }, io);
         }
         self.drop_backlog(group, io);
-        self.stop_disk_machine(group, io);
         self.fail_deferred(group, io);
         for reply_to in reads.chain(parked.into_iter().map(|p| p.reply_to)) {
             self.reject(group, reply_to, RequestError::Stopped, io);

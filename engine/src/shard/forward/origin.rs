@@ -45,6 +45,8 @@ struct Attempt {
     id: u64,
     lost_at: Tick,
     request: Queued,
+    /// A later write of its caller has ended with an unknown outcome.
+    is_overtaken: bool,
 }
 
 /// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
@@ -153,9 +155,15 @@ impl Stream {
             (Err(error), _) if error.is_retryable() => *error,
             // A repeated read must not see a later write of its caller.
             (Err(RequestError::Uncertain { .. }), Op::Read(_))
-                if !self.sent.range(index..).any(is_own_write) =>
+                if !attempt.is_overtaken && !self.sent.range(index..).any(is_own_write) =>
             {
                 RequestError::NoLeader
+            }
+            (Err(RequestError::Uncertain { .. }), Op::Write(_)) => {
+                for earlier in self.sent.range_mut(..index) {
+                    earlier.is_overtaken |= earlier.request.reply_to.connection() == caller;
+                }
+                return Some(attempt.request);
             }
             _ => {
                 if outcome.is_ok() {
@@ -430,6 +438,7 @@ impl<S: Storage> Shard<S> {
                 id,
                 lost_at: self.after_timeouts(ATTEMPT_TIMEOUTS),
                 request,
+                is_overtaken: false,
             });
             if let Some(link) = self.forwarding.link_to(node, group) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }

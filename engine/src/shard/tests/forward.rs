@@ -209,6 +209,23 @@ const ERROR: u8 = 4;
 const DEFERRED: u8 = 5;
 
 #[test]
+fn a_lost_read_is_not_repeated_after_a_later_write_was_lost() {
+    let mut cluster = Cluster::led();
+    cluster.members[2].shard.open_forwarding(NodeId(1), true);
+    forward(&mut cluster, GROUP, 1, READ);
+    forward(&mut cluster, GROUP, 2, write(2));
+    cluster.pass(1);
+    for id in [2u64, 1] {
+        let header = [[16, 0, 0, 0, ERROR, 9, 0, 0], GROUP.0.to_le_bytes(), id.to_le_bytes()];
+        let Member { shard, world, .. } = &mut cluster.members[2];
+        let uncertain = [header.as_flattened(), &[0; 16]].concat();
+        shard.receive_forwarding(NodeId(1), &uncertain, 0, world).unwrap();
+        cluster.pass(1);
+        assert_eq!(cluster.outcome(2, id), Some(&Err(RequestError::LOST)));
+    }
+}
+
+#[test]
 fn a_write_in_a_moving_queue_does_not_time_out() {
     let mut cluster = Cluster::led();
     forward_unseen(&mut cluster, 4);
