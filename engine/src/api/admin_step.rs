@@ -9,7 +9,7 @@ use super::cut::{address, is_address};
 use super::nodes::NodeRecord;
 use super::report::{GroupReport, ShardReport};
 use super::request::{Op, Outcome, RequestError};
-use super::view::NodeView;
+use super::view::{NodeView, shard_of};
 
 /// An [`AdminOp`] whose reply decodes to a `T`.
 ///
@@ -113,8 +113,10 @@ impl<T> AdminStep<T> {
         if node == view.node() && !is_checked {
             return (group, Op::Admin(Box::new(op)));
         }
-        let request = AdminRequest { node, group, is_checked, op: Some(op) };
-        (address(view.shard_of(group), view.shards().len()), Op::Read(request.encode()))
+        let request = AdminRequest { node, group, is_checked, op };
+        // The address must map to the group's shard on both nodes.
+        let modulus = view.shards().len() * view.shards_of(node);
+        (address(shard_of(group, modulus), modulus), Op::Read(request.encode()))
     }
 
     /// Returns the operation to submit.
@@ -135,7 +137,14 @@ impl<T> AdminStep<T> {
     /// # Errors
     /// [`AdminStepError`] if the request failed or its reply is malformed.
     pub fn decode(&self, outcome: Outcome) -> Result<T, AdminStepError> {
-        decode_with(self.parse, outcome)
+        if matches!(outcome, Err(RequestError::UnknownGroup(group)) if is_address(group)) {
+            return Err(AdminStepError::Unsupported);
+        }
+        let reply = outcome?;
+        (self.parse)(reply.clone()).ok_or_else(|| {
+            UnsafeChange::decode(&reply)
+                .map_or(AdminStepError::MalformedReply, AdminStepError::Unsafe)
+        })
     }
 }
 
@@ -247,20 +256,6 @@ impl AdminStep<()> {
     fn acknowledged(op: AdminOp) -> Self {
         Self::new(op, |reply| (reply == "ok").then_some(()))
     }
-}
-
-fn decode_with<T>(parse: fn(Bytes) -> Option<T>, outcome: Outcome) -> Result<T, AdminStepError> {
-    if matches!(outcome, Err(RequestError::UnknownGroup(group)) if is_address(group)) {
-        return Err(AdminStepError::Unsupported);
-    }
-    let reply = outcome?;
-    parse(reply.clone()).ok_or_else(|| {
-        UnsafeChange::decode(&reply).map_or(AdminStepError::MalformedReply, AdminStepError::Unsafe)
-    })
-}
-
-pub(crate) fn decode_number(outcome: Outcome) -> Result<u64, AdminStepError> {
-    decode_with(|reply| number(&reply), outcome)
 }
 
 fn text(reply: &[u8]) -> Option<&str> {

@@ -24,16 +24,15 @@ pub(crate) struct AdminRequest {
     pub(crate) node: NodeId,
     pub(crate) group: GroupId,
     pub(crate) is_checked: bool,
-    /// `None` asks for the node's shard count.
-    pub(crate) op: Option<AdminOp>,
+    pub(crate) op: AdminOp,
 }
 
 impl AdminRequest {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         put_words(&mut out, [self.node.0, KIND, self.group.0, self.is_checked.into()]);
-        put_words(&mut out, self.op.as_ref().map_or(vec![0], op_words));
-        if let Some(AdminOp::Node(record)) = &self.op {
+        put_words(&mut out, op_words(&self.op));
+        if let AdminOp::Node(record) = &self.op {
             out.extend_from_slice(record.line().as_bytes());
         }
         out.into()
@@ -43,7 +42,7 @@ impl AdminRequest {
         let [node, KIND, group, is_checked @ 0..=1, code] = take_words(&mut bytes)? else {
             return None;
         };
-        let op = if code == 0 && bytes.is_empty() { None } else { Some(decode_op(code, bytes)?) };
+        let op = decode_op(code, bytes)?;
         Some(Self { node: NodeId(node), group: GroupId(group), is_checked: is_checked == 1, op })
     }
 }
@@ -172,8 +171,7 @@ mod tests {
 
     #[test]
     fn the_format_of_requests_is_stable() {
-        let fixtures: [(&[u64], &str); 16] = [
-            (&[0], "None"),
+        let fixtures: [(&[u64], &str); 15] = [
             (&[1], "Status"),
             (&[2], "Groups"),
             (&[3, 0, 0], "Leave, epoch: None"),

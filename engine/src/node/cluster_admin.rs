@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::client::Client;
-use crate::api::admin_step::{AdminStep, AdminStepError, decode_number};
-use crate::api::admin_wire::AdminRequest;
-use crate::api::cut::address;
+use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::nodes::NodeRecord;
 use crate::api::report::ShardReport;
 use crate::api::request::RequestError;
@@ -189,10 +187,7 @@ impl ClusterAdmin {
 
     /// Returns the reports of all shards of a node.
     fn reports(&self, node: NodeId) -> Result<Vec<(NodeId, ShardReport)>> {
-        let request = AdminRequest { node, group: GroupId(0), is_checked: false, op: None };
-        let first = address(0, self.client.view().shards().len());
-        let count = decode_number(self.client.read(first, request.encode()).wait());
-        let shards = 0..count.map_err(|error| ClusterAdminError::Step(node, error))?;
+        let shards = 0..self.client.view().shards_of(node) as u64;
         shards.map(|it| Ok((node, self.run(node, GroupId(it), AdminStep::groups())?))).collect()
     }
 

@@ -20,8 +20,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("multi-raft", &["raft-core"]),
     ("wal", &["raft-core"]),
     ("net", &["raft-core"]),
-    ("engine", &["raft-core", "multi-raft", "wal", "net"]),
-    // The checker judges what flaredb's tests and the simulator saw.
+    ("engine", &["raft-core", "multi-raft", "wal", "net", "linearizability"]),
+    // For process tests and the simulator.
     ("linearizability", &[]),
     ("server-common", &[]),
     // Any crate's tests may import it.

@@ -99,7 +99,7 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
         if let Some(request) = AdminRequest::decode(&bytes) {
-            return self.admin_request(request, to, io);
+            return self.admin_request(address, request, to, io);
         }
         let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
         let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {

@@ -9,11 +9,9 @@ use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::wire::{Body, Record};
-use crate::api::cut::address;
 use crate::api::protocol::PipelineId;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::api::view::shard_of;
 use crate::shard::{Effects, Shard};
 
 /// How long a reply may take, in election timeouts.
@@ -89,13 +87,6 @@ impl<S: Storage> Shard<S> {
         for (id, error) in Vec::from_iter(due.map(|(id, it)| (*id, it.if_lost))) {
             self.finish_relay(id, Err(error), io);
         }
-    }
-
-    /// Returns an address that maps to the shard of `group`, both here and on `node`.
-    pub(in crate::shard) fn address_on(&self, node: NodeId, group: GroupId) -> GroupId {
-        let peer = self.forwarding.links.keys().find(|peer| peer.serves(node, group));
-        let modulus = self.shards as usize * peer.map_or(1, |peer| peer.shards() as usize);
-        address(shard_of(group, modulus), modulus)
     }
 
     /// A connected peer whose version has no forwarding stream, if there is one.

@@ -14,6 +14,7 @@ use crate::shard::{Effects, Shard};
 impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn admin_request(
         &mut self,
+        address: GroupId,
         request: AdminRequest,
         to: ReplyTo,
         io: &mut impl Effects,
@@ -23,13 +24,9 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Err(RequestError::Stopped), io);
         }
         if node != self.node {
-            let address = self.address_on(node, group);
             return self.relay(node, address, request.encode(), to, RequestError::LOST, io);
         }
-        let Some(op) = request.op else {
-            return self.reply(to, Ok(self.shards.to_string().into()), io);
-        };
-        let refusal = match &op {
+        let refusal = match &request.op {
             AdminOp::Change { change, .. } if is_checked => {
                 self.check_change(self.resolve(group), change)
             }
@@ -37,7 +34,7 @@ impl<S: Storage> Shard<S> {
         };
         match refusal {
             Some(refusal) => self.reply(to, Ok(refusal.encode()), io),
-            None => self.admin(group, op, to, io),
+            None => self.admin(group, request.op, to, io),
         }
     }
 
