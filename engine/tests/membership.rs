@@ -257,7 +257,8 @@ fn a_node_that_moves_is_away_until_it_is_reached_again() {
 #[test]
 fn typed_steps_agree_with_the_state_of_the_cluster() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let nodes = specs(&addresses(3));
+    let mut nodes = specs(&addresses(4));
+    let learner = nodes.pop().unwrap();
     let engines: Vec<Engine> = (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     let group = GroupId(1);
@@ -283,8 +284,15 @@ fn typed_steps_agree_with_the_state_of_the_cluster() {
         (leader(&clients, group) == to).then_some(())
     });
 
+    // A learner must be in the node table of whichever node leads.
+    let record = NodeRecord { version: 1, ..configured(&learner) };
+    step(&clients[0], group, AdminStep::set_node(record.clone())).unwrap();
+    for client in &clients {
+        let is_listed = || step(client, group, AdminStep::nodes()).unwrap().contains(&record);
+        eventually("the node table lists the learner", || is_listed().then_some(()));
+    }
     let on_leader = |epoch| {
-        let change = ConfChange::new([ConfStep::AddLearner(NodeId(4))]);
+        let change = ConfChange::new([ConfStep::AddLearner(learner.id)]);
         step(&clients[leader(&clients, group)], group, AdminStep::change(change, Some(epoch)))
     };
     let epoch = || report(&clients[leader(&clients, group)], group).unwrap().epoch;
