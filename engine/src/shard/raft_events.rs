@@ -54,6 +54,9 @@ impl<S: Storage> Shard<S> {
                     tracing::debug!(%group, %index, "membership changed");
                     self.view.events().publish(events::Event::Members { group, index });
                     self.publish_group(group);
+                    if self.replicas.get(group).is_some_and(|replica| replica.leading) {
+                        self.preferences.note_leader(group, self.node);
+                    }
                 }
                 Event::TransferAborted { to } => {
                     tracing::debug!(%group, %to, "leadership transfer aborted");

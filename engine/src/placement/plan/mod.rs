@@ -208,7 +208,15 @@ impl Seen {
         if !learners.is_empty() {
             return Some(Step::Change(leader, report.epoch, learners));
         }
-        missing.iter().find_map(|node| lag(report, *node)).map(Step::Wait)
+        // An on-disk state machine restores a snapshot after its log has accepted it.
+        let restores = |node: &NodeId| {
+            let there = self.reports.get(node).filter(|it| it.commit > Index(0))?;
+            (there.applied == Index(0)).then(|| format!("node {node} has applied nothing yet"))
+        };
+        missing
+            .iter()
+            .find_map(|node| lag(report, *node).or_else(|| restores(node)))
+            .map(Step::Wait)
     }
 
     /// The voter that can lead next, of those that will do.

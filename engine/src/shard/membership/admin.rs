@@ -127,7 +127,12 @@ impl<S: Storage> Shard<S> {
         let replica = self.replica(group)?;
         let (stopped, leader) = (replica.stopped, replica.leader);
         let inactive = || GroupReport::inactive(group, self.inactive_term(group), leader);
-        Some(GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive))
+        let mut report = GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive);
+        if self.disk.is_restoring(group) {
+            // The old state is destroyed, and the new one is incomplete.
+            report.applied = Index(0);
+        }
+        Some(report)
     }
 
     fn transfer_leader(

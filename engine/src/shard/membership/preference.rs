@@ -1,6 +1,6 @@
 //! The leaders that an embedder prefers. Any other leader of such a group transfers it there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId, Storage, Tick};
@@ -20,8 +20,8 @@ pub(crate) struct LeaderPolicy {
 #[derive(Default)]
 pub(in crate::shard) struct Preferences {
     policy: LeaderPolicy,
-    /// The groups that this shard may lead although they prefer another node.
-    misplaced: BTreeSet<GroupId>,
+    /// The groups that this shard may lead although they prefer another voter, by that voter.
+    misplaced: BTreeMap<NodeId, BTreeSet<GroupId>>,
     next_round: Tick,
 }
 
@@ -34,10 +34,10 @@ impl Preferences {
         !self.policy.is_balancing_off
     }
 
-    /// Call it when the node `own` has won an election.
+    /// Call it when the node `own` has won an election, or leads a group whose members change.
     pub(in crate::shard) fn note_leader(&mut self, group: GroupId, own: NodeId) {
-        if self.of(group).is_some_and(|preferred| preferred != own) {
-            self.misplaced.insert(group);
+        if let Some(preferred) = self.of(group).filter(|preferred| *preferred != own) {
+            self.misplaced.entry(preferred).or_default().insert(group);
         }
     }
 
@@ -58,18 +58,23 @@ impl<S: Storage> Shard<S> {
         }
         self.preferences.next_round = self.after_timeouts(1);
         let (mut misplaced, mut transfers) = (std::mem::take(&mut self.preferences.misplaced), 0);
-        misplaced.retain(|&group| {
-            let leads = self.replicas.get(group).is_some_and(|replica| replica.leading);
-            let Some(to) = self.preferences.of(group).filter(|to| leads && *to != self.node) else {
-                return false;
-            };
-            let is_ready =
-                self.balance.accepts(to, group) && self.successors(group).any(|it| it == to);
-            if is_ready && transfers < TRANSFERS_MAX && !self.is_transferring(group) {
-                transfers += usize::from(self.raft.transfer_leader(group, to).is_ok());
+        // The groups of a node that is down cost nothing.
+        for (&to, groups) in &mut misplaced {
+            if !self.view.is_connected(to) {
+                continue;
             }
-            true
-        });
+            groups.retain(|&group| {
+                let leads = self.replicas.get(group).is_some_and(|replica| replica.leading);
+                let is_wanted = leads && self.preferences.of(group) == Some(to);
+                let can_lead = self.successors(group).any(|it| it == to);
+                let is_ready = is_wanted && can_lead && self.balance.accepts(to, group);
+                if is_ready && transfers < TRANSFERS_MAX && !self.is_transferring(group) {
+                    transfers += usize::from(self.raft.transfer_leader(group, to).is_ok());
+                }
+                is_wanted && self.voters(group).contains(&to)
+            });
+        }
+        misplaced.retain(|_, groups| !groups.is_empty());
         self.preferences.misplaced = misplaced;
     }
 }

@@ -14,6 +14,7 @@ mod replace;
 mod schedule;
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use raft_core::{GroupId, Storage};
@@ -75,8 +76,11 @@ impl Snapshots {
 
     /// Frees part of a retired state machine. Returns whether more remains.
     pub(super) fn free_retired(&mut self) -> bool {
-        if self.retired.front_mut().is_some_and(|machine| !machine.free_piece()) {
-            self.retired.pop_front();
+        let Some(mut machine) = self.retired.pop_front() else { return false };
+        // A state machine that has panicked before may be inconsistent, and panic again.
+        let free = move || machine.free_piece().then_some(machine);
+        if let Ok(Some(machine)) = catch_unwind(AssertUnwindSafe(free)) {
+            self.retired.push_front(machine);
         }
         !self.retired.is_empty()
     }
