@@ -8,7 +8,8 @@
 //! [`Engine::builder`]. Submit requests with a [`Client`] from any thread, with a [`ShardHandle`]
 //! on a shard's own thread, or over TCP by implementing [`Protocol`].
 //!
-//! State in a database uses [`DiskStateMachine`], and [`ClusterAdmin`] adds and replaces nodes.
+//! State in a database uses [`DiskStateMachine`], and [`ClusterAdmin`] adds and replaces nodes. A
+//! [`Session`] writes exactly once, and a [`TestCluster`] runs nodes through kills and partitions.
 //!
 //! ```
 #![doc = include_str!("../examples/counter.rs")]
@@ -36,7 +37,7 @@
 //! | `telemetry` | Metrics and events |
 //!
 //! Start with `Shard::turn` in `shard/mod.rs`. Then read the loop around it, `Host::turn` in
-//! `host/mod.rs`, and startup in `node/engine.rs`. A *turn* is one iteration of that loop.
+//! `host/mod.rs`, and startup in `node/builder.rs`. A *turn* is one iteration of that loop.
 
 mod api;
 mod host;
@@ -59,6 +60,7 @@ pub use api::apply_batch::{ApplyBatch, Replies};
 pub use api::busy::BusyCause;
 pub use api::config::EngineConfig;
 pub use api::cut::{Cut, CutError, CutGroup};
+pub use api::digest::ReplicaDigests;
 pub use api::disk_machine::{DiskStateMachine, DiskStore, MachineResult, SnapshotChunks};
 pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
@@ -76,6 +78,8 @@ pub use api::protocol::{
 pub use api::read_progress::ReadProgress;
 pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
+pub use api::sessions::Sessions;
+pub use api::sessions::client::SessionError;
 pub use api::state_machine::{Admission, StateMachine};
 pub use api::transactions::{
     Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,
@@ -93,20 +97,23 @@ pub use net::prometheus;
 pub use net::shard_counts_fit;
 pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
 pub use node::admin::PendingAdmin;
+pub use node::builder::EngineBuilder;
 pub use node::client::{Client, Pending};
 pub use node::cluster_admin::{ClusterAdmin, ClusterAdminError};
 pub use node::cut::{CutReader, CutTransport};
-pub use node::engine::{Engine, EngineBuilder};
+pub use node::engine::Engine;
 pub use node::inquiry::ask_key_groups;
 pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
+pub use node::session::Session;
+pub use node::test_cluster::TestCluster;
 pub use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
     NodeId, Prefetcher, Term, TransferError, Transition,
 };
 pub use shard::bare;
 pub use telemetry::counter::Counter;
-pub use telemetry::events::{Event, Events};
+pub use telemetry::events::{Event, EventStream, Events, NodeEvent};
 pub use telemetry::histogram::{Durations, Histogram};
 pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
 pub use wal::OnDamage;

@@ -1,6 +1,6 @@
 //! Planted bugs, which verify that the simulator detects real defects.
 //!
-//! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
+//! Outside unit tests, and without the `planted-bugs` feature, the checks compile to nothing.
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,16 @@ pub enum Plant {
     CheckpointWithoutSync,
     /// After a restart, an on-disk state machine gets the entries since its checkpoint again.
     AppliedIndexIgnored,
+    /// A follower serves a read before it has applied the read index.
+    FollowerReadSkipsWait,
+    /// A follower read uses a read index that was requested before it arrived.
+    FollowerReadJoinsRound,
+    /// A session that is not in the table counts as new.
+    EvictedSessionResumes,
+    /// A delayed write of a session runs after a later one.
+    OldSessionWriteRuns,
+    /// A client whose session was evicted repeats an uncertain write in a new one.
+    WriteRepeatedInNewSession,
 }
 
 /// Enables one bug, or none, on the calling thread.
@@ -47,6 +57,6 @@ pub fn set(plant: Option<Plant>) {
 
 impl Plant {
     pub(crate) fn is_enabled(self) -> bool {
-        cfg!(feature = "planted-bugs") && crate::plant_switch::is_enabled(&self)
+        cfg!(any(test, feature = "planted-bugs")) && crate::plant_switch::is_enabled(&self)
     }
 }

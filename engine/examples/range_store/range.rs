@@ -3,6 +3,7 @@
 //! Group 1 starts with all keys. A split moves the upper part of a range to a new group, and leaves
 //! a link to it. The keys travel by mail, one batch at a time, and are unavailable meanwhile.
 
+use crc32c::{crc32c, crc32c_append};
 use engine::{GroupId, MachineResult, Mailbox};
 use redb::{ReadableTable, Table};
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,30 @@ use serde::{Deserialize, Serialize};
 const BATCH_BYTES: usize = 128 << 10;
 
 pub(crate) type Pairs = Vec<(String, String)>;
-pub(crate) type Keys<'a> = Table<'a, &'static str, &'static str>;
+
+/// The keys of a range, with a running checksum.
+pub(crate) struct Keys<'a> {
+    pub(crate) table: Table<'a, &'static str, &'static str>,
+    pub(crate) checksum: u64,
+}
+
+impl Keys<'_> {
+    /// Stores a value, or deletes the key.
+    fn set(&mut self, key: &str, value: Option<&str>) -> MachineResult {
+        let old = match value {
+            Some(value) => self.table.insert(key, value)?,
+            None => self.table.remove(key)?,
+        };
+        let hash = |value: &str| crc32c_append(crc32c(key.as_bytes()), value.as_bytes()).into();
+        self.checksum = self.checksum.wrapping_add(value.map_or(0, hash));
+        self.checksum = self.checksum.wrapping_sub(old.map_or(0, |old| hash(old.value())));
+        Ok(())
+    }
+
+    pub(crate) fn insert_batch(&mut self, batch: &Pairs) -> MachineResult {
+        batch.iter().try_for_each(|(key, value)| self.set(key, Some(value)))
+    }
+}
 
 /// A write to a key. The log has `(Command, key)`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,13 +99,14 @@ impl Range {
             return Ok(refusal);
         }
         match command {
-            Command::Put(value) => drop(keys.insert(key, &*value)?),
+            Command::Put(value) => keys.set(key, Some(&value))?,
             Command::Add(delta) => {
-                let old = keys.get(key)?.map_or(Some(0), |old| old.value().parse::<i64>().ok());
+                let old =
+                    keys.table.get(key)?.map_or(Some(0), |old| old.value().parse::<i64>().ok());
                 let Some(sum) = old.and_then(|old| old.checked_add(delta)) else {
                     return Ok(Reply::Invalid("the result is not a 64-bit integer".to_owned()));
                 };
-                keys.insert(key, &*sum.to_string())?;
+                keys.set(key, Some(&sum.to_string()))?;
                 return Ok(Reply::Value(Some(sum.to_string())));
             }
             Command::Split(_) if self.is_splitting => return Ok(Reply::Retry),
@@ -104,8 +129,8 @@ impl Range {
             Message::Begin(next) => self.next = next,
             Message::SendMore => {
                 let Link(first, _) = self.next.as_ref().ok_or("no split has begun")?;
-                let batch = take_batch(&mut keys.range(first.as_str()..)?)?;
-                batch.iter().try_for_each(|(key, _)| keys.remove(&**key).map(drop))?;
+                let batch = take_batch(&mut keys.table.range(first.as_str()..)?)?;
+                batch.iter().try_for_each(|(key, _)| keys.set(key, None))?;
                 self.is_splitting = !batch.is_empty();
                 return send(mailbox, from, &Message::Batch(batch));
             }
@@ -113,7 +138,7 @@ impl Range {
                 self.is_serving = true;
                 return Ok(());
             }
-            Message::Batch(batch) => insert_batch(keys, &batch)?,
+            Message::Batch(batch) => keys.insert_batch(&batch)?,
         }
         send(mailbox, from, &Message::SendMore)
     }
@@ -133,8 +158,4 @@ pub(crate) fn take_batch(
         batch.push((key.value().to_owned(), value.value().to_owned()));
     }
     Ok(batch)
-}
-
-pub(crate) fn insert_batch(keys: &mut Keys<'_>, batch: &Pairs) -> MachineResult {
-    Ok(batch.iter().try_for_each(|(key, value)| keys.insert(&**key, &**value).map(drop))?)
 }

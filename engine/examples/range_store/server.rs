@@ -6,10 +6,10 @@ use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use engine::{Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec};
+use engine::{Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, Session};
 
 use super::range::{Command, Link, Reply};
-use super::store::Store;
+use super::store::{SESSION_PREFIX, Store};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The nodes that the cluster starts with. Any other node joins it.
@@ -42,19 +42,23 @@ pub(crate) fn run(config: EngineConfig, client_addr: &str) -> Result {
     let engine =
         Engine::builder(config).disk_state_machine(Store::open).auto_repair(true).start()?;
     for stream in TcpListener::bind(client_addr)?.incoming().flatten() {
-        let mut session = Session { client: engine.client().forwarding(), ranges: BTreeMap::new() };
-        thread::spawn(move || session.serve(&stream));
+        let client = engine.client();
+        let session = client.session(SESSION_PREFIX, TIMEOUT);
+        let mut connection = Connection { client, session, ranges: BTreeMap::new() };
+        thread::spawn(move || connection.serve(&stream));
     }
     Ok(())
 }
 
-struct Session {
+struct Connection {
     client: Client,
+    /// Repeats each write until it has a reply.
+    session: Session,
     /// The group of each known range, by its first key.
     ranges: BTreeMap<String, GroupId>,
 }
 
-impl Session {
+impl Connection {
     fn serve(&mut self, mut stream: &TcpStream) -> Result {
         stream.set_nodelay(true)?;
         for line in BufReader::new(stream).lines() {
@@ -82,7 +86,8 @@ impl Session {
                 self.client.cluster_admin(TIMEOUT).replace_node(old, &new)?;
                 Ok(Reply::Done)
             }
-            _ => Err("expected get, put, add, split or replace with its arguments".into()),
+            ["check"] => self.check(),
+            _ => Err("expected get, put, add, split, replace or check, with its arguments".into()),
         }
     }
 
@@ -97,17 +102,31 @@ impl Session {
         self.request(key, Some(Command::Split(group.0)))
     }
 
+    /// Compares the replicas of every range.
+    fn check(&self) -> Result<Reply> {
+        let admin = self.client.cluster_admin(TIMEOUT);
+        for group in admin.observe()?.into_keys() {
+            let result = admin.compare_replicas(group)?;
+            if result.has_diverged() || !result.unchecked.is_empty() {
+                return Err(format!("group {group}: {result:?}").into());
+            }
+        }
+        Ok(Reply::Done)
+    }
+
     /// Writes to a key, or reads it.
     fn request(&mut self, key: &str, command: Option<Command>) -> Result<Reply> {
         let started = Instant::now();
         loop {
             let range = self.ranges.range(..=key.to_owned()).next_back();
             let group = range.map_or(GroupId(1), |(_, group)| *group);
-            let pending = match &command {
-                Some(command) => self.client.write(group, postcard::to_stdvec(&(command, key))?),
-                None => self.client.read(group, key.to_owned()),
+            let reply = match &command {
+                Some(command) => {
+                    self.session.write(group, &postcard::to_stdvec(&(command, key))?)?
+                }
+                None => self.client.read_on_follower(group, key).wait()?,
             };
-            match postcard::from_bytes(&pending.wait()?)? {
+            match postcard::from_bytes(&reply)? {
                 Reply::Moved(Link(first, group)) => drop(self.ranges.insert(first, GroupId(group))),
                 Reply::Retry if started.elapsed() < TIMEOUT => {
                     thread::sleep(Duration::from_millis(50))

@@ -1,21 +1,23 @@
 //! Keeps one group in one redb file.
 
-use std::iter::{from_fn, once};
+use std::iter::from_fn;
 use std::path::Path;
 
 use engine::{
-    ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, Mailbox, SnapshotChunks,
+    ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, Mailbox, Sessions, SnapshotChunks,
 };
-use redb::{Database, Durability, TableDefinition, TableError};
+use redb::{Database, Durability, ReadableTable, Table, TableDefinition, TableError};
 use serde::{Deserialize, Serialize};
 
-use super::range::{Keys, Pairs, Range, Reply, insert_batch, take_batch};
+use super::range::{Keys, Pairs, Range, Reply, take_batch};
 
 const KEYS: TableDefinition<'_, &str, &str> = TableDefinition::new("keys");
-/// One row: the applied index, the range and the mailbox.
+/// One row: the applied index, the checksum of the keys, the range and the mailbox.
 const STATE: TableDefinition<'_, (), &[u8]> = TableDefinition::new("state");
-/// No command starts with this byte.
-const MAIL: &[u8] = &[0xff];
+const SESSIONS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("sessions");
+/// No command starts with these bytes.
+const MAIL_PREFIX: &[u8] = &[0xff];
+pub(crate) const SESSION_PREFIX: &[u8] = &[0xfe];
 const CACHE_BYTES: usize = 4 << 20;
 /// redb reuses freed pages only after a durable commit.
 const COMMITS_PER_SYNC: u64 = 256;
@@ -23,50 +25,62 @@ const COMMITS_PER_SYNC: u64 = 256;
 #[derive(Serialize, Deserialize)]
 enum Chunk {
     State(Vec<u8>),
+    Sessions(Vec<u8>),
     Keys(Pairs),
 }
 
 pub(crate) struct Store {
     db: Database,
     applied: u64,
+    checksum: u64,
     range: Range,
     mailbox: Mailbox,
+    sessions: Sessions,
     unsynced_commits: u64,
 }
 
 impl Store {
     pub(crate) fn open(group: GroupId, dir: &Path) -> MachineResult<Self> {
         let db = Database::builder().set_cache_size(CACHE_BYTES).create(dir.join("range.redb"))?;
-        let (range, mailbox) = (Range::new(group), Mailbox::new(group, MAIL));
-        let mut store = Self { db, applied: 0, range, mailbox, unsynced_commits: 0 };
+        let (range, mailbox) = (Range::new(group), Mailbox::new(group, MAIL_PREFIX));
+        let sessions = Sessions::new(SESSION_PREFIX);
+        let mut store =
+            Self { db, applied: 0, checksum: 0, range, mailbox, sessions, unsynced_commits: 0 };
         match store.db.begin_read()?.open_table(STATE) {
-            Err(TableError::TableDoesNotExist(_)) => store.commit(|_, _| Ok(()))?,
+            Err(TableError::TableDoesNotExist(_)) => store.commit(|_, _, _| Ok(()))?,
             table => store.load_state(table?.get(())?.ok_or("the state is missing")?.value())?,
+        }
+        for row in store.db.begin_read()?.open_table(SESSIONS)?.iter()? {
+            let (id, record) = row?;
+            store.sessions.load(id.value(), record.value())?;
         }
         Ok(store)
     }
 
     fn state(&self) -> MachineResult<Vec<u8>> {
-        let mut state = postcard::to_stdvec(&(self.applied, &self.range))?;
+        let mut state = postcard::to_stdvec(&(self.applied, self.checksum, &self.range))?;
         self.mailbox.encode(&mut state);
         Ok(state)
     }
 
     fn load_state(&mut self, state: &[u8]) -> MachineResult {
         let mailbox;
-        ((self.applied, self.range), mailbox) = postcard::take_from_bytes(state)?;
+        ((self.applied, self.checksum, self.range), mailbox) = postcard::take_from_bytes(state)?;
         Ok(self.mailbox.restore(mailbox).map(drop)?)
     }
 
     /// Stores the changes of `change` and the applied index in one transaction.
     fn commit(
         &mut self,
-        change: impl FnOnce(&mut Self, &mut Keys<'_>) -> MachineResult,
+        change: impl FnOnce(&mut Self, &mut Keys<'_>, &mut Table<'_, u64, &[u8]>) -> MachineResult,
     ) -> MachineResult {
         let mut transaction = self.db.begin_write()?;
         // The Raft log is durable already.
         transaction.set_durability(Durability::None);
-        change(self, &mut transaction.open_table(KEYS)?)?;
+        let mut keys = Keys { table: transaction.open_table(KEYS)?, checksum: self.checksum };
+        change(self, &mut keys, &mut transaction.open_table(SESSIONS)?)?;
+        self.checksum = keys.checksum;
+        drop(keys);
         transaction.open_table(STATE)?.insert((), &*self.state()?)?;
         transaction.commit()?;
         self.unsynced_commits += 1;
@@ -80,18 +94,27 @@ impl DiskStateMachine for Store {
     }
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        self.commit(|Self { applied, range, mailbox, .. }, keys| {
+        self.commit(|Self { applied, range, mailbox, sessions, .. }, keys, records| {
             while let Some((id, entry, out)) = batch.next_entry() {
                 *applied = id.index.0;
                 if let Some(mut mail) = mailbox.receive(entry, out) {
                     mail.try_for_each(|(from, it)| range.receive((from, &it), keys, mailbox))?;
                     continue;
                 }
-                let reply = match postcard::from_bytes(entry) {
-                    Ok(command) => range.write(command, keys, mailbox)?,
-                    Err(error) => Reply::Invalid(error.to_string()),
+                let write = |command: &[u8], out: &mut Vec<u8>| -> MachineResult {
+                    let reply = match postcard::from_bytes(command) {
+                        Ok(command) => range.write(command, keys, mailbox)?,
+                        Err(error) => Reply::Invalid(error.to_string()),
+                    };
+                    Ok(postcard::to_io(&reply, out).map(drop)?)
                 };
-                postcard::to_io(&reply, out)?;
+                sessions.apply(id, entry, out, write).transpose()?;
+                for (session, record) in sessions.changes() {
+                    match record {
+                        Some(record) => records.insert(session, record)?,
+                        None => records.remove(session)?,
+                    };
+                }
             }
             Ok(())
         })
@@ -125,15 +148,27 @@ impl DiskStateMachine for Store {
             Ok(batch) if batch.is_empty() => None,
             batch => Some(batch.map(Chunk::Keys)),
         });
-        let chunks = keys.chain(once(self.state().map(Chunk::State)));
+        let mut sessions = Vec::new();
+        self.sessions.encode(&mut sessions);
+        let chunks = keys.chain([Ok(Chunk::Sessions(sessions)), self.state().map(Chunk::State)]);
         Ok(Box::new(chunks.map(|chunk| Ok(postcard::to_stdvec(&chunk?)?))))
     }
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {
-        self.commit(|store, keys| match postcard::from_bytes(chunk)? {
+        self.commit(|store, keys, records| match postcard::from_bytes(chunk)? {
             Chunk::State(state) => store.load_state(&state),
-            Chunk::Keys(batch) => insert_batch(keys, &batch),
+            Chunk::Sessions(table) => {
+                store.sessions.restore(&table)?;
+                let mut all = store.sessions.records();
+                Ok(all.try_for_each(|(session, it)| records.insert(session, it).map(drop))?)
+            }
+            Chunk::Keys(batch) => keys.insert_batch(&batch),
         })
+    }
+
+    fn digest(&mut self) -> MachineResult<Option<u64>> {
+        let state = u64::from(crc32c::crc32c(&self.state()?));
+        Ok(Some(state << 32 ^ self.sessions.digest()))
     }
 
     fn mailbox(&self) -> Option<&Mailbox> {

@@ -51,6 +51,15 @@ impl<S: Storage> MultiRaft<S> {
         self.touch(group, |core| core.handle_read(id))?.map_err(ReadError::Refused)
     }
 
+    /// Sends a group's commit index to its followers at once; see
+    /// [`RaftCore::handle_commit_awaited`].
+    ///
+    /// # Errors
+    /// [`UnknownGroup`] if the group has no local replica.
+    pub fn commit_awaited(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
+        self.tell(group, RaftCore::handle_commit_awaited)
+    }
+
     /// Proposes a membership change and returns its entry's ID; see
     /// [`RaftCore::handle_conf_change`].
     ///

@@ -74,6 +74,12 @@ impl Cluster {
         let own = self.nodes[place].id();
         let client = (ticket % self.plan.clients as u64) as usize;
         let options = RequestOptions::default().forward(self.forwards(client));
+        let (group, op) = match &op {
+            Op::Read(query) if self.has_follower_reads && self.forwards(client) => {
+                engine::bare::follower_read(group, query, &host.view)
+            }
+            _ => (group, op),
+        };
         with_shard(host, own, self.plant, effect, |shard, io| {
             shard.submit(group, op, ticket, options, io);
         });

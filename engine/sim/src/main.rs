@@ -111,6 +111,9 @@ struct One {
     /// Also stall single shards, and end time slices after a few entries or reads.
     #[arg(long)]
     stalls: bool,
+    /// With --messaging, send the reads of forwarded clients to followers.
+    #[arg(long)]
+    follower_reads: bool,
     /// Keep the state machines on disk; no effect on the resharding workload.
     #[arg(long)]
     on_disk: bool,
@@ -130,6 +133,7 @@ impl One {
         scenario.short_turns = self.short_turns;
         scenario.stalls = self.stalls;
         scenario.on_disk = self.on_disk;
+        scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)
             .with_messaging(messaging)
@@ -195,6 +199,9 @@ struct Many {
     /// Also stall single shards, and end time slices after a few entries or reads.
     #[arg(long)]
     stalls: bool,
+    /// With --messaging, send the reads of forwarded clients to followers.
+    #[arg(long)]
+    follower_reads: bool,
     /// Keep the state machines on disk; no effect on the resharding workload.
     #[arg(long)]
     on_disk: bool,

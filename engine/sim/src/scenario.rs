@@ -59,6 +59,8 @@ pub struct Scenario {
     pub stalls: bool,
     /// The bug to plant in the handling of stalls, if any. Implies `stalls`.
     pub stall_plant: Option<crate::StallPlant>,
+    /// With `messaging`, the clients that are forwarded read on followers.
+    pub follower_reads: bool,
     /// Keep the state machines on disk. Has no effect on the resharding workload.
     pub on_disk: bool,
     /// The bug to plant in on-disk state machines, if any. Implies `on_disk`.
@@ -169,6 +171,14 @@ impl Scenario {
         self.transactions || self.transaction_plant.is_some() || self.has_scripts()
     }
 
+    fn follower_read_plant(self) -> Option<engine::plant::Plant> {
+        self.messaging_plant?.in_follower_reads()
+    }
+
+    pub(crate) fn has_follower_reads(self) -> bool {
+        self.follower_reads || self.follower_read_plant().is_some()
+    }
+
     pub(crate) fn is_on_disk(self) -> bool {
         self.on_disk || self.disk_plant.is_some()
     }
@@ -203,6 +213,9 @@ impl Scenario {
         }
         if let Some(plant) = self.disk_plant {
             engine::plant::set(Some(plant.in_engine()));
+        }
+        if let Some(plant) = self.follower_read_plant() {
+            engine::plant::set(Some(plant));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         engine::plant_switch::clear();

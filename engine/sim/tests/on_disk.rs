@@ -10,7 +10,7 @@ fn on_disk_state_machines_break_no_invariant() {
     let members = Scenario::from(Options { members: true, ..Options::default() });
     let mut installs = 0;
     for mut scenario in [plain, members.with_messaging(true), plain.with_repair(true)] {
-        scenario.on_disk = true;
+        (scenario.on_disk, scenario.follower_reads) = (true, true);
         for seed in 0..3 {
             let report = scenario.run(seed).report;
             assert_eq!(report.failure, None, "seed {seed}");

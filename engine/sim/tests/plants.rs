@@ -68,6 +68,8 @@ fn messaging_bugs_are_found() {
         (MessagingPlant::ResendLostWrite, "Write Once"),
         (MessagingPlant::PipelineNotFenced, "Pipeline Fence"),
         (MessagingPlant::ReplyAcrossReconnect, "True Outcome"),
+        (MessagingPlant::FollowerReadSkipsWait, "Linearizability"),
+        (MessagingPlant::FollowerReadJoinsRound, "Linearizability"),
     ] {
         let mut scenario = Scenario::default();
         scenario.messaging_plant = Some(plant);

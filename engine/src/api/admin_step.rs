@@ -5,11 +5,11 @@ use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::admin::AdminOp;
 use super::admin_wire::AdminRequest;
-use super::cut::{address, is_address};
+use super::cut::{address_on, is_address};
 use super::nodes::NodeRecord;
 use super::report::{GroupReport, ShardReport};
 use super::request::{Op, Outcome, RequestError};
-use super::view::{NodeView, shard_of};
+use super::view::NodeView;
 
 /// An [`AdminOp`] whose reply decodes to a `T`.
 ///
@@ -114,9 +114,7 @@ impl<T> AdminStep<T> {
             return (group, Op::Admin(Box::new(op)));
         }
         let request = AdminRequest { node, group, is_checked, op };
-        // The address must map to the group's shard on both nodes.
-        let modulus = view.shards().len() * view.shards_of(node);
-        (address(shard_of(group, modulus), modulus), Op::Read(request.encode()))
+        (address_on(node, group, view), Op::Read(request.encode()))
     }
 
     /// Returns the operation to submit.

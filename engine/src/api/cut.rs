@@ -7,6 +7,8 @@ use bytes::{Buf, BufMut, Bytes};
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 use super::protocol::TIMER;
+use super::request::Op;
+use super::view::{NodeView, shard_of};
 
 /// The lowest group number that is a shard address.
 const ADDRESSES: u64 = 1 << 39;
@@ -17,6 +19,31 @@ pub(crate) const MODULUS_MAX: usize = u32::MAX as usize;
 /// The address of the shard with this index.
 pub(crate) fn address(shard: usize, shards: usize) -> GroupId {
     GroupId(ADDRESSES.next_multiple_of(shards as u64) + shard as u64)
+}
+
+/// The address that maps to the shard of `group`, both on this node and on `node`.
+pub(crate) fn address_on(node: NodeId, group: GroupId, view: &NodeView) -> GroupId {
+    let modulus = view.shards().len() * view.shards_of(node);
+    address(shard_of(group, modulus), modulus)
+}
+
+/// The kind of a follower read, which never leaves its node.
+const FOLLOWER_READ: u64 = 14;
+
+/// Returns the request that serves a linearizable query on this node's replica of `group`.
+#[must_use]
+pub fn follower_read(group: GroupId, query: &[u8], view: &NodeView) -> (GroupId, Op) {
+    let mut request = Vec::with_capacity(3 * 8 + query.len());
+    put_words(&mut request, [0, FOLLOWER_READ, group.0]);
+    request.put_slice(query);
+    (address(view.shard_of(group), view.shards().len()), Op::Read(request.into()))
+}
+
+/// Returns the group and the query of a [`follower_read`].
+pub(crate) fn decode_follower_read(request: &Bytes) -> Option<(GroupId, Bytes)> {
+    let mut query = &request[..];
+    let [0, FOLLOWER_READ, group] = take_words(&mut query)? else { return None };
+    Some((GroupId(group), request.slice_ref(query))).filter(|(group, _)| !is_address(*group))
 }
 
 pub(crate) fn is_address(group: GroupId) -> bool {
@@ -84,6 +111,10 @@ pub(crate) enum CutRequest {
     Part { group: GroupId, snapshot: Index, offset: u64 },
     /// Read some commands of the log range `first..=last`.
     Entries { group: GroupId, first: Index, last: Index },
+    /// Confirm leadership, and name the index that a follower must apply before it reads.
+    ReadIndex { group: GroupId },
+    /// Compute a replica's digest when it has applied `index`, or report the result.
+    Digest { group: GroupId, index: Index },
 }
 
 impl CutRequest {
@@ -100,6 +131,8 @@ impl CutRequest {
             Self::Base { group, last } => [7, group.0, last.0, 0],
             Self::Part { group, snapshot, offset } => [8, group.0, snapshot.0, offset],
             Self::Entries { group, first, last } => [9, group.0, first.0, last.0],
+            Self::ReadIndex { group } => [12, group.0, 0, 0],
+            Self::Digest { group, index } => [13, group.0, index.0, 0],
         };
         encode([node.0].into_iter().chain(words))
     }
@@ -117,6 +150,8 @@ impl CutRequest {
             7 => Self::Base { group: GroupId(a), last: Index(b) },
             8 => Self::Part { group: GroupId(a), snapshot: Index(b), offset: c },
             9 => Self::Entries { group: GroupId(a), first: Index(b), last: Index(c) },
+            12 => Self::ReadIndex { group: GroupId(a) },
+            13 => Self::Digest { group: GroupId(a), index: Index(b) },
             _ => return None,
         };
         bytes.is_empty().then_some((NodeId(node), request))
@@ -273,7 +308,7 @@ impl Cut {
 
     /// The address of the shard that owns `group`.
     pub(crate) fn address_of(&self, group: GroupId) -> GroupId {
-        address(super::view::shard_of(group, self.shards), self.shards)
+        address(shard_of(group, self.shards), self.shards)
     }
 }
 

@@ -51,6 +51,13 @@ pub trait DiskStateMachine: 'static {
         Ok(())
     }
 
+    /// Returns a checksum of the state, for
+    /// [`ClusterAdmin::compare_replicas`](crate::ClusterAdmin::compare_replicas), or `None` if
+    /// there is none. All replicas compute it at once, so keep a running checksum of a large state.
+    fn digest(&mut self) -> MachineResult<Option<u64>> {
+        Ok(None)
+    }
+
     /// Like [`StateMachine::command_version`](crate::StateMachine::command_version). This one runs
     /// on the shard's thread.
     #[must_use]

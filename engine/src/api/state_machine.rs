@@ -41,8 +41,8 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// # Panics
 /// A panic stops only this replica, with [`Event::Faulted`](crate::Event::Faulted), until its node
 /// restarts. The same request may stop the other replicas too, so reply to invalid input with an
-/// error instead. A panic in the constructor, `defers_replies`, `free_piece` or `drop` stops the
-/// shard, and one during the restore at startup fails the start.
+/// error instead. A panic in the constructor or `defers_replies` stops the shard, and one during
+/// the restore at startup fails the start.
 pub trait StateMachine: 'static {
     /// Applies committed entries in order. Call [`ApplyBatch::next_entry`] until it returns `None`,
     /// and append one reply per entry.
@@ -115,7 +115,9 @@ pub trait StateMachine: 'static {
         true
     }
 
-    /// Returns a checksum of the whole state, equal on all replicas at the same log index.
+    /// Returns a checksum of the whole state, equal on all replicas at the same log index. Called
+    /// by [`ClusterAdmin::compare_replicas`](crate::ClusterAdmin::compare_replicas), and blocks the
+    /// shard like a slow entry.
     fn digest(&self) -> u64;
 
     /// Returns the embedded [`Mailbox`], if this state machine exchanges messages with other
@@ -142,7 +144,8 @@ pub trait StateMachine: 'static {
     }
 
     /// Returns whether this state machine implements [`StateMachine::admit`]. A new leader then
-    /// takes requests only after it has applied the entries of earlier terms.
+    /// takes requests only after it has applied the entries of earlier terms, and followers serve no
+    /// [linearizable reads](crate::Client::read_on_follower).
     fn defers_replies(&self) -> bool {
         false
     }

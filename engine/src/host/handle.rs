@@ -15,6 +15,7 @@ use super::awaited::Awaited;
 use super::tasks::{Scheduler, TaskHandle};
 use crate::api::admin::AdminOp;
 use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::cut::follower_read;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
@@ -128,6 +129,12 @@ impl ShardHandle {
     /// Runs a linearizable query. Completes with the state machine's reply.
     pub fn read_async(&self, group: GroupId, query: impl Into<Bytes>) -> LocalPending {
         self.submit_async(group, Op::Read(query.into()))
+    }
+
+    /// Runs a linearizable query on this node, like [`crate::Client::read_on_follower`].
+    pub fn read_on_follower_async(&self, group: GroupId, query: impl AsRef<[u8]>) -> LocalPending {
+        let (address, op) = follower_read(group, query.as_ref(), self.view());
+        self.submit_async(address, op)
     }
 
     /// Runs an administrative operation like [`crate::Client::admin`].

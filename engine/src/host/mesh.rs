@@ -62,6 +62,8 @@ pub(crate) enum ShardMessage {
     Task(ShardTask),
     /// Starts the graceful shutdown.
     Shutdown,
+    /// Stops the shard at once.
+    Abort,
 }
 
 /// A file that the scrubber has found corrupt.

@@ -464,6 +464,7 @@ impl Host {
                     (task.0)(&self.handle);
                 }
                 ShardMessage::Shutdown => self.begin_shutdown(now),
+                ShardMessage::Abort => self.abort(now),
             }
         }
         true

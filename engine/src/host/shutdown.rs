@@ -75,6 +75,12 @@ impl Host {
         self.shutdown = Shutdown::Transferring { deadline: now + TRANSFER_TIMEOUT, redirect };
     }
 
+    /// Skips all phases of the shutdown, and the final sync of on-disk state machines.
+    pub(super) fn abort(&mut self, now: Instant) {
+        self.disk.iter_mut().for_each(|disk| disk.skip_final_sync());
+        self.shutdown = Shutdown::Drained { deadline: now };
+    }
+
     /// Passes through every phase that is complete. Returns true when the loop must exit: the
     /// shutdown has finished or the WAL has failed.
     pub(super) fn advance_shutdown(&mut self, now: Instant) -> bool {

@@ -11,6 +11,7 @@ use raft_core::GroupId;
 use wal::scrub::ScrubConfig;
 
 use crate::api::admin::AdminOp;
+use crate::api::cut::follower_read;
 use crate::api::reply::{ClientReply, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::NodeView;
@@ -116,6 +117,18 @@ impl Client {
     /// Runs a linearizable query. Completes with the state machine's reply.
     pub fn read(&self, group: GroupId, query: impl Into<Bytes>) -> Pending {
         self.submit(group, Op::Read(query.into()))
+    }
+
+    /// Runs a linearizable query on this node's replica, which may be a follower or a learner. The
+    /// leader only confirms a log index, once for all reads that wait, so this spreads the cost of
+    /// queries and replies. The reply may show writes that this client submitted later.
+    ///
+    /// The read is [forwarded](Client::forwarding) to the leader instead if the replica is missing
+    /// or lags by an election timeout, if this client has writes in flight, or if the state machine
+    /// [defers replies](crate::StateMachine::defers_replies).
+    pub fn read_on_follower(&self, group: GroupId, query: impl AsRef<[u8]>) -> Pending {
+        let (address, op) = follower_read(group, query.as_ref(), &self.view);
+        self.submit(address, op)
     }
 
     /// Runs a query on this node's replica, even without a leader. The reply may be arbitrarily

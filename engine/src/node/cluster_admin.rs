@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
 
 use super::client::Client;
+use super::comparison;
 use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::digest::ReplicaDigests;
 use crate::api::nodes::NodeRecord;
-use crate::api::report::ShardReport;
+use crate::api::report::{GroupReport, ShardReport};
 use crate::api::request::RequestError;
 use crate::api::view::NodeSpec;
 use crate::placement::goals::{self, GoalError, Goals};
@@ -108,7 +110,9 @@ impl ClusterAdmin {
             let other = nodes.iter().map(|it| it.id).filter(|other| *other != node).find(responds);
             let other = other.ok_or(ClusterAdminError::Usage("no other node responds"))?;
             let removed = self.run(other, GroupId(0), removal);
-            removed.or_else(|error| if view.is_connected(other) { Err(error) } else { Ok(()) })
+            // If only that node has disconnected, it may have crashed before it stored the record.
+            let has_peer = || nodes.iter().any(|it| it.id != node && view.is_connected(it.id));
+            removed.or_else(|error| if has_peer() { Err(error) } else { Ok(()) })
         })
     }
 
@@ -140,12 +144,15 @@ impl ClusterAdmin {
     /// respond, because any of them may know of an earlier group with this number.
     ///
     /// **Concurrent calls need different numbers**, for example from a replicated counter. If the
-    /// group has entries already, no replica is created: [`Self::change_replicas`] adds them
-    /// safely.
+    /// group has entries already, the voters without a replica are added as new members.
     pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
         let first = voters.first().ok_or(ClusterAdminError::Usage("a group needs a voter"))?;
-        let (group, has_entries) = self.retry(|| self.find_group(GroupId(number), voters))?;
-        if !has_entries {
+        let (group, reports) = self.retry(|| self.find_group(GroupId(number), voters))?;
+        if reports.values().any(|report| report.last > Index(0)) {
+            for node in voters.iter().filter(|node| !reports.contains_key(node)) {
+                self.change_replicas(group, Some(*node), None)?;
+            }
+        } else {
             for node in voters {
                 self.retry(|| self.run(*node, group, AdminStep::create(voters.iter().copied())))?;
             }
@@ -154,9 +161,13 @@ impl ClusterAdmin {
         Ok(group)
     }
 
-    /// Returns the ID that a group has or would get, and whether any replica has entries.
-    fn find_group(&self, number: GroupId, voters: &[NodeId]) -> Result<(GroupId, bool)> {
-        let (nodes, mut group, mut has_entries) = (self.client.view().nodes(), number, false);
+    /// Returns the ID that a group has or would get, and the report of each replica.
+    fn find_group(
+        &self,
+        number: GroupId,
+        voters: &[NodeId],
+    ) -> Result<(GroupId, BTreeMap<NodeId, GroupReport>)> {
+        let (nodes, mut group, mut reports) = (self.client.view().nodes(), number, BTreeMap::new());
         for node in nodes.iter() {
             group = self.run(node.id, number, AdminStep::generation())?.max(group);
         }
@@ -168,9 +179,20 @@ impl ClusterAdmin {
             if !report.conf.voters.iter().eq(BTreeSet::from_iter(voters)) {
                 return Err(ClusterAdminError::Usage("the group exists with other voters"));
             }
-            has_entries |= report.last > Index(0);
+            reports.insert(node.id, report);
         }
-        Ok((group, has_entries))
+        Ok((group, reports))
+    }
+
+    /// Compares the digests of a group's replicas at one log index, while writes continue. A member
+    /// that is down, or does not reach the index within the timeout, is listed as unchecked.
+    pub fn compare_replicas(&self, group: GroupId) -> Result<ReplicaDigests> {
+        let status = || {
+            let leader = self.client.view().leader(group).ok_or(GoalError::NoLeader(group))?;
+            let report = self.run(leader, group, AdminStep::status())?;
+            if report.leads { Ok(report) } else { Err(GoalError::NoLeader(group).into()) }
+        };
+        comparison::compare(&self.client, self.timeout, || self.retry(status))
     }
 
     /// Returns the replicas of each group on the nodes that respond.

@@ -18,13 +18,14 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the peer port and, with a `protocol`, the client ports. A single node without clients
-    /// binds nothing.
+    /// Binds the peer port unless `peers` is given, and with a `protocol` the client ports. A single
+    /// node without clients binds nothing.
     pub(super) fn bind(
         config: &EngineConfig,
         listen: Option<(SocketAddr, SocketAddr)>,
         protocol: Option<Arc<ProtocolFactory>>,
         extra: Vec<ClientListener>,
+        mut peers: Option<TcpListener>,
     ) -> Result<Self, StartError> {
         let Some(own) = config.nodes.iter().find(|n| n.id == config.node) else {
             return Err(StartError::Config("the node ID must be listed among the cluster's nodes"));
@@ -43,7 +44,9 @@ impl Listeners {
             }
         }
         let alone = config.nodes.len() == 1 && clients.is_empty() && extra.is_empty();
-        let peers = if alone { None } else { Some(net::bind_listener(peer_addr)?) };
+        if peers.is_none() && !alone {
+            peers = Some(net::bind_listener(peer_addr)?);
+        }
         Ok(Self { peers, clients, extra })
     }
 

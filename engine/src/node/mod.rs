@@ -1,8 +1,10 @@
 //! A whole node as embedders see it: startup, clients, metrics and offline access. The top layer.
 
 pub(crate) mod admin;
+pub(crate) mod builder;
 pub(crate) mod client;
 pub(crate) mod cluster_admin;
+mod comparison;
 pub(crate) mod cut;
 pub(crate) mod engine;
 mod health;
@@ -11,4 +13,6 @@ mod listeners;
 pub(crate) mod offline;
 pub(crate) mod prometheus;
 mod rebuilt;
+pub(crate) mod session;
+pub(crate) mod test_cluster;
 mod watchdog;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multi_raft::MultiReady;
-use raft_core::{Applied, Entries, Entry, EntryKind, GroupId, LogId, Storage};
+use raft_core::{Applied, Entries, Entry, EntryKind, GroupId, LogId, Storage, Term};
 
 use super::persist::{part_weight, weight};
 use super::prefetch::APPLY_BATCH;
-use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::reply::ReplyTo;
 use crate::api::slice::Slice;
+use crate::telemetry::events::NodeEvent;
 
 /// A commit latency sample is abandoned after this time: its write was lost.
 const TIMED_MAX: Duration = Duration::from_secs(10);
@@ -140,7 +140,10 @@ impl<S: Storage> Shard<S> {
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
     fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Effects) {
         let Some(replica) = self.replicas.get(group) else { return };
-        let (is_leading, was_catching_up) = (replica.leading, replica.is_catching_up());
+        let is_leading = replica.leading;
+        // For a leader that has applied no entry of its term: whether it held requests back.
+        let new_leader = (is_leading && replica.applied.term < replica.newest.term)
+            .then(|| replica.is_catching_up());
         let has_reads = !replica.reads_asked.is_empty();
         if replica.writes.front().is_some_and(|write| write.id.index <= last.index) {
             // Writes still pending at or below this index were replaced, for example by a no-op.
@@ -158,8 +161,30 @@ impl<S: Storage> Shard<S> {
         if self.raft.applied(group, Applied(last.index)).is_err() {
             tracing::error!(%group, "applied entries of an unknown group");
         }
-        if was_catching_up && !self.replicas.get(group).is_some_and(Replica::is_catching_up) {
+        if let Some(was_catching_up) = new_leader {
+            self.advance_new_leader(group, was_catching_up, io);
+        }
+    }
+
+    #[cold]
+    fn advance_new_leader(&mut self, group: GroupId, was_catching_up: bool, io: &mut impl Effects) {
+        let Some(replica) = self.replicas.get(group) else { return };
+        let (term, is_catching_up) = (replica.newest.term, replica.is_catching_up());
+        match replica.is_established() {
+            true if self.disk.is_enabled() => self.disk.queue_barrier(group, term),
+            true => self.publish_ready(group, term),
+            false => {}
+        }
+        if was_catching_up && !is_catching_up {
             self.unpark(group, io);
+        }
+    }
+
+    /// Announces that the state machine has applied all entries before `term`, if this replica
+    /// still leads in it.
+    pub(super) fn publish_ready(&self, group: GroupId, term: Term) {
+        if self.replicas.get(group).is_some_and(|it| it.leading && it.newest.term == term) {
+            self.view.events().publish_to_streams(NodeEvent::LeaderReady { group, term });
         }
     }
 
@@ -193,7 +218,10 @@ impl<S: Storage> Shard<S> {
         while !rest.is_empty() && !self.slice.is_spent() {
             let Some(mut replica) = self.replicas.get_mut(group) else { return 0 };
             let mut count = rest.len();
-            if self.pipelines.has_held() || !replica.reads_asked.is_empty() {
+            if self.pipelines.has_held()
+                || self.digests.has_ahead()
+                || !replica.reads_asked.is_empty()
+            {
                 count = self.serve_reads_before(group, rest, io);
                 match self.replicas.get_mut(group) {
                     Some(again) if count > 0 => replica = again,
@@ -224,15 +252,19 @@ impl<S: Storage> Shard<S> {
         rest.len()
     }
 
-    /// Serves the reads that precede `entries`. Returns how many entries precede the next read.
+    /// Serves the reads and the digest that precede `entries`. Returns how many entries precede
+    /// the next one.
     #[inline(never)]
     fn serve_reads_before(
         &mut self,
         group: GroupId,
-        entries: &[Entry],
+        mut entries: &[Entry],
         io: &mut impl Effects,
     ) -> usize {
         let next = entries[0].id;
+        if self.digests.has_ahead() {
+            entries = &entries[..self.entries_before_digest(group, entries)];
+        }
         for read in self.pipelines.take_held(group, next) {
             self.serve_read(group, read, false, io);
             self.finish_suspended_read(group, io);

@@ -39,6 +39,7 @@ pub use super::mail::MailPacket;
 pub use super::membership::catalogue::{CATALOGUE, Catalogue, Origin};
 pub use super::membership::control::ControlMessage;
 pub use super::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
+pub use crate::api::cut::follower_read;
 
 // Names of earlier releases.
 #[doc(no_inline)]

@@ -13,9 +13,11 @@ mod config;
 mod cut;
 mod deadlines;
 mod deferred;
+mod digests;
 pub(crate) mod disk;
 mod effects;
 mod evaluation;
+mod follower_reads;
 mod forward;
 mod health;
 mod lag;
@@ -128,6 +130,8 @@ pub(crate) struct Shard<S: Storage> {
     evaluations: evaluation::Evaluations,
     stalls: stalls::Stalls,
     forwarding: Forwarding,
+    follower_reads: follower_reads::FollowerReads,
+    digests: digests::Digests,
     mail: Mail,
     cuts: Cuts,
     replays: Replays,
@@ -186,6 +190,8 @@ impl<S: Storage> Shard<S> {
             evaluations: evaluation::Evaluations::default(),
             stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),
+            follower_reads: follower_reads::FollowerReads::default(),
+            digests: digests::Digests::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),
             replays: Replays::default(),
@@ -335,6 +341,7 @@ impl<S: Storage> Shard<S> {
             self.preferences.next_deadline(),
             self.lagging_leaders.next_deadline(),
             self.next_forwarding(),
+            self.follower_reads.next_deadline(),
             self.mail.next_deadline(),
             self.disk.next_deadline(),
             self.deferred.next_deadline(),

@@ -111,9 +111,12 @@ impl<S: Storage> Shard<S> {
             self.finish_membership_check(group, id, outcome);
             let has_backlog = self.backlog.contains(group);
             let Some(replica) = self.replica(group) else { continue };
-            // A missing batch was served when a later entry committed, or rerouted when leadership
-            // was lost.
-            let Some(place) = replica.reads_asked.iter().position(|b| b.id == id) else { continue };
+            let Some(place) = replica.reads_asked.iter().position(|b| b.id == id) else {
+                // If no follower asked, the batch was served when a later entry committed, or
+                // rerouted when leadership was lost.
+                self.finish_read_index(group, id, outcome, io);
+                continue;
+            };
             match outcome {
                 // Earlier reads may be waiting for the group's next slice.
                 ReadOutcome::Ready { .. } if has_backlog => {

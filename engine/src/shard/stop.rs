@@ -29,6 +29,7 @@ impl<S: Storage> Shard<S> {
             }
         }
         self.end_cuts(io);
+        self.end_follower_reads(io);
         self.end_forwarding(io);
         self.wake_sleepers(Tick(u64::MAX), io);
         self.parked.clear();
@@ -68,6 +69,8 @@ impl<S: Storage> Shard<S> {
         }
         self.drop_backlog(group, io);
         self.fail_deferred(group, io);
+        self.fail_read_indexes(group, io);
+        self.digests.forget(group);
         for reply_to in reads.chain(parked.into_iter().map(|p| p.reply_to)) {
             self.reject(group, reply_to, RequestError::Stopped, io);
         }

@@ -34,6 +34,7 @@ impl<S: Storage> Shard<S> {
         let mut more = (0..POLLS_PER_TURN).all(|_| self.is_overdue() || self.poll(&mut ready, io));
         self.ready = ready;
         self.short_turn_bytes = 0;
+        more |= self.advance_follower_reads(io);
         // Writes that a pause has held back are proposed in the next turn.
         let was_paused = self.cuts.is_paused();
         self.advance_cuts(io);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 use super::blocking;
@@ -75,39 +75,122 @@ pub enum Event {
     },
 }
 
+/// An event of an [`EventStream`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeEvent {
+    /// An event that [`Events`] also delivers.
+    Event(Event),
+    /// The local replica leads, and its state machine has applied the entries of all earlier terms.
+    /// That holds until the group's next [`Event::Leader`] or [`Event::Faulted`].
+    LeaderReady {
+        /// The group.
+        group: GroupId,
+        /// The term.
+        term: Term,
+    },
+}
+
+#[derive(Debug)]
+enum Queue {
+    Blocking(Sender<Event>),
+    Stream(flume::Sender<NodeEvent>),
+}
+
+/// The sending side of a subscription.
+#[derive(Debug)]
+pub(crate) struct Subscriber {
+    queue: Queue,
+    lost: Arc<AtomicU64>,
+}
+
+impl Subscriber {
+    /// Returns false if the subscription has ended.
+    fn send(&self, event: NodeEvent) -> bool {
+        let is_full = match (&self.queue, event) {
+            (Queue::Blocking(queue), NodeEvent::Event(event)) => {
+                queue.try_send(event).map_err(|error| error.is_full())
+            }
+            (Queue::Blocking(_), _) => Ok(()),
+            (Queue::Stream(queue), _) => {
+                queue.try_send(event).map_err(|error| matches!(error, flume::TrySendError::Full(_)))
+            }
+        };
+        if is_full == Err(true) {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+        is_full != Err(false)
+    }
+}
+
 /// Delivers events to subscribers. Without any, publishing costs one atomic load.
 #[derive(Debug, Default)]
 pub(crate) struct EventBus {
     has_subscribers: AtomicBool,
-    subscribers: Mutex<Vec<(Sender<Event>, Arc<AtomicU64>)>>,
+    subscribers: Mutex<Vec<Subscriber>>,
 }
 
 impl EventBus {
     /// Sends an event to all subscribers.
     pub(crate) fn publish(&self, event: Event) {
-        if !self.has_subscribers.load(Ordering::Relaxed) {
-            return;
+        self.publish_to_streams(NodeEvent::Event(event));
+    }
+
+    /// Sends an event to the subscribers whose type of event can express it.
+    pub(crate) fn publish_to_streams(&self, event: NodeEvent) {
+        if self.has_subscribers.load(Ordering::Relaxed) {
+            self.change(|subscribers| subscribers.retain(|it| it.send(event)));
         }
-        let mut subscribers = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
-        subscribers.retain(|(queue, lost)| match queue.try_send(event) {
-            Ok(()) => true,
-            Err(TrySendError::Full(_)) => {
-                lost.fetch_add(1, Ordering::Relaxed);
-                true
-            }
-            Err(TrySendError::Disconnected(_)) => false,
-        });
-        self.has_subscribers.store(!subscribers.is_empty(), Ordering::Relaxed);
     }
 
     /// Subscribes to future events.
     pub(crate) fn subscribe(&self) -> Events {
-        let (sender, queue) = bounded(QUEUE_EVENTS);
-        let lost = Arc::new(AtomicU64::new(0));
-        let mut subscribers = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
-        subscribers.push((sender, Arc::clone(&lost)));
-        self.has_subscribers.store(true, Ordering::Relaxed);
+        let ((sender, queue), lost) = (bounded(QUEUE_EVENTS), Arc::default());
+        self.attach(Subscriber { queue: Queue::Blocking(sender), lost: Arc::clone(&lost) });
         Events { queue, lost }
+    }
+
+    pub(crate) fn attach(&self, subscriber: Subscriber) {
+        self.change(|subscribers| subscribers.push(subscriber));
+    }
+
+    /// Ends the streams of a node that has stopped.
+    pub(crate) fn close(&self) {
+        self.change(|all| all.retain(|it| matches!(it.queue, Queue::Blocking(_))));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Vec<Subscriber>)) {
+        let mut subscribers = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut subscribers);
+        self.has_subscribers.store(!subscribers.is_empty(), Ordering::Relaxed);
+    }
+}
+
+/// An awaitable subscription, from [`Engine::event_stream`](crate::Engine::event_stream) or
+/// [`EngineBuilder::event_stream`](crate::EngineBuilder::event_stream). The events of each shard
+/// arrive in order, and up to 4096 are queued. Drop it to unsubscribe.
+#[derive(Debug)]
+pub struct EventStream {
+    queue: flume::Receiver<NodeEvent>,
+    lost: Arc<AtomicU64>,
+}
+
+impl EventStream {
+    pub(crate) fn new() -> (Subscriber, Self) {
+        let ((sender, queue), lost) = (flume::bounded(QUEUE_EVENTS), Arc::default());
+        (Subscriber { queue: Queue::Stream(sender), lost: Arc::clone(&lost) }, Self { queue, lost })
+    }
+
+    /// Waits for the next event, on any executor. Returns `None` once the node has shut down.
+    /// Dropping the future loses no event.
+    pub async fn recv(&mut self) -> Option<NodeEvent> {
+        self.queue.recv_async().await.ok()
+    }
+
+    /// Returns the number of events dropped because the queue was full.
+    #[must_use]
+    pub fn lost(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
     }
 }
 

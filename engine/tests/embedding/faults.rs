@@ -33,6 +33,10 @@ impl StateMachine for Fragile {
         panic!("no snapshot");
     }
 
+    fn free_piece(&mut self) -> bool {
+        panic!("inconsistent state");
+    }
+
     fn digest(&self) -> u64 {
         self.0.into()
     }
@@ -53,9 +57,9 @@ pub(crate) fn wait_until_stopped(client: &Client, node: u64, group: GroupId) {
 fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
     let mut cluster = Cluster::new(in_memory);
     cluster.make_leader(1, GROUP);
-    let events = cluster.engines[&1].events();
+    let events = cluster.engine(1).events();
     // The task runs on the other shard.
-    let task = cluster.engines[&1].spawn_on(0, |shard| shard.write_async(GROUP, "apply"));
+    let task = cluster.engine(1).spawn_on(0, |shard| shard.write_async(GROUP, "apply"));
     assert!(matches!(task.unwrap().wait(), Ok(Err(RequestError::Uncertain { .. }))));
     wait_for("the event", || events.take() == Some(Event::Faulted { group: GROUP }));
     for round in 1..=2 {
@@ -65,7 +69,7 @@ fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
             matches!(&health[..], [only] if only.group == GROUP && !only.has_quorum)
         });
         assert_eq!(client.write(NEIGHBOUR, "").wait().unwrap()[..], [round]);
-        assert!(cluster.engines.values().all(Engine::is_running));
+        assert!((1..=3).all(|node| cluster.engine(node).is_running()));
         cluster.restart_all();
     }
 }
@@ -73,7 +77,7 @@ fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
 #[test]
 fn a_panic_in_another_method_stops_only_its_replica() {
     let cluster = Cluster::new(in_memory);
-    let (local, groups) = (cluster.engines[&2].client(), [1, 2, 3, 4].map(GroupId));
+    let (local, groups) = (cluster.engine(2).client(), [1, 2, 3, 4].map(GroupId));
     groups.into_iter().for_each(|group| cluster.make_leader(2, group));
     assert_eq!(local.read(groups[0], "read").wait(), Err(RequestError::Stopped));
     assert_eq!(local.read_stale(groups[1], "read").wait(), Err(RequestError::Stopped));
@@ -83,12 +87,16 @@ fn a_panic_in_another_method_stops_only_its_replica() {
         wait_until_stopped(&local, 2, group);
         assert_eq!(cluster.client(2).write(group, "").wait().unwrap()[..], [1]);
     }
+    // Freeing the old state machine panics too.
+    local.cluster_admin(TIMEOUT).change_replicas(GROUP, Some(NodeId(2)), None).unwrap();
+    wait_for("the new replica", || local.read_stale(GROUP, "").wait().is_ok_and(|it| it[0] == 1));
+    assert!(cluster.engine(2).is_running());
 }
 
 #[test]
 fn a_task_does_not_wait_for_a_shard_that_has_failed() {
     let cluster = Cluster::new(in_memory);
-    let (engine, (release, released)) = (&cluster.engines[&1], mpsc::channel::<()>());
+    let (engine, (release, released)) = (cluster.engine(1), mpsc::channel::<()>());
     assert!(engine.run_on(1, move |_| released.recv().unwrap()));
     let task = engine.spawn_on(0, |shard| async move {
         let write = shard.write_async(GROUP, "");

@@ -1,7 +1,8 @@
-//! The features for embedders, on real nodes: on-disk state machines, faults and placement.
+//! The features for embedders, on real nodes: on-disk state, clients, faults and placement.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod clients;
 mod faults;
 mod on_disk;
 mod placement;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use engine::{
-    AdminStep, Client, Engine, EngineBuilder, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec,
+    AdminStep, Client, Engine, EngineBuilder, EngineConfig, GroupId, NodeId, NodeSpec, TestCluster,
 };
 use tempfile::TempDir;
 
@@ -45,46 +46,56 @@ fn snapshot_files(data: &Path) -> usize {
     shards.flat_map(|shard| shard.path().join("snapshots").read_dir()).flatten().count()
 }
 
-/// Four groups on three nodes, and two nodes that can join. The odd nodes have two shards.
+/// Four groups on three nodes, which others can join. The odd nodes have two shards.
 struct Cluster {
-    engines: BTreeMap<u64, Engine>,
-    specs: Vec<NodeSpec>,
-    configure: Box<dyn Fn(u64, EngineBuilder) -> EngineBuilder>,
-    dir: TempDir,
+    nodes: TestCluster,
+    _dir: TempDir,
 }
 
 impl Cluster {
-    fn new(configure: impl Fn(u64, EngineBuilder) -> EngineBuilder + 'static) -> Self {
+    fn new(
+        configure: impl Fn(u64, EngineBuilder) -> EngineBuilder + Send + Sync + 'static,
+    ) -> Self {
         let _ = tracing_subscriber::fmt().with_test_writer().with_thread_names(true).try_init();
-        let (specs, configure) = (support::nodes(5), Box::new(configure));
-        let mut cluster = Self { engines: BTreeMap::new(), specs, configure, dir: data_dir() };
-        (1..=3).for_each(|node| cluster.start(node));
-        assert!(cluster.engines.values().all(|engine| engine.wait_for_leaders(TIMEOUT)));
-        wait_for("healthy groups", || cluster.client(2).health(TIMEOUT).groups.is_empty());
+        let build = move |config: EngineConfig| {
+            let (node, mebibyte) = (config.node.0, 1 << 20);
+            let config = EngineConfig {
+                shards: 1 + node as usize % 2,
+                segment_bytes: mebibyte,
+                snapshot_log_bytes: mebibyte,
+                ..config
+            };
+            configure(node, Engine::builder(config))
+        };
+        let dir = data_dir();
+        let cluster = Self { nodes: TestCluster::new(dir.path(), 3, 4, build).unwrap(), _dir: dir };
+        assert!((1..=3).all(|node| cluster.engine(node).wait_for_leaders(TIMEOUT)));
+        cluster.wait_until_healthy();
         cluster
     }
 
+    fn wait_until_healthy(&self) {
+        wait_for("healthy groups", || self.client(2).health(TIMEOUT).groups.is_empty());
+    }
+
     fn data(&self, node: u64) -> PathBuf {
-        self.dir.path().join(node.to_string())
+        self.nodes.data_dir(NodeId(node))
+    }
+
+    fn spec(&mut self, node: u64) -> NodeSpec {
+        self.nodes.spec(NodeId(node)).unwrap()
+    }
+
+    fn engine(&self, node: u64) -> &Engine {
+        self.nodes.engine(NodeId(node))
     }
 
     fn start(&mut self, node: u64) {
-        let group = |id| GroupSpec { id: GroupId(id), replicas: FOUNDERS.to_vec() };
-        let nodes = self.specs[..node.max(3) as usize].to_vec();
-        let config = EngineConfig {
-            groups: (1..=4).map(group).collect(),
-            join: node > 3,
-            shards: 1 + node as usize % 2,
-            pin: false,
-            segment_bytes: 1 << 20,
-            snapshot_log_bytes: 1 << 20,
-            ..EngineConfig::new(NodeId(node), nodes, self.data(node))
-        };
-        self.engines.insert(node, (self.configure)(node, Engine::builder(config)).start().unwrap());
+        self.nodes.start(NodeId(node)).unwrap();
     }
 
     fn stop(&mut self, node: u64) {
-        self.engines.remove(&node).unwrap().shutdown();
+        self.nodes.stop(NodeId(node));
     }
 
     fn restart_all(&mut self) {
@@ -93,7 +104,7 @@ impl Cluster {
     }
 
     fn client(&self, node: u64) -> Client {
-        self.engines[&node].client().forwarding()
+        self.nodes.client(NodeId(node))
     }
 
     fn leads(&self, node: u64, group: GroupId) -> bool {

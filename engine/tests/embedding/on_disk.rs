@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use engine::{
-    ApplyBatch, Cut, CutReader, DiskStateMachine, DiskStore, Event, Index, MachineResult, Outcome,
-    Pending, RequestError, SnapshotChunks,
+    ApplyBatch, Cut, CutReader, DiskStateMachine, DiskStore, Event, Index, MachineResult,
+    NodeEvent, Outcome, Pending, RequestError, SnapshotChunks,
 };
 
+use super::clients::wait_for_event;
 use super::faults::wait_until_stopped;
 use super::range::{Command, Reply};
 use super::store::Store;
@@ -69,6 +70,10 @@ impl DiskStateMachine for Probed {
 
     fn sync(&mut self) -> MachineResult {
         self.0.sync()
+    }
+
+    fn digest(&mut self) -> MachineResult<Option<u64>> {
+        self.0.digest()
     }
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
@@ -164,6 +169,8 @@ fn the_state_is_copied_only_while_a_follower_needs_it() {
     wait_for_count(&cluster, 3, 2);
     assert!(cluster.client(3).read_stale(GROUP, "119").wait().unwrap().len() > 100_000);
     wait_for("the deletion", || (1..=3).all(|node| snapshot_files(&cluster.data(node)) == 0));
+    let result = cluster.client(2).cluster_admin(TIMEOUT).compare_replicas(GROUP).unwrap();
+    assert_eq!((result.digests.len(), result.has_diverged()), (3, false));
 }
 
 #[test]
@@ -193,7 +200,7 @@ fn an_error_or_a_panic_stops_only_its_replica() {
     let (mut cluster, probes) = start();
     for (round, fault) in (1..).zip([&probes[1].fails, &probes[1].panics]) {
         cluster.make_leader(1, GROUP);
-        let (client, events) = (cluster.client(1), cluster.engines[&1].events());
+        let (client, events) = (cluster.client(1), cluster.engine(1).events());
         fault.store(true, Relaxed);
         assert!(matches!(increment(&client, GROUP).wait(), Err(RequestError::Uncertain { .. })));
         wait_for("the event", || events.take() == Some(Event::Faulted { group: GROUP }));
@@ -211,7 +218,7 @@ fn an_error_or_a_panic_stops_only_its_replica() {
 fn a_blocked_state_machine_delays_only_its_group_and_loses_its_leadership() {
     let (cluster, probes) = start();
     [GROUP, NEIGHBOUR].into_iter().for_each(|group| cluster.make_leader(1, group));
-    let local = cluster.engines[&1].client();
+    let local = cluster.engine(1).client();
     probes[1].blocks.store(true, Relaxed);
     let blocked = increment(&local, GROUP);
     let (mut writes, mut round) = (Vec::new(), 0);
@@ -260,4 +267,45 @@ fn a_removed_replica_is_destroyed_and_can_return() {
     assert_ne!(probes[3].destroyed.load(Relaxed), 0);
     admin.change_replicas(GROUP, Some(NodeId(3)), None).unwrap();
     wait_for_count(&cluster, 3, 1);
+}
+
+#[test]
+fn a_learner_gets_no_vote_until_it_has_restored_its_snapshot() {
+    let (cluster, probes) = start();
+    let (client, node) = (cluster.client(1), Some(NodeId(3)));
+    client.cluster_admin(TIMEOUT).change_replicas(GROUP, None, node).unwrap();
+    wait_for("the destruction", || !state_dir(&cluster, 3).exists());
+    fill(&client, 6);
+    probes[3].blocks.store(true, Relaxed);
+    let conf = || {
+        let leader = cluster.nodes.leader(GROUP, TIMEOUT).unwrap();
+        cluster.nodes.client(leader).admin_step(GROUP, AdminStep::status()).wait().unwrap().conf
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| client.cluster_admin(TIMEOUT).change_replicas(GROUP, node, None).unwrap());
+        wait_for("the restore", || probes[3].chunks_restored.load(Relaxed) > 0);
+        // The planner looks every 100 ms.
+        std::thread::sleep(Duration::from_secs(2));
+        let learners = conf().learners;
+        probes[3].blocks.store(false, Relaxed);
+        assert_eq!(learners, [NodeId(3)]);
+    });
+    assert_eq!(conf().voters, FOUNDERS);
+}
+
+#[test]
+fn a_leader_is_ready_only_once_its_database_has_the_earlier_entries() {
+    let (cluster, probes) = start();
+    cluster.make_leader(1, GROUP);
+    probes[2].blocks.store(true, Relaxed);
+    increment(&cluster.client(1), GROUP).wait().unwrap();
+    let mut events = cluster.engine(2).event_stream();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            cluster.make_leader(2, GROUP);
+            probes[2].blocks.store(false, Relaxed);
+        });
+        wait_for_event(&mut events, |it| matches!(it, NodeEvent::LeaderReady { group: GROUP, .. }));
+        assert_eq!(probes[2].entries.load(Relaxed), 1);
+    });
 }

@@ -46,13 +46,13 @@ fn one_call_replaces_a_dead_node_or_the_calling_node() {
     cluster.client(1).write(GROUP, "").wait().unwrap();
     assert!(matches!(admin.remove_node(NodeId(3)), Err(ClusterAdminError::NotDrained(..))));
     assert!(matches!(admin.drain_node(NodeId(3)), Err(ClusterAdminError::Goal(_))));
-    let mistyped = NodeSpec { id: NodeId(1), ..cluster.specs[3].clone() };
+    let mistyped = NodeSpec { id: NodeId(1), ..cluster.spec(4) };
     assert!(matches!(admin.replace_node(NodeId(3), &mistyped), Err(ClusterAdminError::Usage(_))));
     assert!(matches!(admin.drain_node(NodeId(9)), Err(ClusterAdminError::UnknownNode(_))));
     cluster.stop(3);
     for (old, new, expected) in [(3, 4, [1, 2, 4]), (2, 5, [1, 4, 5])] {
         cluster.start(new);
-        admin.replace_node(NodeId(old), &cluster.specs[new as usize - 1]).unwrap();
+        admin.replace_node(NodeId(old), &cluster.spec(new)).unwrap();
         let client = cluster.client(new);
         wait_for("the new placement", || voters(&client) == [expected; 4]);
         wait_for("the removal", || client.view().node_spec(NodeId(old)).is_none());
@@ -69,7 +69,19 @@ fn a_group_is_created_once_and_moved() {
     assert!(matches!(admin.create_group(7, &[NodeId(2)]), Err(ClusterAdminError::Usage(_))));
     cluster.client(1).write(group, "").wait().unwrap();
     admin.change_replicas(group, Some(NodeId(2)), Some(NodeId(1))).unwrap();
-    assert_eq!(cluster.engines[&2].client().read(group, "").wait().unwrap()[..], [1]);
+    assert_eq!(cluster.engine(2).client().read(group, "").wait().unwrap()[..], [1]);
+}
+
+#[test]
+fn a_repeated_creation_adds_the_missing_voter() {
+    let (cluster, group) = (Cluster::new(in_memory), GroupId(7));
+    for client in [1, 2].map(|node| cluster.client(node)) {
+        client.admin_step(group, AdminStep::create(FOUNDERS)).wait().unwrap();
+    }
+    assert!(cluster.nodes.leader(group, TIMEOUT).is_some());
+    cluster.client(1).cluster_admin(TIMEOUT).create_group(7, &FOUNDERS).unwrap();
+    assert_eq!(cluster.client(3).read_stale(group, "").wait().unwrap()[..], [0]);
+    wait_for("three voters", || voters(&cluster.client(3)) == [[1, 2, 3]; 5]);
 }
 
 /// The balancer would act after four election timeouts.

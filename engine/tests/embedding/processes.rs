@@ -214,7 +214,10 @@ fn the_example_is_linearizable_through_faults() {
     report("wiped node 2 and replaced node 3");
     support::wait_for("the repair", TIMEOUT * (1 + keys as u32 / 10_000), || {
         let groups = nodes.data(2).join("state").read_dir().unwrap().count();
-        groups == 3 && [1, 2, 4].iter().all(|node| snapshot_files(&nodes.data(*node)) == 0)
+        let are_equal = || Connection::open(nodes.clients[0])?.call("check");
+        groups >= 3
+            && are_equal().is_some()
+            && [1, 2, 4].iter().all(|node| snapshot_files(&nodes.data(*node)) == 0)
     });
 
     // Only the repaired node and the new one remain.

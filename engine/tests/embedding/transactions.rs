@@ -118,7 +118,7 @@ fn contending_transactions_are_serializable_across_a_restart() {
         let begin = |n: u64| cluster.client(1 + n % 3).write(GroupId(1 + n % 4), "increment");
         replies.extend(Vec::from_iter((0..12).map(begin)).into_iter().map(|it| it.wait().unwrap()));
         cluster.restart_all();
-        wait_for("the elections", || cluster.client(1).health(TIMEOUT).groups.is_empty());
+        cluster.wait_until_healthy();
     }
     replies.sort();
     assert_eq!(replies, Vec::from_iter((0..24).map(|old| vec![old; 4])));

@@ -55,6 +55,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
     sound.stalls = matches!(plant, Bug::Stall(_));
     sound.on_disk = matches!(plant, Bug::Disk(_));
+    sound.follower_reads = matches!(plant, Bug::Messaging(it) if it.in_follower_reads().is_some());
     sound.scripts = matches!(plant, Bug::Script(_));
     if plant == Bug::Repair(RepairPlant::RebuildNotPublished) {
         // It needs a group that the configuration does not list.

@@ -46,6 +46,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     how += if scenario.reshard { " --reshard" } else { "" };
     how += if scenario.collections { " --collections" } else { "" };
     how += if scenario.short_turns { " --short-turns" } else { "" };
+    how += if scenario.follower_reads { " --follower-reads" } else { "" };
     how += if scenario.on_disk { " --on-disk" } else { "" };
     how += if scenario.stalls { " --stalls" } else { "" };
     if let Some(plant) = scenario.stall_plant {

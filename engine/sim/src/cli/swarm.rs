@@ -50,6 +50,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     scenario.short_turns = many.short_turns;
     scenario.stalls = many.stalls;
     scenario.on_disk = many.on_disk;
+    scenario.follower_reads = many.follower_reads;
     let scenario = if many.combined { scenario.combined() } else { scenario };
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();

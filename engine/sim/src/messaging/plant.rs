@@ -26,12 +26,26 @@ pub enum MessagingPlant {
     PipelineNotFenced,
     /// A restarted origin gets a forwarding reply that was meant for its earlier connection.
     ReplyAcrossReconnect,
+    /// A follower serves a read before it has applied the read index.
+    FollowerReadSkipsWait,
+    /// A follower read uses a read index that was requested before it arrived.
+    FollowerReadJoinsRound,
 }
 
 impl MessagingPlant {
     /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
     #[must_use]
     pub fn seeds(self) -> u64 {
-        20
+        if self.in_follower_reads().is_some() { 200 } else { 20 }
+    }
+
+    /// Returns the engine's bug, if this one needs follower reads.
+    #[must_use]
+    pub fn in_follower_reads(self) -> Option<engine::plant::Plant> {
+        match self {
+            Self::FollowerReadSkipsWait => Some(engine::plant::Plant::FollowerReadSkipsWait),
+            Self::FollowerReadJoinsRound => Some(engine::plant::Plant::FollowerReadJoinsRound),
+            _ => None,
+        }
     }
 }

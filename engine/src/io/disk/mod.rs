@@ -70,6 +70,7 @@ pub(crate) struct DiskWorkers {
     reports: (Sender<DiskReport>, Receiver<DiskReport>),
     /// Tells the shard that there is a report.
     wake: Arc<dyn Fn() + Send + Sync>,
+    syncs_on_drop: bool,
 }
 
 impl DiskWorkers {
@@ -80,7 +81,12 @@ impl DiskWorkers {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (pool, dir, wake) = (Pool::new(name, store.cpus)?, Arc::new(dir), Arc::new(wake));
-        Ok(Self { store, dir, runners: BTreeMap::new(), pool, reports: unbounded(), wake })
+        let (runners, reports) = (BTreeMap::new(), unbounded());
+        Ok(Self { store, dir, runners, pool, reports, wake, syncs_on_drop: true })
+    }
+
+    pub(crate) fn skip_final_sync(&mut self) {
+        self.syncs_on_drop = false;
     }
 
     pub(crate) fn dir(&self) -> &StateDir {
@@ -130,6 +136,7 @@ impl DiskWorkers {
 impl Drop for DiskWorkers {
     fn drop(&mut self) {
         self.dir.close();
+        self.runners.retain(|_, _| self.syncs_on_drop);
         for (group, runner) in std::mem::take(&mut self.runners) {
             self.pool.run(move || {
                 if let Err(cause) = runner.close() {

@@ -13,10 +13,11 @@ use raft_core::{GroupId, Index, LogId, NodeId, Role, Storage, Tick};
 
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
+use super::forward::Requester;
 use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::admin_wire::AdminRequest;
-use crate::api::cut::{CutRequest, LeaderReport, ReplicaReport};
+use crate::api::cut::{CutRequest, LeaderReport, ReplicaReport, decode_follower_read};
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 
@@ -101,6 +102,9 @@ impl<S: Storage> Shard<S> {
         if let Some(request) = AdminRequest::decode(&bytes) {
             return self.admin_request(address, request, to, io);
         }
+        if let Some((group, query)) = decode_follower_read(&bytes) {
+            return self.queue_follower_read(group, query, to, io);
+        }
         let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
         let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
@@ -109,7 +113,10 @@ impl<S: Storage> Shard<S> {
             if self.failed {
                 return self.reply(to, Err(RequestError::Stopped), io);
             }
-            return self.relay(node, address, bytes, to, RequestError::Stopped, io);
+            // A node that is computing a digest may reply late.
+            let may_be_slow = matches!(request, CutRequest::Digest { .. });
+            let if_lost = if may_be_slow { RequestError::LOST } else { RequestError::Stopped };
+            return self.relay(node, address, bytes, Requester::Caller(to), if_lost, io);
         }
         let outcome = match request {
             CutRequest::Take(options) => return self.queue_cut(options, to),
@@ -117,6 +124,8 @@ impl<S: Storage> Shard<S> {
             CutRequest::Part { group, snapshot, offset } => {
                 return self.read_snapshot(group, snapshot, offset, to, io);
             }
+            CutRequest::ReadIndex { group } => return self.serve_read_index(group, to, io),
+            CutRequest::Digest { group, index } => self.poll_digest(group, index),
             CutRequest::PinAll { cut, keep } => {
                 self.pin_everywhere(cut, keep);
                 Ok(Bytes::new())

@@ -13,7 +13,7 @@ mod task;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use raft_core::{GroupId, Index, SnapshotMeta, Storage, Tick};
+use raft_core::{GroupId, Index, SnapshotMeta, Storage, Term, Tick};
 
 use self::export::Export;
 pub use self::recovery::DiskRecovery;
@@ -117,6 +117,16 @@ impl DiskMachines {
         replica.jobs.push_back(Job::Restore(meta));
     }
 
+    /// Queues the digest of the state, once the entries up to `index` are queued.
+    pub(super) fn queue_digest(&mut self, group: GroupId, index: Index) {
+        self.enqueue(group).jobs.push_back(Job::Digest(index));
+    }
+
+    /// Queues the announcement that the leader of `term` has caught up.
+    pub(super) fn queue_barrier(&mut self, group: GroupId, term: Term) {
+        self.enqueue(group).jobs.push_back(Job::Barrier(term));
+    }
+
     /// Records a received snapshot file, which is deleted once the state includes it.
     pub(super) fn note_file(&mut self, group: GroupId, index: Index) {
         if self.contains(group) {
@@ -211,6 +221,8 @@ impl<S: Storage> Shard<S> {
                     self.finish_entries(group, &entries, &replies, io)
                 }
                 Output::Read(serial, reply) => self.finish_read(group, serial, reply, io),
+                Output::Digest(index, digest) => self.digests.finish(group, index, digest),
+                Output::Barrier(term) => self.publish_ready(group, term),
                 Output::Checkpointed(meta) => self.compact_to_snapshot(group, &meta, io),
                 Output::Chunks(serial, chunks) => self.write_export(group, serial, chunks, io),
                 Output::Restored => self.disk.watch(group).is_restoring = false,

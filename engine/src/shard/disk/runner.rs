@@ -155,6 +155,8 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 self.opened()?.read(&query, &mut reply)?;
                 return Ok(Some(Output::Read(serial, reply.into())));
             }
+            Job::Digest(index) => return Ok(Some(Output::Digest(index, self.opened()?.digest()?))),
+            Job::Barrier(term) => return Ok(Some(Output::Barrier(term))),
             Job::Checkpoint(meta) => {
                 return Ok(Some(Output::Checkpointed(self.checkpoint(meta)?.meta)));
             }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, SnapshotMeta};
+use raft_core::{Entry, GroupId, Index, SnapshotMeta, Term};
 
 use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::DiskStateMachine;
@@ -17,6 +17,9 @@ pub(super) enum Job {
     Create,
     Apply(Vec<Entry>),
     Read(u64, Bytes),
+    Digest(Index),
+    /// Does nothing. It follows the first entry of a term in which this replica leads.
+    Barrier(Term),
     Checkpoint(SnapshotMeta),
     /// Pins the current state.
     BeginExport,
@@ -32,6 +35,8 @@ pub(super) enum Job {
 pub(super) enum Output {
     Applied(Vec<Entry>, Replies),
     Read(u64, Bytes),
+    Digest(Index, Option<u64>),
+    Barrier(Term),
     Checkpointed(SnapshotMeta),
     /// Empty after the last chunk.
     Chunks(u64, Vec<Vec<u8>>),

@@ -18,6 +18,7 @@ use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
+pub(super) use self::relay::Requester;
 pub use self::wire::ForwardingError;
 use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
 use super::proposals::BUSY_RETRY;

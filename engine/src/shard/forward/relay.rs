@@ -17,12 +17,20 @@ use crate::shard::{Effects, Shard};
 /// How long a reply may take, in election timeouts.
 const REPLY_TIMEOUTS: u64 = 2;
 
+/// Who gets the outcome of a relayed request.
+#[derive(Debug)]
+pub(in crate::shard) enum Requester {
+    Caller(ReplyTo),
+    /// The reads of this group that wait for a read index.
+    FollowerReads(GroupId),
+}
+
 #[derive(Debug)]
 struct Relayed {
     node: NodeId,
     address: GroupId,
     deadline: Tick,
-    to: ReplyTo,
+    to: Requester,
     /// The outcome if no reply arrives.
     if_lost: RequestError,
 }
@@ -52,7 +60,7 @@ impl<S: Storage> Shard<S> {
         node: NodeId,
         address: GroupId,
         request: Bytes,
-        to: ReplyTo,
+        to: Requester,
         if_lost: RequestError,
         io: &mut impl Effects,
     ) {
@@ -60,13 +68,13 @@ impl<S: Storage> Shard<S> {
             (self.forwarding.relays.last_id + 1, self.after_timeouts(REPLY_TIMEOUTS));
         if self.forwarding.peers_for(address).any(|peer| peer == (node, false)) {
             // Its version has no forwarding stream, and so no shard addresses.
-            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+            return self.reply_relayed(to, Err(RequestError::UnknownGroup(address)), io);
         }
         // A request makes one hop.
-        let link =
-            self.forwarding.link_to(node, address).filter(|_| !matches!(to, ReplyTo::Forwarded(_)));
+        let has_hopped = matches!(to, Requester::Caller(ReplyTo::Forwarded(_)));
+        let link = self.forwarding.link_to(node, address).filter(|_| !has_hopped);
         let Some(link) = link.filter(|link| !link.is_congested()) else {
-            return self.reply(to, Err(RequestError::Stopped), io);
+            return self.reply_relayed(to, Err(RequestError::Stopped), io);
         };
         let body =
             Body::Request { op: Op::Read(request), pipeline: PipelineId::FIRST, follows: false };
@@ -77,7 +85,14 @@ impl<S: Storage> Shard<S> {
 
     pub(super) fn finish_relay(&mut self, id: u64, outcome: Outcome, io: &mut impl Effects) {
         if let Some(Relayed { to, .. }) = self.forwarding.relays.pending.remove(&id) {
-            self.reply(to, outcome, io);
+            self.reply_relayed(to, outcome, io);
+        }
+    }
+
+    fn reply_relayed(&mut self, to: Requester, outcome: Outcome, io: &mut impl Effects) {
+        match to {
+            Requester::Caller(to) => self.reply(to, outcome, io),
+            Requester::FollowerReads(group) => self.receive_read_index(group, &outcome, io),
         }
     }
 

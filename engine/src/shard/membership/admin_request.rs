@@ -9,6 +9,7 @@ use crate::api::admin_step::UnsafeChange;
 use crate::api::admin_wire::AdminRequest;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
+use crate::shard::forward::Requester;
 use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
@@ -24,6 +25,7 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Err(RequestError::Stopped), io);
         }
         if node != self.node {
+            let to = Requester::Caller(to);
             return self.relay(node, address, request.encode(), to, RequestError::LOST, io);
         }
         let refusal = match &request.op {

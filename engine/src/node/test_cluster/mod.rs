@@ -1,0 +1,173 @@
+//! A cluster in one process, for the tests of embedders.
+
+mod network;
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use raft_core::{GroupId, NodeId};
+
+use self::network::Network;
+use super::builder::EngineBuilder;
+use super::client::Client;
+use super::engine::Engine;
+use crate::api::admin_step::AdminStep;
+use crate::api::config::EngineConfig;
+use crate::api::view::{GroupSpec, NodeSpec};
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+/// Real nodes in one process, with real files and loopback sockets, that a test can kill and
+/// partition. Peer TLS is not supported. `docs/GUIDE.md` has an example.
+///
+/// Dropping it kills the nodes, and leaves their directories.
+pub struct TestCluster {
+    engines: BTreeMap<NodeId, Engine>,
+    network: Network,
+    founders: Vec<NodeId>,
+    groups: u64,
+    dir: PathBuf,
+    build: Box<dyn Fn(EngineConfig) -> EngineBuilder + Send + Sync>,
+}
+
+impl TestCluster {
+    /// Starts nodes `1..=nodes` under `dir`, each with a replica of groups `1..=groups`.
+    ///
+    /// `build` is called at every start of a node. It gets a configuration with one unpinned shard
+    /// and small WAL segments, and may change all but the node's ID, directory and peer addresses.
+    ///
+    /// # Errors
+    /// If a node fails to start.
+    pub fn new(
+        dir: impl Into<PathBuf>,
+        nodes: u64,
+        groups: u64,
+        build: impl Fn(EngineConfig) -> EngineBuilder + Send + Sync + 'static,
+    ) -> Result<Self> {
+        let mut cluster = Self {
+            engines: BTreeMap::new(),
+            network: Network::default(),
+            founders: (1..=nodes).map(NodeId).collect(),
+            groups,
+            dir: dir.into(),
+            build: Box::new(build),
+        };
+        (1..=nodes).try_for_each(|node| cluster.start(NodeId(node)))?;
+        Ok(cluster)
+    }
+
+    /// Starts a node that is not running. One with a new ID [joins](EngineConfig::join): pass its
+    /// [`TestCluster::spec`] to [`ClusterAdmin`](crate::ClusterAdmin).
+    ///
+    /// # Errors
+    /// If the node is running or fails to start.
+    pub fn start(&mut self, node: NodeId) -> Result {
+        if self.engines.contains_key(&node) {
+            return Err(format!("node {node} is running already").into());
+        }
+        let ids = (1..=node.0.max(self.founders.len() as u64)).map(NodeId);
+        let nodes = ids.map(|id| self.spec(id)).collect::<Result<_>>()?;
+        let group = |id| GroupSpec { id: GroupId(id), replicas: self.founders.clone() };
+        let builder = (self.build)(EngineConfig {
+            groups: (1..=self.groups).map(group).collect(),
+            join: !self.founders.contains(&node),
+            pin: false,
+            segment_bytes: 4 << 20,
+            ..EngineConfig::new(node, nodes, self.data_dir(node))
+        });
+        let listener = net::bind_listener(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+        self.network.attach(node, listener.local_addr()?);
+        let started = builder.peer_listener(listener).start();
+        self.engines.insert(node, started.inspect_err(|_| self.network.detach(node))?);
+        Ok(())
+    }
+
+    /// Shuts a node down [gracefully](Engine::shutdown), if it is running.
+    pub fn stop(&mut self, node: NodeId) {
+        drop(self.engines.remove(&node));
+        self.network.detach(node);
+    }
+
+    /// Stops a node at once, if it is running. It sends nothing more, transfers no leadership, and
+    /// does not sync its on-disk state machines. They are dropped, though, and writes that have
+    /// reached the kernel survive: this is no power loss.
+    pub fn kill(&mut self, node: NodeId) {
+        self.network.detach(node);
+        self.engines.remove(&node).into_iter().for_each(Engine::abort);
+    }
+
+    /// Holds back all traffic between these nodes and the others, without closing a connection.
+    /// Replaces any earlier partition.
+    pub fn partition(&self, nodes: &[NodeId]) {
+        self.network.separate(nodes);
+    }
+
+    /// Ends the partition.
+    pub fn heal(&self) {
+        self.network.separate(&[]);
+    }
+
+    /// Returns a running node.
+    ///
+    /// # Panics
+    /// If the node is not running.
+    #[must_use]
+    pub fn engine(&self, node: NodeId) -> &Engine {
+        self.engines.get(&node).unwrap_or_else(|| panic!("node {node} is not running"))
+    }
+
+    /// Returns a [forwarding](Client::forwarding) client of a node. It works until that stops.
+    ///
+    /// # Panics
+    /// If the node is not running.
+    #[must_use]
+    pub fn client(&self, node: NodeId) -> Client {
+        self.engine(node).client().forwarding()
+    }
+
+    /// Waits until a node leads the group, and returns the one with the highest term. Just after a
+    /// partition, that may be the old leader.
+    #[must_use]
+    pub fn leader(&self, group: GroupId, timeout: Duration) -> Option<NodeId> {
+        let started = Instant::now();
+        loop {
+            let leaders = self.engines.iter().filter_map(|(node, engine)| {
+                let status = engine.client().admin_step(group, AdminStep::status()).wait().ok()?;
+                (status.leads && status.established).then_some((status.term, *node))
+            });
+            match leaders.max() {
+                None if started.elapsed() < timeout => std::thread::sleep(Duration::from_millis(5)),
+                leader => return leader.map(|(_, node)| node),
+            }
+        }
+    }
+
+    /// Returns the ID and address of any node, running or not.
+    ///
+    /// # Errors
+    /// If no port can be bound.
+    pub fn spec(&mut self, id: NodeId) -> Result<NodeSpec> {
+        Ok(NodeSpec { id, peer_addr: self.network.address_of(id)?, client_addr: None })
+    }
+
+    /// Returns a node's data directory. Delete it while the node is down to simulate a lost disk.
+    #[must_use]
+    pub fn data_dir(&self, node: NodeId) -> PathBuf {
+        self.dir.join(format!("node-{node}"))
+    }
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        Vec::from_iter(self.engines.keys().copied()).into_iter().for_each(|node| self.kill(node));
+    }
+}
+
+impl std::fmt::Debug for TestCluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TestCluster").field("running", &self.engines.keys()).finish_non_exhaustive()
+    }
+}
