@@ -144,8 +144,8 @@ pub trait StateMachine: 'static {
     }
 
     /// Returns whether this state machine implements [`StateMachine::admit`]. A new leader then
-    /// takes requests only after it has applied the entries of earlier terms, and followers serve no
-    /// [linearizable reads](crate::Client::read_on_follower).
+    /// takes requests only after it has applied the entries of earlier terms, and followers serve
+    /// no [linearizable reads](crate::Client::read_on_follower).
     fn defers_replies(&self) -> bool {
         false
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Host;
 use super::time::SLICE;
 use crate::api::busy::BusyCause;
+use crate::api::cut::is_address;
 use crate::api::protocol::TIMER;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, RequestError};
@@ -29,7 +30,9 @@ impl Host {
             let number = request.group.number();
             // A `Client` needs no order with stale reads, and nothing else limits its requests.
             let is_client = matches!(request.reply_to, ReplyTo::Client(_));
-            let follows = || groups.contains(&number) && !is_client;
+            // A follower read has a shard address in place of its group.
+            let may_share_group = || is_address(request.group) && !groups.is_empty();
+            let follows = || !is_client && (groups.contains(&number) || may_share_group());
             if slice.is_some_and(|slice| slice.is_spent()) && (runs_at_once || follows()) {
                 if is_client && postponed.len() >= POSTPONED_MAX {
                     let busy =

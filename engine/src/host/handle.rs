@@ -21,8 +21,10 @@ use crate::api::request::{Op, Outcome};
 use crate::api::view::NodeView;
 use crate::io::runtime;
 
-/// Marks the key of an awaited request. The other bits are its slot.
+/// Marks the key of an awaited request. The low bits are its slot.
 const AWAITED: u64 = 1 << 63;
+/// Marks the key of a write.
+const WRITE: u64 = 1 << 62;
 
 /// Receives an outcome on the shard that submitted the request.
 type Callback = Box<dyn FnOnce(Outcome)>;
@@ -55,18 +57,13 @@ struct Queue {
     requests: Vec<Request>,
     callbacks: Slab<Callback>,
     awaited: Awaited,
-    /// A write was submitted since the handle last had no request in flight.
-    wrote: bool,
+    /// The writes in flight.
+    writes: usize,
 }
 
 impl Queue {
     fn outstanding(&self) -> usize {
         self.callbacks.len() + self.awaited.in_flight()
-    }
-
-    /// Records an operation that is about to be submitted.
-    fn note(&mut self, op: &Op) {
-        self.wrote = matches!(op, Op::Write(_)) || self.wrote && self.outstanding() > 0;
     }
 }
 
@@ -161,26 +158,28 @@ impl ShardHandle {
 
     fn submit(&self, group: GroupId, op: Op, then: Callback) {
         let mut queue = self.inner.queue.borrow_mut();
-        queue.note(&op);
         let key = queue.callbacks.insert(then) as u64;
         self.push(&mut queue, key, group, op);
     }
 
     fn submit_async(&self, group: GroupId, op: Op) -> LocalPending {
         let mut queue = self.inner.queue.borrow_mut();
-        queue.note(&op);
         let slot = queue.awaited.insert();
         self.push(&mut queue, AWAITED | slot as u64, group, op);
         LocalPending { inner: Rc::clone(&self.inner), slot: Some(slot) }
     }
 
     #[inline]
-    fn push(&self, queue: &mut Queue, key: u64, group: GroupId, op: Op) {
+    fn push(&self, queue: &mut Queue, mut key: u64, group: GroupId, op: Op) {
         if queue.requests.is_empty() {
             // A task of glommio's own runs while the loop is paused.
             runtime::resume_loop();
         }
-        let caller = Caller::Handle { key, follows: queue.wrote };
+        if matches!(op, Op::Write(_)) {
+            key |= WRITE;
+            queue.writes += 1;
+        }
+        let caller = Caller::Handle { key, follows: queue.writes > 0 };
         let reply_to = ReplyTo::Shard { shard: self.inner.shard, caller };
         queue.requests.push(Request { group, op, reply_to, forward: self.forward });
     }
@@ -210,12 +209,15 @@ impl ShardHandle {
 
     /// Wakes the task that awaits a request, or runs its callback, which may submit new requests.
     pub(super) fn complete(&self, key: u64, outcome: Outcome) {
+        let (mut queue, slot) = (self.inner.queue.borrow_mut(), (key & (WRITE - 1)) as usize);
+        queue.writes -= usize::from(key & WRITE != 0);
         if key & AWAITED != 0 {
-            let slot = (key & !AWAITED) as usize;
-            let waker = self.inner.queue.borrow_mut().awaited.complete(slot, outcome);
+            let waker = queue.awaited.complete(slot, outcome);
+            drop(queue);
             return waker.into_iter().for_each(std::task::Waker::wake);
         }
-        let then = self.inner.queue.borrow_mut().callbacks.try_remove(key as usize);
+        let then = queue.callbacks.try_remove(slot);
+        drop(queue);
         if let Some(then) = then {
             then(outcome);
         }

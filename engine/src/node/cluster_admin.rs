@@ -147,11 +147,10 @@ impl ClusterAdmin {
     /// group has entries already, the voters without a replica are added as new members.
     pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
         let first = voters.first().ok_or(ClusterAdminError::Usage("a group needs a voter"))?;
-        let (group, reports) = self.retry(|| self.find_group(GroupId(number), voters))?;
-        if reports.values().any(|report| report.last > Index(0)) {
-            for node in voters.iter().filter(|node| !reports.contains_key(node)) {
-                self.change_replicas(group, Some(*node), None)?;
-            }
+        let (group, has_entries) = self.retry(|| self.find_group(GroupId(number), voters))?;
+        if has_entries {
+            // This does nothing for a working voter.
+            voters.iter().try_for_each(|node| self.change_replicas(group, Some(*node), None))?;
         } else {
             for node in voters {
                 self.retry(|| self.run(*node, group, AdminStep::create(voters.iter().copied())))?;
@@ -161,13 +160,9 @@ impl ClusterAdmin {
         Ok(group)
     }
 
-    /// Returns the ID that a group has or would get, and the report of each replica.
-    fn find_group(
-        &self,
-        number: GroupId,
-        voters: &[NodeId],
-    ) -> Result<(GroupId, BTreeMap<NodeId, GroupReport>)> {
-        let (nodes, mut group, mut reports) = (self.client.view().nodes(), number, BTreeMap::new());
+    /// Returns the ID that a group has or would get, and whether any replica has entries.
+    fn find_group(&self, number: GroupId, voters: &[NodeId]) -> Result<(GroupId, bool)> {
+        let (nodes, mut group, mut reports) = (self.client.view().nodes(), number, Vec::new());
         for node in nodes.iter() {
             group = self.run(node.id, number, AdminStep::generation())?.max(group);
         }
@@ -176,12 +171,19 @@ impl ClusterAdmin {
                 Err(ClusterAdminError::Step(_, error)) if is_missing(error) => continue,
                 report => report?,
             };
-            if !report.conf.voters.iter().eq(BTreeSet::from_iter(voters)) {
-                return Err(ClusterAdminError::Usage("the group exists with other voters"));
-            }
-            reports.insert(node.id, report);
+            reports.push(report);
         }
-        Ok((group, reports))
+        let wanted = BTreeSet::from_iter(voters);
+        let has_entries = reports.iter().any(|report| report.last > Index(0));
+        // An interrupted call may have removed a voter, in order to add it again.
+        let fits = |report: &GroupReport| {
+            let known = BTreeSet::from_iter(&report.conf.voters);
+            known == wanted || has_entries && known.is_subset(&wanted)
+        };
+        if !reports.iter().all(fits) {
+            return Err(ClusterAdminError::Usage("the group exists with other voters"));
+        }
+        Ok((group, has_entries))
     }
 
     /// Compares the digests of a group's replicas at one log index, while writes continue. A member

@@ -18,8 +18,8 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Binds the peer port unless `peers` is given, and with a `protocol` the client ports. A single
-    /// node without clients binds nothing.
+    /// Binds the peer port unless `peers` is given, and with a `protocol` the client ports. A
+    /// single node without clients binds nothing.
     pub(super) fn bind(
         config: &EngineConfig,
         listen: Option<(SocketAddr, SocketAddr)>,

@@ -46,7 +46,7 @@ impl Session {
         if blocking::refuse("Session::write") {
             return Err(SessionError::WouldBlock);
         }
-        future::block_on(self.write_async(group, command))
+        future::block_on(self.repeat(group, command, std::thread::sleep))
     }
 
     /// Like [`Session::write`], on any executor. If the future is dropped, the write is
@@ -59,6 +59,16 @@ impl Session {
         group: GroupId,
         command: &[u8],
     ) -> Result<Bytes, SessionError> {
+        self.repeat(group, command, drop).await
+    }
+
+    /// `sleep` pauses between two attempts if the node is too busy to run a timer.
+    async fn repeat(
+        &mut self,
+        group: GroupId,
+        command: &[u8],
+        sleep: fn(Duration),
+    ) -> Result<Bytes, SessionError> {
         let open = || SessionClient::new(self.prefix, RandomState::new().hash_one(group));
         let (session, started) = (self.groups.entry(group).or_insert_with(open), Instant::now());
         session.begin_write();
@@ -69,10 +79,12 @@ impl Session {
                 Next::Continue => continue,
                 Next::Retry(error) => error,
             };
-            // The timer completes after one tick, or at once if the shard's queue is full.
-            let is_stopped = self.client.read_stale(TIMER, "").await == Err(RequestError::Stopped);
-            if is_stopped || started.elapsed() >= self.timeout {
-                return Err(error);
+            // The timer completes after one tick.
+            match self.client.read_stale(TIMER, "").await {
+                Err(RequestError::Stopped) => return Err(error),
+                _ if started.elapsed() >= self.timeout => return Err(error),
+                Err(RequestError::Busy { retry_after }) => sleep(retry_after),
+                _ => {}
             }
             future::yield_now().await;
         }

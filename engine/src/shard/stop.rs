@@ -5,6 +5,7 @@ use raft_core::{GroupId, LogId, Storage, Tick};
 use super::membership::Ack;
 use super::{Effects, Shard};
 use crate::api::request::RequestError;
+use crate::telemetry::events::Event;
 
 impl<S: Storage> Shard<S> {
     /// Stops all replicas after a permanent WAL failure, and fails their pending requests.
@@ -53,7 +54,7 @@ impl<S: Storage> Shard<S> {
         };
         replica.stopped = true;
         replica.leader = None;
-        let led = std::mem::take(&mut replica.leading);
+        let (led, term) = (std::mem::take(&mut replica.leading), replica.newest.term);
         let asked = std::mem::take(&mut replica.reads_asked).into_iter().flat_map(|b| b.reads);
         let open = std::mem::take(&mut replica.reads_open);
         let parked = std::mem::take(&mut replica.parked);
@@ -78,6 +79,9 @@ impl<S: Storage> Shard<S> {
             self.reply(reply_to, Err(RequestError::Stopped), io);
         }
         self.view.note_leader(group, None);
+        if led {
+            self.view.events().publish(Event::Leader { group, leader: None, term });
+        }
         self.count_led(led, false);
         self.end_replay(group);
     }

@@ -82,7 +82,7 @@ pub enum NodeEvent {
     /// An event that [`Events`] also delivers.
     Event(Event),
     /// The local replica leads, and its state machine has applied the entries of all earlier terms.
-    /// That holds until the group's next [`Event::Leader`] or [`Event::Faulted`].
+    /// That holds until the group's next [`Event::Leader`].
     LeaderReady {
         /// The group.
         group: GroupId,

@@ -6,8 +6,8 @@ use std::thread;
 
 use bytes::Bytes;
 use engine::{
-    ApplyBatch, Event, EventStream, NodeEvent, RequestError, RestoreError, SessionError, Sessions,
-    StateMachine,
+    ApplyBatch, Event, EventStream, NodeEvent, ReplicaDigests, RequestError, RestoreError,
+    SessionError, Sessions, StateMachine,
 };
 use futures_lite::future;
 
@@ -73,6 +73,16 @@ pub(crate) fn wait_for_event(events: &mut EventStream, is_wanted: impl Fn(NodeEv
     while !is_wanted(future::block_on(events.recv()).unwrap()) {}
 }
 
+/// Waits for a comparison that covers this many members.
+pub(crate) fn compare(client: &Client, members: usize) -> ReplicaDigests {
+    let mut result = None;
+    wait_for("the digests", || {
+        let digests = client.cluster_admin(TIMEOUT).compare_replicas(GROUP).unwrap();
+        result.insert(digests).digests.len() == members
+    });
+    result.unwrap()
+}
+
 /// Sets a flag when it is dropped, also by a panic.
 struct SetOnDrop<'a>(&'a AtomicBool);
 
@@ -132,8 +142,7 @@ fn sessions_and_follower_reads_are_exact_through_kills_and_partitions() {
     assert!(counts.into_iter().eq(1..=total), "a write was lost or applied twice");
     cluster.wait_until_healthy();
     assert_eq!(count_and_node(&cluster.client(2).read(GROUP, "").wait().unwrap())[0], total);
-    let result = cluster.client(1).cluster_admin(TIMEOUT).compare_replicas(GROUP).unwrap();
-    assert_eq!((result.digests.len(), result.has_diverged()), (3, false));
+    assert!(!compare(&cluster.client(1), 3).has_diverged());
 }
 
 #[test]
@@ -172,8 +181,19 @@ fn a_follower_serves_reads_only_while_it_reaches_the_leader() {
     }
     let (write, after) = (follower.write(GROUP, ""), read(&follower));
     assert_eq!([write.wait(), after].map(|reply| count_and_node(&reply.unwrap())[0]), [2, 2]);
-    let task = cluster.engine(3).spawn_on(0, |shard| shard.read_on_follower_async(GROUP, ""));
-    assert_eq!(count_and_node(&task.unwrap().wait().unwrap().unwrap())[0], 2);
+    // After a write, the reads of a shard return to the follower although they overlap.
+    let task = cluster.engine(3).spawn_on(0, |shard| async move {
+        drop(shard.forwarding().write_async(NEIGHBOUR, ""));
+        let mut earlier = shard.read_on_follower_async(GROUP, "");
+        for _ in 0..10_000 {
+            let next = shard.read_on_follower_async(GROUP, "");
+            if count_and_node(&std::mem::replace(&mut earlier, next).await.unwrap()) == [2, 3] {
+                return true;
+            }
+        }
+        false
+    });
+    assert_eq!(task.unwrap().wait(), Ok(true));
 
     cluster.nodes.partition(&[NodeId(2)]);
     leader.write(GROUP, "").wait().unwrap();
@@ -188,7 +208,7 @@ fn a_follower_serves_reads_only_while_it_reaches_the_leader() {
 #[test]
 fn replicas_are_compared_at_one_index_under_load() {
     let (mut cluster, stop) = (Cluster::new(counters), AtomicBool::new(false));
-    let (client, admin) = (cluster.client(1), cluster.client(2).cluster_admin(TIMEOUT));
+    let (client, other) = (cluster.client(1), cluster.client(2));
     thread::scope(|scope| {
         let _stopper = SetOnDrop(&stop);
         scope.spawn(|| {
@@ -200,17 +220,16 @@ fn replicas_are_compared_at_one_index_under_load() {
             }
         });
         for _ in 0..5 {
-            let result = admin.compare_replicas(GROUP).unwrap();
-            assert_eq!((result.digests.len(), result.has_diverged()), (3, false));
+            assert!(!compare(&other, 3).has_diverged());
         }
         client.session(PREFIX, TIMEOUT).write(GROUP, b"diverge").unwrap();
-        let result = admin.compare_replicas(GROUP).unwrap();
+        let result = compare(&other, 3);
         let [first, second, third] = FOUNDERS.map(|node| result.digests[&node]);
         assert!(result.has_diverged() && first == second && first != third);
     });
     cluster.stop(3);
-    let result = admin.compare_replicas(GROUP).unwrap();
-    assert_eq!((result.digests.len(), result.has_diverged()), (2, false));
+    let result = compare(&other, 2);
+    assert!(!result.has_diverged());
     assert_eq!(Vec::from_iter(result.unchecked.into_keys()), [NodeId(3)]);
 }
 
@@ -220,7 +239,6 @@ fn a_stream_reports_a_ready_leader_from_the_start_and_ends_with_its_node() {
     for round in 0..2 {
         let builder =
             Engine::builder(EngineConfig { pin: false, ..EngineConfig::single(dir.path(), 1) });
-        let applied = Arc::clone(&applied);
         let shared = Arc::clone(&applied);
         let mut builder = builder.state_machine(move |_| Box::new(Tally(Arc::clone(&shared))));
         let mut events = builder.event_stream();

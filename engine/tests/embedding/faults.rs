@@ -62,6 +62,9 @@ fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
     let task = cluster.engine(1).spawn_on(0, |shard| shard.write_async(GROUP, "apply"));
     assert!(matches!(task.unwrap().wait(), Ok(Err(RequestError::Uncertain { .. }))));
     wait_for("the event", || events.take() == Some(Event::Faulted { group: GROUP }));
+    wait_for("the end of its leadership", || {
+        matches!(events.take(), Some(Event::Leader { group: GROUP, leader: None, .. }))
+    });
     for round in 1..=2 {
         let client = cluster.client(2);
         wait_for("the loss of the quorum", || {

@@ -9,7 +9,7 @@ use engine::{
     NodeEvent, Outcome, Pending, RequestError, SnapshotChunks,
 };
 
-use super::clients::wait_for_event;
+use super::clients::{compare, wait_for_event};
 use super::faults::wait_until_stopped;
 use super::range::{Command, Reply};
 use super::store::Store;
@@ -169,8 +169,7 @@ fn the_state_is_copied_only_while_a_follower_needs_it() {
     wait_for_count(&cluster, 3, 2);
     assert!(cluster.client(3).read_stale(GROUP, "119").wait().unwrap().len() > 100_000);
     wait_for("the deletion", || (1..=3).all(|node| snapshot_files(&cluster.data(node)) == 0));
-    let result = cluster.client(2).cluster_admin(TIMEOUT).compare_replicas(GROUP).unwrap();
-    assert_eq!((result.digests.len(), result.has_diverged()), (3, false));
+    assert!(!compare(&cluster.client(2), 3).has_diverged());
 }
 
 #[test]
@@ -231,6 +230,7 @@ fn a_blocked_state_machine_delays_only_its_group_and_loses_its_leadership() {
     assert!(matches!(blocked.wait(), Err(RequestError::Uncertain { .. })));
     wait_for("another leader", || cluster.leads(2, GROUP) || cluster.leads(3, GROUP));
     assert_eq!(count(increment(&cluster.client(1), GROUP).wait()), Some(2));
+    assert_eq!(count(cluster.client(1).read_on_follower(GROUP, "count").wait()), Some(2));
     probes[1].blocks.store(false, Relaxed);
     wait_for_count(&cluster, 1, 2);
 }

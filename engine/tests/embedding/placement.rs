@@ -79,9 +79,14 @@ fn a_repeated_creation_adds_the_missing_voter() {
         client.admin_step(group, AdminStep::create(FOUNDERS)).wait().unwrap();
     }
     assert!(cluster.nodes.leader(group, TIMEOUT).is_some());
-    cluster.client(1).cluster_admin(TIMEOUT).create_group(7, &FOUNDERS).unwrap();
-    assert_eq!(cluster.client(3).read_stale(group, "").wait().unwrap()[..], [0]);
-    wait_for("three voters", || voters(&cluster.client(3)) == [[1, 2, 3]; 5]);
+    let admin = cluster.client(1).cluster_admin(TIMEOUT);
+    for _ in 0..2 {
+        admin.create_group(7, &FOUNDERS).unwrap();
+        assert_eq!(cluster.client(3).read_stale(group, "").wait().unwrap()[..], [0]);
+        wait_for("three voters", || voters(&cluster.client(3)) == [[1, 2, 3]; 5]);
+        // The state after an interrupted repair.
+        admin.change_replicas(group, None, Some(NodeId(3))).unwrap();
+    }
 }
 
 /// The balancer would act after four election timeouts.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, LogId, Storage, Term};
 
+use super::STALL_TIMEOUTS;
 use super::task::Job;
 use crate::api::apply_batch::Replies;
 use crate::api::reply::ReplyTo;
@@ -52,6 +53,12 @@ impl<S: Storage> Shard<S> {
         self.disk.is_unavailable(group, self.now)
             || requests > self.limits.requests_max / REQUEST_SHARES
             || bytes > self.limits.log_fill_bytes_max
+    }
+
+    /// Whether a group is busy, or its running task has taken an election timeout.
+    pub(in crate::shard) fn is_disk_machine_slow(&self, group: GroupId) -> bool {
+        self.disk.is_unavailable(group, self.after_timeouts(STALL_TIMEOUTS - 1))
+            || self.is_disk_machine_busy(group)
     }
 
     /// Queues committed commands.

@@ -78,9 +78,10 @@ impl Snapshots {
     pub(super) fn free_retired(&mut self) -> bool {
         let Some(mut machine) = self.retired.pop_front() else { return false };
         // A state machine that has panicked before may be inconsistent, and panic again.
-        let free = move || machine.free_piece().then_some(machine);
-        if let Ok(Some(machine)) = catch_unwind(AssertUnwindSafe(free)) {
+        if catch_unwind(AssertUnwindSafe(|| machine.free_piece())).unwrap_or(false) {
             self.retired.push_front(machine);
+        } else {
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(machine)));
         }
         !self.retired.is_empty()
     }
