@@ -11,6 +11,7 @@ that began before the last job ran.
 
   JOBS           the number of jobs of 10 bytes [default: 100000]
   LARGE_JOBS     the number of jobs of 100 KB [default: 200]
+  PRODUCERS      the number of processes that add them, one job at a time each [default: 8]
   WORKERS        the number of jobs that run at a time [default: 8]
   KILLS, SPLITS  the faults per backlog [default: 4 kills, 1 split]
   STALL_SECONDS  give up after this long without progress [default: 120]
@@ -18,6 +19,7 @@ that began before the last job ran.
 
 import binascii
 import contextlib
+import itertools
 import os
 import signal
 import subprocess
@@ -169,12 +171,23 @@ class Backlog:
                 cluster.split(self.library.key.format(queue=self.queue))
             self.faults[fault] += 1
 
+    def fill(self) -> bool:
+        """Returns whether all producers have succeeded."""
+        count = setting("PRODUCERS", 8)
+        bounds = [self.jobs * part // count for part in range(count + 1)]
+        producers = [
+            self.start(f"{self.library.producer} {first} {end} {self.size}")
+            for first, end in itertools.pairwise(bounds)
+        ]
+        statuses = [producer.wait() for producer in producers]
+        return not any(statuses)
+
     def drain(self) -> tuple[bool, str]:
         """Returns whether all jobs have succeeded, and a summary."""
         title, problem = f"{self.jobs} jobs of {self.size} B", ""
         begun = time.monotonic()
-        if self.start(f"{self.library.producer} {self.jobs} {self.size}").wait() != 0:
-            return False, f"{title}: the producer failed"
+        if not self.fill():
+            return False, f"{title}: a producer failed"
         queued = time.monotonic()
         workers, cluster = self.start(self.library.workers, group=0), Cluster()
         try:

@@ -1,17 +1,18 @@
-// The producer and the workers of BullMQ: `bullmq_jobs.js produce JOBS BYTES` or `work WORKERS`.
+// The producer and the workers of BullMQ: `bullmq_jobs.js produce FIRST END BYTES` or `work COUNT`.
 'use strict';
 
 const fs = require('node:fs');
 const { Queue, Worker } = require('bullmq');
 
 const { LEDGER, QUEUE, REDIS_URL } = process.env;
-const [role, count, bytes] = process.argv.slice(2);
+const role = process.argv[2];
+const numbers = process.argv.slice(3).map(Number);
 const options = { connection: { url: REDIS_URL } };
 
-/** @type {(jobs: number, payload: string) => Promise<void>} */
-async function produce(jobs, payload) {
+/** @type {(first: number, end: number, payload: string) => Promise<void>} */
+async function produce(first, end, payload) {
   const queue = new Queue(QUEUE, options);
-  for (let number = 0; number < jobs; number++) await queue.add('record', { number, payload });
+  for (let number = first; number < end; number++) await queue.add('record', { number, payload });
   await queue.close();
 }
 
@@ -21,9 +22,10 @@ async function record(job) {
 }
 
 if (role === 'produce') {
-  produce(Number(count), 'x'.repeat(Number(bytes)));
+  const [first, end, bytes] = numbers;
+  produce(first, end, 'x'.repeat(bytes));
 } else {
-  for (let n = 0; n < Number(count); n++) {
+  for (let n = 0; n < numbers[0]; n++) {
     new Worker(QUEUE, record, options).on('error', (error) => console.error(error.message));
   }
 }

@@ -1,4 +1,4 @@
-"""The task of Celery, and its producer: `celery_jobs.py JOBS BYTES`."""
+"""The task of Celery, and its producer: `celery_jobs.py FIRST END BYTES`."""
 
 import os
 import sys
@@ -11,6 +11,7 @@ app = Celery(broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 record = app.task(ledger.record)
 
 if __name__ == "__main__":
-    queue, payload = os.environ["QUEUE"], "x" * int(sys.argv[2])
-    for number in range(int(sys.argv[1])):
+    first, end, size = map(int, sys.argv[1:])
+    queue, payload = os.environ["QUEUE"], "x" * size
+    for number in range(first, end):
         record.apply_async((number, payload), queue=queue, task_id=f"{queue}:{number}")

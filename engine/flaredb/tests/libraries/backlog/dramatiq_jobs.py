@@ -1,4 +1,4 @@
-"""The actor of dramatiq, and its producer: `dramatiq_jobs.py JOBS BYTES`."""
+"""The actor of dramatiq, and its producer: `dramatiq_jobs.py FIRST END BYTES`."""
 
 import os
 import sys
@@ -12,5 +12,6 @@ dramatiq.set_broker(RedisBroker(url=os.environ["REDIS_URL"]))
 record = dramatiq.actor(queue_name=os.environ["QUEUE"])(ledger.record)
 
 if __name__ == "__main__":
-    for number in range(int(sys.argv[1])):
-        record.send(number, "x" * int(sys.argv[2]))
+    first, end, size = map(int, sys.argv[1:])
+    for number in range(first, end):
+        record.send(number, "x" * size)

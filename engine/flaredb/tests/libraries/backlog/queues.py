@@ -10,7 +10,7 @@ Count = Callable[[Redis, str], int]
 
 @dataclass(frozen=True)
 class Library:
-    # Takes the number of jobs and their size as further arguments.
+    # Takes the range of job numbers and the size of a job as further arguments.
     producer: str
     workers: str
     # The key of the waiting jobs.

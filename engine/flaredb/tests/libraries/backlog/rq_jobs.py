@@ -1,4 +1,4 @@
-"""The producer of RQ: `rq_jobs.py JOBS BYTES`."""
+"""The producer of RQ: `rq_jobs.py FIRST END BYTES`."""
 
 import os
 import secrets
@@ -8,7 +8,8 @@ from redis import Redis
 from rq import Queue
 
 queue = Queue(os.environ["QUEUE"], connection=Redis.from_url(os.environ["REDIS_URL"]))
+first, end, size = map(int, sys.argv[1:])
 # RQ compresses its jobs, so the payload is random.
-jobs, payload = int(sys.argv[1]), secrets.token_urlsafe(int(sys.argv[2]))[: int(sys.argv[2])]
-for number in range(jobs):
+payload = secrets.token_urlsafe(size)[:size]
+for number in range(first, end):
     queue.enqueue("ledger.record", number, payload)

@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-# The job of Sidekiq, and its producer: `sidekiq_jobs.rb JOBS BYTES`. Sidekiq reads REDIS_URL.
+# The job of Sidekiq, and its producer: `sidekiq_jobs.rb FIRST END BYTES`. Sidekiq reads REDIS_URL.
 
 require 'sidekiq'
 
@@ -16,6 +16,6 @@ class Record
 end
 
 if $PROGRAM_NAME == __FILE__
-  jobs, bytes = ARGV.map { |word| Integer(word) }
-  jobs.times { |number| Record.perform_async(number, 'x' * bytes) }
+  first, stop, bytes = ARGV.map { |word| Integer(word) }
+  (first...stop).each { |number| Record.perform_async(number, 'x' * bytes) }
 end
