@@ -70,6 +70,20 @@ fn contending_transactions_and_scripts_share_batches() {
     assert!(batches > 0 && info_number(addr, "shared_batches") > batches);
 }
 
+/// dramatiq declares only a prefix, from which its script derives the keys.
+#[test]
+fn contending_scripts_with_undeclared_keys_share_batches() {
+    let cluster = start("undeclared");
+    let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
+    let (script, all) = (SCRIPT.replace("KEYS", "ARGV"), 1..=(CLIENTS * ROUNDS) as i64);
+    for (declared, keys) in ["1 prefix", "0"].into_iter().zip(keys.chunks(2)) {
+        let before = info_number(addr, "shared_batches");
+        let line = [format!("EVAL {script} {declared} {} {}", keys[0], keys[1])];
+        assert_eq!(contend(addr, &line, |it| it[0].integer()), all.clone().collect());
+        assert!(info_number(addr, "shared_batches") > before, "with the keys {declared}");
+    }
+}
+
 #[test]
 fn clients_that_close_or_ask_for_too_much_do_not_fail_the_others() {
     let cluster = start("disturbed");

@@ -1,5 +1,6 @@
 //! A connection's membership in the [batch queues](super::batch_queue) of its core.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use engine::{GroupSpec, NodeView, ProtocolContext};
@@ -26,11 +27,23 @@ pub(super) struct Membership {
     /// Its batch has failed, so the next run goes alone.
     is_excluded: bool,
     failed_ms: u64,
+    /// The first declared slot of its latest script across slots, and all slots that this used.
+    script_slots: Option<(u16, Vec<u16>)>,
 }
 
 impl Membership {
     pub(super) fn is_member(&self) -> bool {
         self.is_member
+    }
+
+    /// Notes the slots that a script has used. The next one with this declared slot is expected to
+    /// use the same, although it may not declare them.
+    pub(super) fn note_script(&mut self, declared: u16, used: &BTreeSet<u16>) {
+        if used.len() > 1 {
+            self.script_slots = Some((declared, used.iter().copied().collect()));
+        } else {
+            self.script_slots.take_if(|(known, _)| *known == declared);
+        }
     }
 
     /// Notes the result of a run. One that keeps failing must not fail the batches of others.
@@ -45,8 +58,11 @@ impl Membership {
 impl Connection {
     /// Returns the queue for a run, unless it is faster alone or could hold up other clients.
     pub(super) fn queue_for(&self, run: &Run, view: &NodeView, now_ms: u64) -> Option<QueueId> {
+        let expected = self.membership.script_slots.as_ref();
+        let expected =
+            expected.filter(|(slot, _)| run.shape.has_scripts() && *slot == run.slots[0]);
         if !run.shape.writes()
-            || run.slots.iter().all(|slot| *slot == run.slots[0])
+            || expected.is_none() && run.slots.iter().all(|slot| *slot == run.slots[0])
             || !run.shape.is_valid(self.server.supports_checked_entries(view))
             || self.membership.is_excluded
             || now_ms.abs_diff(self.membership.failed_ms) < EXCLUSION_MS
@@ -55,7 +71,11 @@ impl Connection {
         {
             return None;
         }
-        let groups = self.groups_of(&run.slots);
+        let (mut groups, mut declared_slot) = (self.groups_of(&run.slots), None);
+        if groups.len() == 1 {
+            let (slot, used) = expected?;
+            (groups, declared_slot) = (self.groups_of(used), Some(*slot));
+        }
         if groups.len() == 1 {
             return None;
         }
@@ -74,7 +94,8 @@ impl Connection {
         }
         sets.sort_unstable();
         sets.dedup();
-        Some(QueueId { replica_sets: sum(sets.into_iter()), has_scripts: run.shape.has_scripts() })
+        let (replica_sets, has_scripts) = (sum(sets.into_iter()), run.shape.has_scripts());
+        Some(QueueId { replica_sets, has_scripts, declared_slot })
     }
 
     pub(super) fn join_queue(&mut self, id: QueueId, run: Run, context: &mut ProtocolContext<'_>) {

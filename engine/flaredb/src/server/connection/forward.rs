@@ -57,6 +57,11 @@ impl Forwarded {
         self.commands.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
     }
 
+    /// The lowest declared slot of the first command. There must be one.
+    pub(super) fn first_slot(&self) -> u16 {
+        self.commands[0].slots[0]
+    }
+
     fn pop(&mut self) -> Option<Command> {
         self.commands.pop_front().inspect(|command| self.bytes -= command.op.bytes())
     }

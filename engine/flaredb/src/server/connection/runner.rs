@@ -155,7 +155,11 @@ impl Connection {
     fn finish_job(&mut self, place: usize, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         let Running { job, command, round, .. } = self.jobs.running.remove(place);
         match job {
-            Job::Keyed(_) | Job::Script(_) => self.finish_forwarded(outcome, context),
+            Job::Keyed(_) => self.finish_forwarded(outcome, context),
+            Job::Script(job) => {
+                self.membership.note_script(self.forwarded.first_slot(), job.slots());
+                self.finish_forwarded(outcome, context);
+            }
             Job::Blocking(job) => self.finish_blocking(&job, &round, outcome, context),
             Job::FanOut(fan_out) => self.finish_fan_out(fan_out, command, context),
         }

@@ -164,6 +164,11 @@ impl ScriptJob {
         }
     }
 
+    /// The slots of its declared keys, and of the others that it is known to use.
+    pub(crate) fn slots(&self) -> &BTreeSet<u16> {
+        &self.slots
+    }
+
     fn request(&self) -> Request<'_> {
         Request { id: self.id, entry: &self.entry }
     }

@@ -27,6 +27,9 @@ pub(super) struct QueueId {
     /// A hash of the replica sets of their groups.
     pub(super) replica_sets: u64,
     pub(super) has_scripts: bool,
+    /// Set for scripts whose declared keys are in one group. If they turn out to need no other, its
+    /// leader runs their batch.
+    pub(super) declared_slot: Option<u16>,
 }
 
 /// Requests in the order in which they must take effect.

@@ -3,8 +3,8 @@ use engine::{Index, LogId, Term};
 use super::*;
 use crate::kv::Write;
 
-const QUEUE: QueueId = QueueId { replica_sets: 1, has_scripts: false };
-const OTHER_QUEUE: QueueId = QueueId { replica_sets: 2, has_scripts: false };
+const QUEUE: QueueId = QueueId { replica_sets: 1, has_scripts: false, declared_slot: None };
+const OTHER_QUEUE: QueueId = QueueId { replica_sets: 2, ..QUEUE };
 
 type Queues = BatchQueues<&'static str>;
 
