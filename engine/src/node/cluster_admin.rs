@@ -18,6 +18,9 @@ use crate::placement::plan::{Seen, Step};
 use crate::placement::{self, Executor, POLL_INTERVAL, Unfinished};
 use crate::telemetry::blocking;
 
+/// The time in which a change of the node table should reach every connected node.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Adds, drains and replaces nodes, and creates groups, through any node. Created by
 /// [`Client::cluster_admin`].
 ///
@@ -109,10 +112,16 @@ impl ClusterAdmin {
                 |other: &NodeId| self.run(*other, GroupId(0), AdminStep::nodes()).is_ok();
             let other = nodes.iter().map(|it| it.id).filter(|other| *other != node).find(responds);
             let other = other.ok_or(ClusterAdminError::Usage("no other node responds"))?;
-            let removed = self.run(other, GroupId(0), removal);
-            // If only that node has disconnected, it may have crashed before it stored the record.
-            let has_peer = || nodes.iter().any(|it| it.id != node && view.is_connected(it.id));
-            removed.or_else(|error| if has_peer() { Err(error) } else { Ok(()) })
+            let Err(error) = self.run(other, GroupId(0), removal) else { return Ok(()) };
+            // If the other nodes stay connected, it may have crashed before it stored the record.
+            let started = Instant::now();
+            while nodes.iter().any(|it| it.id != node && view.is_connected(it.id)) {
+                if started.elapsed() > GOSSIP_TIMEOUT {
+                    return Err(error);
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            Ok(())
         })
     }
 
