@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{ACCEPTED, CLOSE, OPEN, Request, UNKNOWN_SESSION, WRITE};
+use crate::api::busy::BusyCause;
 use crate::api::cut::take_words;
 use crate::api::request::{Outcome, RequestError};
 use crate::plant::Plant;
@@ -48,16 +49,18 @@ pub(crate) struct SessionClient {
     sequence: u64,
     /// An earlier attempt at the current write may have been applied.
     is_in_doubt: bool,
+    /// The current write has found its session evicted.
+    was_evicted: bool,
 }
 
 impl SessionClient {
     pub(crate) fn new(prefix: &'static [u8], nonce: u64) -> Self {
-        Self { prefix, nonce, session: None, sequence: 0, is_in_doubt: false }
+        Self { prefix, nonce, session: None, sequence: 0, is_in_doubt: false, was_evicted: false }
     }
 
     /// Begins the next write, and abandons the previous one.
     pub(crate) fn begin_write(&mut self) {
-        (self.sequence, self.is_in_doubt) = (self.sequence + 1, false);
+        (self.sequence, self.is_in_doubt, self.was_evicted) = (self.sequence + 1, false, false);
     }
 
     /// Returns the entry to send next for the current write.
@@ -95,7 +98,12 @@ impl SessionClient {
                 if self.is_in_doubt && !Plant::WriteRepeatedInNewSession.is_enabled() {
                     return Next::Finish(Err(SessionError::Evicted));
                 }
-                Next::Continue
+                if !std::mem::replace(&mut self.was_evicted, true) {
+                    return Next::Continue;
+                }
+                // Other sessions fill the table faster than this one can use its record.
+                let retry_after = BusyCause::Requests.retry_after();
+                Next::Retry(SessionError::NotApplied(RequestError::Busy { retry_after }))
             }
             _ => Next::Finish(Err(SessionError::MalformedReply)),
         }

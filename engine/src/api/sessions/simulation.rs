@@ -153,6 +153,20 @@ fn a_session_of_an_earlier_generation_is_unknown() {
 }
 
 #[test]
+fn a_write_whose_session_is_evicted_twice_may_time_out() {
+    let mut client = SessionClient::new(PREFIX, 1);
+    // Each request meets an empty table.
+    let send = |client: &mut SessionClient| {
+        client.receive(Ok(Group::new(BYTES_MAX).apply(&client.request(&[0; 8]))))
+    };
+    for _ in 0..2 {
+        client.begin_write();
+        (0..3).for_each(|_| assert_eq!(send(&mut client), Next::Continue));
+        assert!(matches!(send(&mut client), Next::Retry(SessionError::NotApplied(_))));
+    }
+}
+
+#[test]
 fn format_1_is_stable() {
     let words = |words: &[u64]| crate::api::cut::encode(words.iter().copied());
     let (mut group, mut client) = (Group::new(BYTES_MAX), SessionClient::new(PREFIX, 7));
