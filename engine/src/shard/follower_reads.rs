@@ -32,6 +32,8 @@ struct GroupReads {
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     groups: BTreeMap<GroupId, GroupReads>,
+    /// The group whose reads are served first, because the last slice did not reach it.
+    first: Option<GroupId>,
     /// The memory of the waiting reads.
     bytes: usize,
     /// On the leader: the followers that wait for a read index.
@@ -91,8 +93,15 @@ impl<S: Storage> Shard<S> {
         if matches!(self.slice, Slice::Unlimited) {
             self.slice = self.limits.slice.start();
         }
+        let mut groups = Vec::from_iter(self.follower_reads.groups.keys().copied());
+        let first = self.follower_reads.first.take();
+        let skipped = groups.partition_point(|group| Some(*group) < first);
+        groups.rotate_left(skipped);
         let mut more = false;
-        for group in Vec::from_iter(self.follower_reads.groups.keys().copied()) {
+        for group in groups {
+            if self.slice.is_spent() {
+                self.follower_reads.first.get_or_insert(group);
+            }
             self.request_index_from_leader(group, io);
             more |= self.serve_follower_reads(group, io);
         }

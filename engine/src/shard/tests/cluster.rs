@@ -350,6 +350,20 @@ impl Cluster {
         cluster
     }
 
+    /// Adds a group that node 1 leads.
+    pub(super) fn add_group(&mut self, group: GroupId) {
+        let replicas = Vec::from_iter((1..=3).map(NodeId));
+        for Member { shard, world, .. } in &mut self.members {
+            let (config, log) = (Config::new(shard.node), world.logs.entry(group).or_default());
+            shard.view.note_group(GroupSpec { id: group, replicas: replicas.clone() });
+            let machine = Box::<Journal>::default();
+            shard.create(group, replicas.clone(), config, log.clone(), machine).unwrap();
+        }
+        self.members[0].shard.campaign_where_preferred(|_| true);
+        self.settle();
+        assert!(self.members[0].shard.replica(group).unwrap().leading);
+    }
+
     /// One in which node 1 has been handing leadership over to a node that hears nothing, for so
     /// long that it gives up within 65 ticks.
     pub(super) fn handing_over_in_vain() -> Self {

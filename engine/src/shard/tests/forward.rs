@@ -9,7 +9,7 @@ use crate::api::reply::{Forwarded, Request};
 use crate::api::request::{Op, RequestError};
 use crate::shard::forward::ForwardingError;
 
-fn connected() -> Cluster {
+pub(super) fn connected() -> Cluster {
     let mut cluster = Cluster::led();
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
         connect(&mut cluster, a, b);

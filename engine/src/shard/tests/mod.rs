@@ -3,6 +3,7 @@
 mod backlog;
 mod cluster;
 mod evaluation;
+mod follower_reads;
 mod forward;
 mod health;
 mod leaders;
