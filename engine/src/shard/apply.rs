@@ -219,7 +219,7 @@ impl<S: Storage> Shard<S> {
             let Some(mut replica) = self.replicas.get_mut(group) else { return 0 };
             let mut count = rest.len();
             if self.pipelines.has_held()
-                || self.digests.has_ahead()
+                || self.digests.has_requests()
                 || !replica.reads_asked.is_empty()
             {
                 count = self.serve_reads_before(group, rest, io);
@@ -262,7 +262,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) -> usize {
         let next = entries[0].id;
-        if self.digests.has_ahead() {
+        if self.digests.has_requests() {
             entries = &entries[..self.entries_before_digest(group, entries)];
         }
         for read in self.pipelines.take_held(group, next) {

@@ -1,7 +1,7 @@
 //! Computes a replica's digest when it has applied a given index. Nothing is logged or paused: the
 //! caller names an index that lies ahead on every replica, and polls.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use raft_core::{Entry, GroupId, Index, Storage, Tick};
 
@@ -12,35 +12,46 @@ use crate::api::request::{Outcome, RequestError};
 /// A request is forgotten this long after it was last polled, in election timeouts.
 const EXPIRY_TIMEOUTS: u64 = 10;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// The index is not applied yet.
+    Ahead,
+    /// An on-disk state machine computes the digest.
+    Computing,
+    Done(Option<u64>),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Digests {
-    /// The reply to each request, and when it expires.
-    replies: BTreeMap<(GroupId, Index), (DigestReply, Tick)>,
-    /// The requests whose index is not applied yet.
-    ahead: BTreeSet<(GroupId, Index)>,
+    /// The progress of each request, and when it expires.
+    requests: BTreeMap<(GroupId, Index), (Progress, Tick)>,
+    /// No request expires before this time.
+    next_expiry: Tick,
 }
 
 impl Digests {
     /// Whether some batch of entries may have to end early.
     #[inline]
-    pub(super) fn has_ahead(&self) -> bool {
-        !self.ahead.is_empty()
+    pub(super) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
     }
 
     pub(super) fn finish(&mut self, group: GroupId, index: Index, digest: Option<u64>) {
-        if let Some((reply, _)) = self.replies.get_mut(&(group, index)) {
-            *reply = DigestReply::Done(digest);
+        if let Some((progress, _)) = self.requests.get_mut(&(group, index)) {
+            *progress = Progress::Done(digest);
         }
     }
 
     /// Drops the requests of a replica that stops.
     pub(super) fn forget(&mut self, group: GroupId) {
-        self.retain(|of, _| of != group);
+        self.requests.retain(|(of, _), _| *of != group);
     }
 
-    fn retain(&mut self, keeps: impl Fn(GroupId, Tick) -> bool) {
-        self.replies.retain(|(group, _), (_, until)| keeps(*group, *until));
-        self.ahead.retain(|key| self.replies.contains_key(key));
+    fn expire(&mut self, now: Tick) {
+        if self.next_expiry <= now {
+            self.requests.retain(|_, (_, until)| *until > now);
+            self.next_expiry = self.requests.values().map(|(_, until)| *until).min().unwrap_or(now);
+        }
     }
 }
 
@@ -49,41 +60,40 @@ impl<S: Storage> Shard<S> {
     pub(super) fn poll_digest(&mut self, group: GroupId, index: Index) -> Outcome {
         let replica = self.replicas.get(group).ok_or(RequestError::UnknownGroup(group))?;
         let applied = Some(replica).filter(|it| !it.stopped).ok_or(RequestError::Stopped)?.applied;
-        let (key, now, until) = ((group, index), self.now, self.after_timeouts(EXPIRY_TIMEOUTS));
-        self.digests.retain(|_, until| until > now);
-        if self.digests.ahead.contains(&key) || !self.digests.replies.contains_key(&key) {
-            if applied.index > index {
-                self.digests.ahead.remove(&key);
-                self.digests.replies.remove(&key);
-                return Ok(DigestReply::Passed(applied.index).encode());
+        let (key, until) = ((group, index), self.after_timeouts(EXPIRY_TIMEOUTS));
+        self.digests.expire(self.now);
+        self.digests.requests.entry(key).or_insert((Progress::Ahead, until)).1 = until;
+        self.take_digest(group, applied.index);
+        let reply = match self.digests.requests[&key].0 {
+            Progress::Ahead if applied.index > index => {
+                self.digests.requests.remove(&key);
+                DigestReply::Passed(applied.index)
             }
-            self.digests.replies.insert(key, (DigestReply::Pending, until));
-            self.digests.ahead.insert(key);
-            self.take_digest(group, applied.index);
-        }
-        let entry = self.digests.replies.entry(key).and_modify(|(_, expiry)| *expiry = until);
-        Ok(entry.or_insert((DigestReply::Pending, until)).0.encode())
+            Progress::Ahead | Progress::Computing => DigestReply::Pending,
+            Progress::Done(digest) => DigestReply::Done(digest),
+        };
+        Ok(reply.encode())
     }
 
     /// Takes a digest that is due before `entries`. Returns how many of them precede the next one.
     pub(super) fn entries_before_digest(&mut self, group: GroupId, entries: &[Entry]) -> usize {
-        let (next, now) = (entries[0].id.index, self.now);
+        let next = entries[0].id.index;
         self.take_digest(group, next.prev());
-        self.digests.retain(|_, until| until > now);
-        let ahead = self.digests.ahead.range((group, next)..=(group, Index(u64::MAX))).next();
-        ahead.map_or(entries.len(), |(_, at)| entries.partition_point(|it| it.id.index <= *at))
+        self.digests.expire(self.now);
+        let ahead = self.digests.requests.range((group, next)..=(group, Index(u64::MAX))).next();
+        ahead.map_or(entries.len(), |((_, at), _)| entries.partition_point(|it| it.id.index <= *at))
     }
 
     /// The state is that of `index`. Computes its digest, if that was requested.
     fn take_digest(&mut self, group: GroupId, index: Index) {
-        if !self.digests.ahead.remove(&(group, index)) {
-            return;
-        }
+        let request = self.digests.requests.get_mut(&(group, index));
+        let Some((progress @ Progress::Ahead, _)) = request else { return };
         if self.disk.is_enabled() {
+            *progress = Progress::Computing;
             return self.disk.queue_digest(group, index);
         }
         let replica = self.replicas.get(group);
         let digest = replica.and_then(|it| self.panics.guard(group, || it.machine.digest()));
-        self.digests.finish(group, index, digest);
+        *progress = Progress::Done(digest);
     }
 }
