@@ -6,6 +6,7 @@
 //! A *turn* ([`Shard::turn`]) requests read indexes, then repeatedly polls Raft to send, persist,
 //! apply, handle events and serve reads.
 
+mod addressed;
 mod apply;
 mod backlog;
 pub mod bare;
@@ -420,7 +421,7 @@ impl<S: Storage> Shard<S> {
         self.metrics.requests.add(1);
         self.requests += 1;
         if is_address(request.group) && !matches!(request.op, Op::Admin(_)) {
-            return self.cut_request(request.group, request.op, request.reply_to, io);
+            return self.addressed_request(request.group, request.op, request.reply_to, io);
         }
         self.pipelines.lift_older(request.group, &request.reply_to);
         // Writes stay pending for seconds when a quorum has full disks. Reads must continue, and

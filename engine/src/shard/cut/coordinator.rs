@@ -83,7 +83,7 @@ impl Coordinator {
 }
 
 impl<S: Storage> Shard<S> {
-    pub(super) fn queue_cut(&mut self, options: TakeOptions, caller: ReplyTo) {
+    pub(in crate::shard) fn queue_cut(&mut self, options: TakeOptions, caller: ReplyTo) {
         self.cuts.coordinator.queue.push_back((options, caller));
     }
 
@@ -100,7 +100,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    pub(super) fn pin_everywhere(&mut self, cut: u64, keep: bool) {
+    pub(in crate::shard) fn pin_everywhere(&mut self, cut: u64, keep: bool) {
         self.send_to_all(&self.all_shards(), CutRequest::Pin { cut, keep });
     }
 

@@ -25,7 +25,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Replies with the index of the newest snapshot that is not after `last`.
-    pub(super) fn export_base(
+    pub(in crate::shard) fn export_base(
         &mut self,
         group: GroupId,
         last: Index,
@@ -48,7 +48,7 @@ impl<S: Storage> Shard<S> {
 
     /// Replies with the index of the last entry that it covers, then with the term, index, length
     /// and bytes of each command.
-    pub(super) fn export_log(
+    pub(in crate::shard) fn export_log(
         &mut self,
         group: GroupId,
         first: Index,

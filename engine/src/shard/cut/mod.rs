@@ -9,17 +9,15 @@ mod export;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_core::{GroupId, Index, LogId, NodeId, Role, Storage, Tick};
+use raft_core::{GroupId, Index, LogId, Role, Storage, Tick};
 
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
-use super::forward::Requester;
 use super::replica::Replica;
 use super::{Effects, Shard};
-use crate::api::admin_wire::AdminRequest;
-use crate::api::cut::{CutRequest, LeaderReport, ReplicaReport, decode_follower_read};
+use crate::api::cut::{LeaderReport, ReplicaReport};
 use crate::api::reply::ReplyTo;
-use crate::api::request::{Op, RequestError};
+use crate::api::request::RequestError;
 
 /// A pin ends this long after its last renewal, in election timeouts.
 const PIN_TIMEOUTS: u64 = 60;
@@ -88,62 +86,7 @@ impl Replica {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Handles a request to a shard address.
-    pub(super) fn cut_request(
-        &mut self,
-        address: GroupId,
-        op: Op,
-        to: ReplyTo,
-        io: &mut impl Effects,
-    ) {
-        let (Op::Read(bytes) | Op::Write(bytes)) = op else {
-            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
-        };
-        if let Some(request) = AdminRequest::decode(&bytes) {
-            return self.admin_request(address, request, to, io);
-        }
-        if let Some((group, query)) = decode_follower_read(&bytes) {
-            return self.queue_follower_read(group, query, to, io);
-        }
-        let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
-        let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
-            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
-        };
-        if node != self.node && node != NodeId(0) {
-            if self.failed {
-                return self.reply(to, Err(RequestError::Stopped), io);
-            }
-            // A node that is computing a digest may reply late.
-            let may_be_slow = matches!(request, CutRequest::Digest { .. });
-            let if_lost = if may_be_slow { RequestError::LOST } else { RequestError::Stopped };
-            return self.relay(node, address, bytes, Requester::Caller(to), if_lost, io);
-        }
-        let outcome = match request {
-            CutRequest::Take(options) => return self.queue_cut(options, to),
-            CutRequest::Pause { cut, ticks } => return self.pause(cut, ticks, to, io),
-            CutRequest::Part { group, snapshot, offset } => {
-                return self.read_snapshot(group, snapshot, offset, to, io);
-            }
-            CutRequest::ReadIndex { group } => return self.serve_read_index(group, to, io),
-            CutRequest::Digest { group, index } => self.poll_digest(group, index),
-            CutRequest::PinAll { cut, keep } => {
-                self.pin_everywhere(cut, keep);
-                Ok(Bytes::new())
-            }
-            CutRequest::Pin { cut, keep } => {
-                self.renew_pin(cut, keep);
-                Ok(Bytes::new())
-            }
-            CutRequest::Health => Ok(self.health().encode()),
-            CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
-            CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
-            CutRequest::Base { group, last } => self.export_base(group, last, io),
-            CutRequest::Entries { group, first, last } => self.export_log(group, first, last, io),
-        };
-        self.reply(to, outcome, io);
-    }
-
-    fn pause(&mut self, cut: u64, ticks: u64, to: ReplyTo, io: &mut impl Effects) {
+    pub(super) fn pause(&mut self, cut: u64, ticks: u64, to: ReplyTo, io: &mut impl Effects) {
         self.end_pause(cut, io);
         // Parked writes must not time out.
         let until = Tick(self.now.0 + ticks.min(self.limits.leaderless_wait_ticks / 2).max(2));
@@ -162,7 +105,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Ends a pause. Returns the report if the pause has lasted since it was acknowledged.
-    fn resume(&mut self, cut: u64, io: &mut impl Effects) -> Option<Bytes> {
+    pub(super) fn resume(&mut self, cut: u64, io: &mut impl Effects) -> Option<Bytes> {
         let pause = self.cuts.pauses.get(&cut).filter(|pause| pause.waiter.is_none());
         // A group that was stalled may have applied entries since, and acknowledged them.
         let report = pause.map(|pause| {
@@ -187,7 +130,7 @@ impl<S: Storage> Shard<S> {
 
     /// Reports the running replicas. One counts as the leader if it leads in the term of its
     /// `position`.
-    fn report_replicas(&self, position: impl Fn(&Replica) -> Option<LogId>) -> Bytes {
+    pub(super) fn report_replicas(&self, position: impl Fn(&Replica) -> Option<LogId>) -> Bytes {
         ReplicaReport::encode_all(self.replicas().filter(|r| !r.stopped).filter_map(|replica| {
             let core = self.raft.replica(replica.id)?;
             let leads = |at: &LogId| core.role() == Role::Leader && core.term() == at.term;
@@ -201,7 +144,7 @@ impl<S: Storage> Shard<S> {
         }))
     }
 
-    fn renew_pin(&mut self, cut: u64, keep: bool) {
+    pub(super) fn renew_pin(&mut self, cut: u64, keep: bool) {
         let until = if keep { self.after_timeouts(PIN_TIMEOUTS) } else { self.now };
         self.cuts.pins.entry(cut).and_modify(|pin| *pin = until);
     }
