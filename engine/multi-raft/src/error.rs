@@ -68,12 +68,12 @@ pub enum TransferError {
     Refused(raft_core::TransferError),
 }
 
-/// Why an input does not reach a replica. State unchanged.
+/// Why an input did not reach a replica. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Untouched {
-    /// There is none.
+    /// The group has no local replica.
     Unknown,
-    /// The host has stopped it.
+    /// The host has stopped the replica.
     Stopped,
 }
 

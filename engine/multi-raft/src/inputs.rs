@@ -1,4 +1,4 @@
-//! What goes into one group: each input finds its replica and brings it to the present.
+//! Per-group inputs. Each looks up the replica and updates its clock first.
 
 use raft_core::{
     Applied, Bytes, ConfChange, GroupId, Index, LogId, Message, NodeId, RaftCore, ReadId,
@@ -108,7 +108,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn campaign_at(&mut self, group: GroupId, at: Tick) -> Result<(), UnknownGroup> {
-        // Deadlines lie ahead: nothing would fire one that time has reached already.
+        // Deadlines must be in the future: one at the current tick would not fire.
         let at = at.max(Tick(self.now().0 + 1));
         self.tell(group, |core| core.handle_campaign_at(at))
     }
@@ -168,7 +168,7 @@ impl<S: Storage> MultiRaft<S> {
         self.tell(group, |core| core.handle_unreachable(to))
     }
 
-    /// Gives a group an input that a replica never refuses; one that has stopped ignores it.
+    /// Passes an infallible input to a group. A stopped replica ignores it.
     #[inline]
     pub(crate) fn tell(
         &mut self,

@@ -17,12 +17,12 @@ impl<S: Storage> MultiRaft<S> {
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn destroy(&mut self, group: GroupId, gone: bool) -> Result<Tombstone, UnknownGroup> {
         let slot = self.router.remove(group).ok_or(UnknownGroup)?;
-        // It has no part any more in the heartbeats of whole nodes or among the elections.
+        // Marking it stopped removes it from the heartbeat sets and the election count.
         let stopped = std::mem::replace(&mut self.slots[slot as usize].stopped, true);
         self.settle(slot);
         let core = self.slots[slot as usize].core.take();
         let term = core.as_ref().map_or(Term(0), RaftCore::term);
-        // One that was stopped may have promised more than it has.
+        // A stopped replica may have acknowledged more entries than it has.
         let known = core.filter(|_| !stopped);
         let last = known.map_or(LogId::end_of(term), |core| core.promised());
         self.cancel_timer(slot);

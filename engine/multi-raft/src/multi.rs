@@ -17,33 +17,33 @@ use crate::router::Router;
 use crate::timers::{NEVER, Timers};
 use crate::tombstones::Tombstones;
 
-/// Elections that are put off come back at so many per tick.
+/// The number of deferred elections that are rescheduled for the same tick.
 const ELECTIONS_SPREAD: u64 = 64;
 /// With more expired timers per tick, so many groups are awake that their commit notices would be
 /// half of all messages.
 const CROWDED_TIMERS: u64 = 16;
-/// The list of groups grows by one part in so many.
+/// The slot vector grows by its length divided by this, and by at least this many slots.
 const SLOTS_SPARE: usize = 16;
 /// The capacity that a list of slots to visit keeps after a poll.
 const VISITS_KEPT: usize = 1024;
 
-/// One replica and its name.
+/// A replica and the shard's bookkeeping for it.
 // The fields before the core are adjacent to its most used ones.
 #[repr(C)]
 pub(crate) struct Slot<S: Storage> {
     pub(crate) group: GroupId,
     /// The deadline in the timer wheel, or any later tick.
     scheduled: Tick,
-    /// Its part in the heartbeats of whole nodes.
+    /// The group's role in the heartbeat sets.
     pub(crate) cover: Cover,
     pub(crate) tenant: Tenant,
-    /// By the host; a replica that stopped by itself knows.
+    /// Stopped by the host. A replica that stopped itself tracks that internally.
     pub(crate) stopped: bool,
-    /// Counted among the elections under way.
+    /// Counted in [`MultiRaft::electing`].
     electing: bool,
     /// Listed for the next poll.
     is_dirty: bool,
-    /// None once it was destroyed, until the slot has its next tenant.
+    /// `None` from the replica's destruction until the slot is reused.
     pub(crate) core: Option<RaftCore<S>>,
 }
 
@@ -55,23 +55,23 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) node: NodeId,
     pub(crate) now: Tick,
     pub(crate) slots: Vec<Slot<S>>,
-    /// Slots without a tenant.
+    /// Slots without a replica.
     pub(crate) vacant: Vec<u32>,
     pub(crate) router: Router,
     pub(crate) tombstones: Tombstones,
     /// The slots that the next poll must visit, each once.
     dirty: Vec<(GroupId, u32)>,
     pub(crate) timers: Timers,
-    /// The heartbeats of whole nodes, if groups share any.
+    /// `None` unless coalesced heartbeats are enabled.
     pub(crate) covers: Option<Box<Covers>>,
     pub(crate) busy: BusyNodes,
     receipts: Receipts,
-    /// Elections under way.
+    /// The number of elections in flight.
     electing: u64,
     /// Many groups were awake at the last tick.
     pub(crate) is_crowded: bool,
     pub(crate) prefetcher: Prefetcher,
-    /// The settings of the groups, each once: nearly all groups have the same.
+    /// The distinct group configs. Nearly all groups share one.
     configs: Vec<Arc<Config>>,
     pub(crate) confs: SharedConfs,
     /// An empty list, which a poll exchanges with `dirty`.
@@ -138,7 +138,7 @@ impl<S: Storage> MultiRaft<S> {
         Ok(())
     }
 
-    /// Gives a replica a slot, which may have had others before.
+    /// Stores a replica in a vacant or new slot.
     fn settle_in(&mut self, group: GroupId, core: RaftCore<S>) -> u32 {
         if let Some(slot) = self.vacant.pop() {
             let place = &mut self.slots[slot as usize];
@@ -152,7 +152,8 @@ impl<S: Storage> MultiRaft<S> {
         }
         let slot = self.slots.len() as u32;
         if self.slots.len() == self.slots.capacity() {
-            // Cores are large: room for twice as many would cost more than to move them more often.
+            // Replicas are large: doubling the capacity would cost more than moving them more
+            // often.
             self.slots.reserve_exact((self.slots.len() / SLOTS_SPARE).max(SLOTS_SPARE));
         }
         let (core, cover) = (Some(core), Cover::None);
@@ -171,7 +172,7 @@ impl<S: Storage> MultiRaft<S> {
         slot
     }
 
-    /// The one copy of these settings.
+    /// Returns the shared copy of `config`, adding it if it is new.
     fn shared(&mut self, config: Config) -> Arc<Config> {
         if let Some(known) = self.configs.iter().find(|c| ***c == config) {
             return Arc::clone(known);
@@ -192,8 +193,8 @@ impl<S: Storage> MultiRaft<S> {
         self.now = self.now.max(now);
         self.busy.expire(self.now);
         let most = self.covers.as_ref().map_or(u64::MAX, |c| c.elections(self.electing));
-        // Of groups that can elect somebody, as far as connections tell, and of the others: very
-        // many that cannot keep nobody from it.
+        // Groups with and without a connected quorum are counted separately, so that those without
+        // one cannot starve the others.
         let mut elections = [0, 0];
         while let Some(slot) = self.timers.pop_expired(self.now) {
             self.prefetch_next_expired();
@@ -201,8 +202,8 @@ impl<S: Storage> MultiRaft<S> {
             let Slot { group, core: Some(core), .. } = &mut self.slots[slot as usize] else {
                 continue;
             };
-            // Who asks once more is counted among those under way, and takes nobody's turn: groups
-            // without a quorum would, for ever.
+            // A retry already counts as in flight and uses no budget. Otherwise groups without a
+            // quorum would use it up forever.
             if core.election_due(self.now) && !core.is_electing() {
                 let vain = self
                     .covers
@@ -211,7 +212,7 @@ impl<S: Storage> MultiRaft<S> {
                 let begun = &mut elections[usize::from(vain)];
                 *begun += 1;
                 if *begun > most {
-                    // Those that must wait do not all come back with the next tick.
+                    // Spread the deferred elections over the following ticks.
                     let at = Tick(self.now.0 + 1 + (*begun - most) / ELECTIONS_SPREAD);
                     core.defer_election(at);
                     self.timers.schedule(slot, Some(at));
@@ -355,7 +356,7 @@ impl<S: Storage> MultiRaft<S> {
         self.touched
     }
 
-    /// Gives a group's replica an input.
+    /// Passes an input to a group's replica.
     #[inline(always)]
     pub(crate) fn touch<R>(
         &mut self,
@@ -366,8 +367,7 @@ impl<S: Storage> MultiRaft<S> {
         self.touch_slot(slot, input).ok_or(Untouched::Stopped)
     }
 
-    /// Gives a replica an input, once its clock is brought to the present. `None` if the host has
-    /// stopped it.
+    /// Updates a replica's clock and passes it an input. Returns `None` if the host has stopped it.
     #[inline(always)]
     pub(crate) fn touch_slot<R>(
         &mut self,
@@ -377,7 +377,8 @@ impl<S: Storage> MultiRaft<S> {
         self.touch_or_nudge(slot, false, input)
     }
 
-    /// [`MultiRaft::touch_slot`]; with `nudge` a leader that slept lets everybody hear of it.
+    /// Like [`MultiRaft::touch_slot`]. With `nudge`, a quiesced leader sends heartbeats
+    /// immediately.
     #[inline(always)]
     pub(crate) fn touch_or_nudge<R>(
         &mut self,
@@ -431,7 +432,7 @@ impl<S: Storage> MultiRaft<S> {
         Some(result)
     }
 
-    /// Records what a group waits for and whether it has output.
+    /// Updates a slot's heartbeat role, election count, timer and dirty flag from its replica.
     #[inline(never)]
     pub(crate) fn settle(&mut self, slot: u32) {
         if self.slots[slot as usize].cover != Cover::None {

@@ -1,10 +1,10 @@
-//! Messages gathered by destination: one batch per node and poll.
+//! Batching of outgoing messages: one batch per node and poll.
 
 use raft_core::{GroupId, Message, NodeId};
 
 use crate::ready::PeerBatch;
 
-/// How many emptied lists are kept: as many as a cluster plausibly has nodes.
+/// The maximum number of empty message lists kept for reuse: a plausible cluster size.
 const SPARE_MAX: usize = 64;
 
 /// Returns the batch of a node. Adds it if there is none.

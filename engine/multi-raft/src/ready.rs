@@ -1,4 +1,4 @@
-//! What all groups of a shard want done: the one output shape.
+//! The merged output of all groups of a shard.
 
 use raft_core::{
     Entries, Event, GroupId, HardState, Message, NodeId, NodeMessage, ReadId, ReadOutcome,

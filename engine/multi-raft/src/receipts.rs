@@ -19,11 +19,11 @@ impl Receipt {
     }
 }
 
-/// The groups' own receipts in one batch, each with its slot and that slot's tenant: a receipt of
-/// a replica that is gone must not reach the one that has its slot now.
+/// The per-group receipts of one batch, each with its slot and the slot's version: the receipt of a
+/// destroyed replica must not reach the next replica in its slot.
 type Batch = Vec<(u32, Tenant, raft_core::Receipt)>;
 
-/// Which of the replicas that had a slot one after the other.
+/// Incremented each time a slot is reused.
 pub(crate) type Tenant = u32;
 
 /// Batches in flight, oldest first, and memory for the next ones.
@@ -36,12 +36,12 @@ pub(crate) struct Receipts {
 }
 
 impl Receipts {
-    /// Adds a group's receipt to the batch being gathered.
+    /// Adds a group's receipt to the open batch.
     pub(crate) fn add(&mut self, slot: u32, tenant: Tenant, receipt: raft_core::Receipt) {
         self.open.push((slot, tenant, receipt));
     }
 
-    /// Closes the batch being gathered, if there is anything in it.
+    /// Closes the open batch and returns its receipt, unless it is empty.
     pub(crate) fn issue(&mut self) -> Option<Receipt> {
         if self.open.is_empty() {
             return None;
@@ -52,13 +52,13 @@ impl Receipts {
         Some(Receipt(self.issued))
     }
 
-    /// The oldest batch that `receipt` vouches for.
+    /// Removes and returns the oldest batch, if `receipt` covers it.
     pub(crate) fn next_durable(&mut self, receipt: &Receipt) -> Option<Batch> {
         let oldest = self.issued.0 - self.in_flight.len() as u64 + 1;
         if oldest <= receipt.seq().0 { self.in_flight.pop_front() } else { None }
     }
 
-    /// Keeps the memory of a batch.
+    /// Keeps a batch's allocation for reuse.
     pub(crate) fn recycle(&mut self, mut batch: Batch) {
         batch.clear();
         self.spare.push(batch);

@@ -1,12 +1,12 @@
-//! Which slot holds which group.
+//! The map from group ID to slot.
 
 use raft_core::GroupId;
 
-/// A slot of the slab, or none.
+/// The slot number that marks an empty bucket.
 const FREE: u32 = u32::MAX;
 
-/// `GroupId -> slot`: an open-addressed table with a fixed hash. It is asked with every message,
-/// and never walked: what has to be in order is read from the sorted list beside it.
+/// Maps a `GroupId` to its slot with an open-addressing table and a fixed hash. Every message needs
+/// a lookup. Iteration uses a separate sorted list, never the table.
 #[derive(Clone, Debug, Default)]
 pub struct Router {
     table: Vec<(GroupId, u32)>,
@@ -14,13 +14,13 @@ pub struct Router {
 }
 
 impl Router {
-    /// An empty router.
+    /// Creates an empty router.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The slot of a group.
+    /// Returns the slot of `group`, if any.
     #[must_use]
     #[inline]
     pub fn slot(&self, group: GroupId) -> Option<u32> {
@@ -35,7 +35,8 @@ impl Router {
         }
     }
 
-    /// Notes the slot of a group. Returns whether the group is new; a known one keeps its slot.
+    /// Sets the slot of `group` and returns whether the group is new. An existing group keeps its
+    /// slot.
     pub fn insert(&mut self, group: GroupId, slot: u32) -> bool {
         assert!(slot != FREE, "the highest slot number is reserved");
         if (self.sorted.len() + 1) * 4 > self.table.len() * 3 {
@@ -51,14 +52,14 @@ impl Router {
         true
     }
 
-    /// Forgets a group. Returns its slot, if it had one.
+    /// Removes `group` and returns its slot, if it had one.
     pub fn remove(&mut self, group: GroupId) -> Option<u32> {
         let slot = self.slot(group)?;
         let mask = self.table.len() - 1;
         let mut hole = self.place(group);
         self.table[hole].1 = FREE;
-        // Whoever was displaced past the hole moves into it, so that searches need not go on over
-        // holes.
+        // Backward-shift deletion: entries displaced past the hole move into it, so that lookups
+        // can stop at the first empty bucket.
         let mut next = (hole + 1) & mask;
         while self.table[next].1 != FREE {
             let home = Self::home(self.table[next].0, mask);
@@ -74,25 +75,25 @@ impl Router {
         Some(slot)
     }
 
-    /// The groups, in ascending order.
+    /// Returns the groups in ascending order.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = GroupId> + '_ {
         self.sorted.iter().copied()
     }
 
-    /// How many groups there are.
+    /// Returns the number of groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.sorted.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no groups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sorted.is_empty()
     }
 
-    /// Where the group is, or where it would be put. The table is never more than three quarters
-    /// full.
+    /// Returns the bucket that holds `group`, or the one to insert it in. The table is at most
+    /// three quarters full.
     fn place(&self, group: GroupId) -> usize {
         let mask = self.table.len() - 1;
         let mut place = Self::home(group, mask);
@@ -102,7 +103,7 @@ impl Router {
         place
     }
 
-    /// Where a search for the group begins.
+    /// The first bucket to probe for `group`.
     fn home(group: GroupId, mask: usize) -> usize {
         (group.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize & mask
     }

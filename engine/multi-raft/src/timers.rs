@@ -1,30 +1,30 @@
-//! When which group waits for the clock: a hierarchical wheel.
+//! A hierarchical timer wheel for the deadlines of the groups.
 
 use raft_core::Tick;
 
 pub(crate) const NEVER: Tick = Tick(u64::MAX);
 /// No slot.
 const NONE: u32 = u32::MAX;
-/// Places of a level.
+/// Buckets per level.
 const PLACES: usize = 64;
-/// Bits of a tick that one level looks at.
+/// The bits of a tick that one level covers.
 const BITS: u32 = PLACES.trailing_zeros();
-/// Levels enough for any tick.
+/// Enough levels for any tick.
 const LEVELS: usize = u64::BITS.div_ceil(BITS) as usize;
-/// The list of slots whose deadline has come, after all the places.
+/// The index of the list of expired slots, which follows the buckets.
 const DUE: usize = LEVELS * PLACES;
 
-/// A slot's place in one of the lists.
+/// A slot's node in a doubly linked list.
 #[derive(Clone, Copy, Debug)]
 struct Node {
-    /// Never while the slot is in no list.
+    /// `NEVER` while the slot is in no list.
     deadline: Tick,
     list: u32,
     prev: u32,
     next: u32,
 }
 
-/// A list of slots, in the order in which they came.
+/// A list of slots in insertion order.
 #[derive(Clone, Copy, Debug)]
 struct List {
     first: u32,
@@ -33,17 +33,17 @@ struct List {
 
 /// The deadlines of all slots.
 ///
-/// A deadline that moves later, as a follower's does with every message, costs nothing: the slot is
-/// looked at when its old deadline comes, and put back. A deadline lies on the level of the highest
-/// digit (of 64) in which it differs from the time, so every slot moves down at most once a level,
-/// and time costs what expires, whatever else waits.
+/// Postponing a deadline, as a follower does with every message, costs nothing: the slot expires at
+/// its old deadline and is rescheduled then. A deadline is stored on the level of the highest
+/// base-64 digit in which it differs from the current time. A slot therefore cascades at most once
+/// per level, and the cost of advancing depends only on the timers that expire.
 #[derive(Clone, Debug)]
 pub(crate) struct Timers {
     nodes: Vec<Node>,
     lists: Vec<List>,
-    /// Which places of a level are taken.
+    /// A bitmap of the non-empty buckets of each level.
     taken: [u64; LEVELS],
-    /// Everything before, and this tick itself, has been looked at.
+    /// The wheel has advanced up to and including this tick.
     time: u64,
 }
 
@@ -55,7 +55,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// One more slot exists.
+    /// Adds a slot.
     pub(crate) fn grow(&mut self) {
         if self.nodes.len() == self.nodes.capacity() {
             self.nodes.reserve_exact(self.nodes.len() / 8 + 8);
@@ -63,7 +63,7 @@ impl Timers {
         self.nodes.push(Node { deadline: NEVER, list: 0, prev: NONE, next: NONE });
     }
 
-    /// The slot must be looked at no later than `deadline`.
+    /// Makes the slot expire no later than `deadline`. An earlier deadline is kept.
     pub(crate) fn schedule(&mut self, slot: u32, deadline: Option<Tick>) {
         if let Some(deadline) = deadline.filter(|d| *d < self.nodes[slot as usize].deadline) {
             self.cancel(slot);
@@ -71,7 +71,7 @@ impl Timers {
         }
     }
 
-    /// The slot need not be looked at.
+    /// Removes the slot's deadline, if any.
     pub(crate) fn cancel(&mut self, slot: u32) {
         let Node { deadline, list, prev, next } = self.nodes[slot as usize];
         if deadline == NEVER {
@@ -92,7 +92,7 @@ impl Timers {
         }
     }
 
-    /// A slot whose deadline has passed; it is no longer scheduled.
+    /// Removes and returns a slot whose deadline is at or before `now`.
     pub(crate) fn pop_expired(&mut self, now: Tick) -> Option<u32> {
         loop {
             let slot = self.lists[DUE].first;
@@ -118,7 +118,7 @@ impl Timers {
         Some(self.lists[DUE].first).filter(|slot| *slot != NONE)
     }
 
-    /// No slot has to be looked at before this tick.
+    /// Returns a lower bound on the earliest deadline.
     pub(crate) fn next(&self) -> Option<Tick> {
         if self.lists[DUE].first != NONE {
             return Some(Tick(self.time));
@@ -140,7 +140,7 @@ impl Timers {
         }
     }
 
-    /// Where a deadline belongs, as seen from now.
+    /// Returns the list for `deadline`, relative to the current time.
     fn place(&self, deadline: u64) -> usize {
         if deadline <= self.time {
             return DUE;
@@ -149,8 +149,8 @@ impl Timers {
         level as usize * PLACES + (deadline >> (level * BITS)) as usize % PLACES
     }
 
-    /// The place that comes first, and when the first of its deadlines may be. What is on a lower
-    /// level comes before everything on a higher one.
+    /// Returns the earliest non-empty bucket and a lower bound on its deadlines. All deadlines on a
+    /// lower level precede those on a higher one.
     fn next_place(&self) -> Option<(usize, u64)> {
         let level = self.taken.iter().position(|taken| *taken != 0)?;
         let place = self.taken[level].trailing_zeros();
@@ -161,7 +161,7 @@ impl Timers {
         Some((level * PLACES + place as usize, digits << shift))
     }
 
-    /// Puts what is in a place whose time has come one or more levels further down.
+    /// Moves the slots of a due bucket to lower levels, or to the expired list.
     fn empty(&mut self, place: usize) {
         while self.lists[place].first != NONE {
             let slot = self.lists[place].first;
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!((timers.next(), timers.pop_expired(Tick(u64::MAX))), (None, None));
     }
 
-    /// The wheel against a sorted map: whatever expires, expires in time, and nothing early.
+    /// Compares the wheel with a sorted map: every timer expires on time, and none early.
     #[test]
     fn nothing_is_early_and_nothing_is_late() {
         let mut random = 7_u64;

@@ -58,7 +58,7 @@ impl Tombstones {
         self.0.values().copied()
     }
 
-    /// Whether a replica that starts from this storage may be made.
+    /// Checks that the tombstones allow a replica of `group` to start from `storage`.
     pub(crate) fn allow(&self, group: GroupId, storage: &impl Storage) -> Result<(), CreateError> {
         let Some(tombstone) = self.of(group).filter(|t| t.group >= group) else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Heartbeats of whole nodes: many groups, seeded faults, and what must hold all the same.
+//! Safety and liveness of coalesced heartbeats, with many groups and seeded faults.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod common;
@@ -16,7 +16,7 @@ use raft_core::{
 
 const TIMEOUT: u64 = 10;
 
-/// What is on its way.
+/// A packet in flight.
 #[derive(Clone)]
 enum Parcel {
     Messages(PeerBatchCopy),
@@ -35,7 +35,7 @@ struct Run {
     groups: u64,
     nodes: Vec<Node>,
     network: Vec<(NodeId, Parcel)>,
-    /// Nodes that neither turn nor hear, and for how many steps.
+    /// The remaining ticks for which each node is paused. A paused node neither polls nor receives.
     paused: Vec<u32>,
     committed: BTreeMap<GroupId, Vec<LogId>>,
     leaders: BTreeMap<(GroupId, Term), NodeId>,
@@ -43,7 +43,7 @@ struct Run {
     reads_ready: u64,
     names: u64,
     messages: usize,
-    /// Whether messages are lost, doubled and overtake each other.
+    /// Whether faults are injected: message loss, duplication and reordering, crashes and pauses.
     faulty: bool,
     trace: DefaultHasher,
 }
@@ -83,7 +83,7 @@ impl Run {
         ((u128::from(drawn) * bound as u128) >> 64) as usize
     }
 
-    /// A node and all others learn that they can talk.
+    /// Reports the connections between node `n` and all others as up.
     fn connect(&mut self, n: usize) {
         for other in 0..self.nodes.len() {
             if other != n {
@@ -125,7 +125,7 @@ impl Run {
         }
     }
 
-    /// Time passes everywhere alike; who is paused notices when it wakes.
+    /// Advances all clocks by one tick. A paused node catches up when it resumes.
     fn tick(&mut self) {
         for n in 0..self.nodes.len() {
             self.nodes[n].owed += 1;
@@ -168,7 +168,7 @@ impl Run {
         } else {
             self.network.remove(at)
         };
-        // What comes to a node that stands still waits for it.
+        // Packets for a paused node stay queued.
         let to = match &parcel {
             Parcel::Messages(batch) => batch.to,
             Parcel::Node(to, _) => *to,
@@ -239,7 +239,7 @@ impl Run {
         any
     }
 
-    /// Everything that follows from what has happened, without time.
+    /// Polls, syncs and delivers until idle, without advancing the clocks.
     fn work(&mut self, without: Option<usize>) {
         let on = |n: usize| Some(n) != without;
         loop {
@@ -263,8 +263,7 @@ impl Run {
         }
     }
 
-    /// Time passes without faults until something holds, or for so many ticks. Returns how long
-    /// that took.
+    /// Runs without faults until `done` holds, for at most `ticks` ticks. Returns the ticks taken.
     fn calm(
         &mut self,
         ticks: u64,
@@ -292,7 +291,7 @@ impl Run {
             && all.iter().all(|s| s.applied == s.last.index && s.last == all[0].last)
     }
 
-    /// Whether every replica sleeps or hangs, but for those of a node that is away.
+    /// Whether all replicas are quiesced, except those on node `without`.
     fn is_quiet(&self, without: Option<usize>) -> bool {
         let on = self.nodes.iter().enumerate().filter(|(n, _)| Some(*n) != without);
         let quiet: usize = on.map(|(_, n)| n.multi.quiet_groups()).map(|(h, s)| h + s).sum();
@@ -304,8 +303,8 @@ impl Run {
         self.nodes.iter().map(|n| n.multi.touches()).sum()
     }
 
-    /// Everybody sleeps, and sleeping costs nothing. What was lost before may be found out late,
-    /// and wake somebody once more.
+    /// Waits until all replicas are quiesced and none is touched any more. An earlier message loss
+    /// may be detected late and unquiesce a group again, hence the retries.
     fn rest(&mut self, without: Option<usize>) {
         for _ in 0..4 {
             let took = self.calm(30 * TIMEOUT, without, |run| run.is_quiet(without));
@@ -319,7 +318,7 @@ impl Run {
         panic!("somebody is touched again and again");
     }
 
-    /// The faults stop: every group gets a leader, all replicas become equal, and sleep.
+    /// Stops the faults and checks that every group elects a leader, converges and quiesces.
     fn recover(&mut self) {
         let groups = self.groups;
         let all_settled = |run: &Self| (1..=groups).all(|g| run.is_settled(GroupId(g)));
@@ -360,8 +359,8 @@ fn a_seed_gives_one_history() {
     assert_ne!(run(7), run(8));
 }
 
-/// The death of a node wakes the groups it led, spread over an election timeout; they are led again
-/// and sleep without it, and with it when it is back.
+/// When a node fails, the groups that it led hold elections, spread over an election timeout. They
+/// quiesce without the node, and again with it once it has restarted.
 #[test]
 fn groups_of_a_dead_node_are_led_again() {
     const GROUPS: u64 = 300;
@@ -441,7 +440,7 @@ fn a_write_takes_four_messages_while_many_groups_are_active() {
     }
 }
 
-/// When every group needs an election they do not all begin at once, and all have their turn.
+/// When every group needs an election, the elections are staggered and all of them complete.
 #[test]
 fn elections_come_one_after_the_other() {
     const GROUPS: u64 = 2000;

@@ -1,5 +1,5 @@
-//! Heartbeats of whole nodes where something ends or begins: a snapshot that is lost, a group that
-//! cannot be led, the first beat.
+//! Edge cases of coalesced heartbeats: lost snapshots, groups without a quorum, the first heartbeat
+//! and busy nodes.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod common;
@@ -16,12 +16,12 @@ const G: GroupId = GroupId(1);
 const VOTERS: [u64; 3] = [1, 2, 3];
 const TIMEOUT: u64 = 10;
 
-/// Three nodes that share heartbeats, with one group.
+/// Three nodes with coalesced heartbeats and one group.
 fn nodes(config: &Config) -> Vec<Node> {
     nodes_of(config, &VOTERS)
 }
 
-/// The same, with the group of these voters.
+/// Like `nodes`, with these voters in the group.
 fn nodes_of(config: &Config, voters: &[u64]) -> Vec<Node> {
     let store = || BTreeMap::from([(G, Store::new(voters))]);
     let mut nodes: Vec<_> =
@@ -33,7 +33,7 @@ fn nodes_of(config: &Config, voters: &[u64]) -> Vec<Node> {
     nodes
 }
 
-/// These nodes talk until they have nothing more to say; what is for others is lost.
+/// Exchanges messages among the nodes `on` until idle. Messages to other nodes are dropped.
 fn exchange(nodes: &mut [Node], on: &[usize]) {
     loop {
         let (mut messages, mut said) = (Vec::new(), Vec::new());
@@ -65,8 +65,8 @@ fn pass(nodes: &mut [Node], on: &[usize], ticks: u64) {
     }
 }
 
-/// A snapshot is lost together with the node it was for, and nobody says so. The leader sleeps
-/// without that node meanwhile; when the node is back it gets another one.
+/// A node fails during a snapshot transfer, and the loss is not reported. The leader quiesces
+/// without the node, and sends another snapshot when it returns.
 #[test]
 fn a_leader_that_slept_does_not_wait_for_a_lost_snapshot() {
     let config = Config { snapshot_timeout_ticks: 4 * TIMEOUT, ..config() };
@@ -96,8 +96,8 @@ fn a_leader_that_slept_does_not_wait_for_a_lost_snapshot() {
     assert!(nodes[0].replica(1).sleeps());
 }
 
-/// A learner has nothing to say until it is asked. Its connection stood all the time, its replica
-/// was not there: the leader sleeps without it, and finds it when it is.
+/// A learner sends nothing unprompted. Its node stays connected but is silent at first: the leader
+/// quiesces without it, and finds it once it responds.
 #[test]
 fn a_leader_that_sleeps_finds_a_learner_that_was_silent() {
     let mut nodes = nodes_of(&config(), &[1, 2]);
@@ -114,7 +114,7 @@ fn a_leader_that_sleeps_finds_a_learner_that_was_silent() {
     assert!(nodes[0].replica(1).sleeps() && nodes[2].replica(1).hangs());
 }
 
-/// The leader's node started while another one was down: nothing was ever heard of that.
+/// The leader's node started while another node was down, and has never had contact with it.
 #[test]
 fn a_leader_sleeps_without_a_node_that_was_never_there() {
     let mut nodes = nodes(&config());
@@ -131,7 +131,7 @@ fn a_leader_sleeps_without_a_node_that_was_never_there() {
     assert!(nodes[0].replica(1).sleeps() && nodes[2].replica(1).hangs());
 }
 
-/// Its only follower starts anew, sooner than it could be missed.
+/// The only follower restarts before it can time out.
 #[test]
 fn a_leader_that_sleeps_leads_on_when_a_follower_restarts() {
     let mut nodes = nodes_of(&config(), &[1, 2]);
@@ -149,8 +149,7 @@ fn a_leader_that_sleeps_leads_on_when_a_follower_restarts() {
     assert!(nodes[0].replica(1).sleeps() && nodes[1].replica(1).hangs());
 }
 
-/// A learner of a node that knows no beats: only heartbeats of the group find out that it is
-/// there.
+/// A learner on a node without coalesced heartbeats can only be found by per-group heartbeats.
 #[test]
 fn a_learner_that_knows_no_beats_is_found_as_well() {
     for is_up in [true, false] {
@@ -175,7 +174,7 @@ fn a_learner_that_knows_no_beats_is_found_as_well() {
     }
 }
 
-/// Groups that have lost their quorum ask again and again. They do not keep another group from its
+/// Groups without a quorum retry their elections forever. They must not block another group's
 /// election.
 #[test]
 fn groups_that_cannot_be_led_do_not_hold_up_one_that_can() {
@@ -203,7 +202,8 @@ fn groups_that_cannot_be_led_do_not_hold_up_one_that_can() {
     assert!(electing(&node, G), "its leader is silent, and it asks");
 }
 
-/// The same when all of them begin at once, as after a start: the one that can has its own turn.
+/// The same when all groups start at once, as after a restart: groups with a quorum have their own
+/// budget.
 #[test]
 fn the_first_elections_of_groups_that_cannot_be_led_do_not_hold_up_one_that_can() {
     const STUCK: u64 = 1000;
@@ -224,8 +224,8 @@ fn the_first_elections_of_groups_that_cannot_be_led_do_not_hold_up_one_that_can(
     assert!(asking < STUCK as usize / 2, "{asking} ask at once");
 }
 
-/// The first beat after a time without any is due at once, which is with the next tick: a host that
-/// was told of a time that has come already would not sleep until then.
+/// The first heartbeat after a period without any is due at the next tick. A deadline in the past
+/// would make the host busy-loop until then.
 #[test]
 fn the_first_beat_waits_for_the_next_tick() {
     let mut nodes = nodes(&config());

@@ -1,4 +1,4 @@
-//! Many groups behind one clock, one outbox and one receipt.
+//! Many groups that share one clock, one outbox and one receipt sequence.
 
 mod common;
 #[path = "groups/sync.rs"]
@@ -26,7 +26,7 @@ fn groups_without_input_or_deadline_are_not_touched() {
     }
     node.settle();
     assert!(node.machines.len() == 5000, "every group has applied its opening entry");
-    // Election deadlines from before the elections are looked at once more, and dropped.
+    // The election deadlines from before the elections expire once more, and are dropped.
     node.multi.advance_to(Tick(20));
     let before = node.multi.touches();
     for _ in 0..1000 {
@@ -57,7 +57,7 @@ fn time_touches_only_the_groups_that_are_due() {
     assert_eq!(campaigning, 1000, "all of them, spread over an election timeout");
 }
 
-/// Deadlines that move with every heartbeat cost one look per election timeout, not one per
+/// Postponing a deadline with every heartbeat costs one visit per election timeout, not one per
 /// heartbeat.
 #[test]
 fn heartbeats_postpone_deadlines() {
@@ -113,7 +113,7 @@ fn one_receipt_releases_what_waits_in_every_group() {
     assert!(node.machines.values().all(|m| m.len() == 1));
 }
 
-/// A receipt vouches for every earlier batch, of whatever groups.
+/// A receipt covers all earlier batches, whichever groups they belong to.
 #[test]
 fn a_later_receipt_covers_earlier_batches() {
     let mut node = Node::with_groups(1, 3, &[1]);
@@ -127,7 +127,7 @@ fn a_later_receipt_covers_earlier_batches() {
     assert!(node.machines.values().all(|m| m.len() == 1));
 }
 
-/// Committed entries that exceed one poll's portion come with the next, without new input.
+/// Committed entries beyond one poll's limit come with the next poll, without new input.
 #[test]
 fn a_group_with_more_to_say_stays_on_the_list() {
     let mut node = Node::new(1);
@@ -194,7 +194,7 @@ fn groups_that_are_not_here_are_refused() {
     assert_eq!(multi.len(), 1);
 }
 
-/// A group that is created late waits for a leader from then on, and its clock is the shard's.
+/// A group that is created later starts its election timeout at the shard's current tick.
 #[test]
 fn a_late_group_starts_at_the_present() {
     let mut multi = MultiRaft::new(NodeId(1));
@@ -215,7 +215,7 @@ fn an_election_comes_when_it_is_told_to() {
     assert!(!campaigns(&node, 1));
     node.multi.advance_to(Tick(3));
     assert!(campaigns(&node, 1) && !campaigns(&node, 2));
-    // A time that is over means the next tick; the present stays as it is.
+    // A past tick means the next tick, so nothing happens in the current one.
     node.multi.campaign_at(GroupId(2), Tick(1)).unwrap();
     node.multi.advance_to(Tick(3));
     assert!(!campaigns(&node, 2));
@@ -223,7 +223,7 @@ fn an_election_comes_when_it_is_told_to() {
     assert!(campaigns(&node, 2));
 }
 
-/// A replica that its host has stopped promises nothing any more, whatever is or becomes durable.
+/// A replica that the host has stopped sends nothing, even when its writes become durable.
 #[test]
 fn a_stopped_replica_is_silent() {
     let mut node = Node::with_groups(1, 2, &[1, 2, 3]);
@@ -254,7 +254,7 @@ fn a_stopped_replica_is_silent() {
     assert_eq!(node.replica(1).role(), Role::Follower);
 }
 
-/// Output that waits for its poll when the host stops the replica is never handed out.
+/// Output that is pending when the host stops the replica is dropped.
 #[test]
 fn what_a_stopped_replica_had_to_say_is_dropped() {
     let mut node = Node::with_groups(1, 1, &[1, 2, 3]);

@@ -1,4 +1,4 @@
-//! Groups that end, and what comes in their place.
+//! Destroying and recreating groups.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod common;
@@ -19,7 +19,7 @@ fn led(voters: &[u64]) -> Node {
     node
 }
 
-/// A message of the leader of a term to an empty log.
+/// An empty `AppendEntries` for an empty log, from the leader of `term`.
 fn hello(term: u64) -> Message {
     Message::AppendEntries(AppendEntries {
         term: Term(term),
@@ -54,7 +54,7 @@ fn the_next_life_has_nothing_of_the_last() {
     let mut node = led(&[1]);
     node.propose(1, "old");
     node.poll();
-    // The write of the old life is on its way to the disk while the new one takes its place.
+    // The old generation's write is still in flight when the new one takes its slot.
     node.multi.destroy(G, true).unwrap();
     node.stores.remove(&G);
     let next = G.next_generation().unwrap();
@@ -78,7 +78,7 @@ fn the_next_life_has_nothing_of_the_last() {
 #[test]
 fn deadlines_and_marks_of_the_old_tenant_do_not_disturb_the_new_one() {
     let mut node = led(&[1, 2, 3]);
-    // It asks for votes and has not been polled: its slot is marked, its deadline is set.
+    // It campaigns and has not been polled: its slot is dirty and its timer is set.
     node.multi.campaign(G).unwrap();
     node.multi.destroy(G, true).unwrap();
     assert!(!node.poll(), "nothing of it comes out");
@@ -109,7 +109,7 @@ fn a_replica_comes_back_only_in_a_later_term() {
     let store = Store::in_term(&[], 6);
     node.stores.insert(G, store.clone());
     node.multi.create(G, config(), store).unwrap();
-    // The leader of before does not find the log that it remembers: it steps down first.
+    // The old leader's match index is no longer valid, so the reply must make it step down.
     node.multi.step(G, NodeId(2), hello(5)).unwrap();
     node.poll();
     let (_, answer) = &node.outbox.pop().unwrap().messages[0];
@@ -130,7 +130,7 @@ fn tombstones_of_an_earlier_run_count() {
     let mut node = Node::new(1);
     let next = G.next_generation().unwrap();
     node.multi.add_tombstone(Tombstone::of_term(next, Term(3), true));
-    // What is known of an earlier life adds nothing.
+    // The tombstone of an earlier generation is ignored.
     node.multi.add_tombstone(Tombstone::of_term(G, Term(9), true));
     for dead in [G, next] {
         assert_eq!(

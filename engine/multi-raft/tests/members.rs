@@ -1,4 +1,4 @@
-//! Members that come, go, lead and catch up, through the shard that holds them.
+//! Membership changes, leadership transfer and catch-up, driven through a shard.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -15,12 +15,12 @@ use raft_core::{
 
 const GROUP: GroupId = GroupId(1);
 
-/// A node with a replica of the group that these voters found.
+/// A node with a replica of the group, which has these initial voters.
 fn node(id: u64, voters: &[u64]) -> Node {
     Node::on(id, BTreeMap::from([(GROUP, Store::new(voters))]))
 }
 
-/// Lets the nodes talk until they have nothing more to say; what is for others is lost.
+/// Exchanges messages among `nodes` until idle. Messages to other nodes are dropped.
 fn exchange(nodes: &mut [&mut Node]) {
     loop {
         nodes.iter_mut().for_each(|node| node.settle());
@@ -44,7 +44,7 @@ fn deliver(node: &mut Node, from: NodeId, messages: Vec<(GroupId, Message)>) {
     }
 }
 
-/// Time passes for all of them.
+/// Runs all of `nodes` for `ticks` ticks.
 fn pass(nodes: &mut [&mut Node], ticks: u64) {
     for _ in 0..ticks {
         nodes.iter_mut().for_each(|node| node.multi.tick());
@@ -52,7 +52,7 @@ fn pass(nodes: &mut [&mut Node], ticks: u64) {
     }
 }
 
-/// The node leads the group, which it founded alone.
+/// A node that leads a single-voter group.
 fn alone() -> Node {
     let mut node = node(1, &[1]);
     node.multi.campaign(GROUP).unwrap();
@@ -79,7 +79,7 @@ fn a_member_joins_and_another_is_refused_meanwhile() {
         assert!(node.events.contains(&(GROUP, Event::ConfChanged { index: id.index })));
         assert_eq!(node.machines[&GROUP].last(), Some(&id), "it is applied like any other");
     }
-    // It is in the log, and in force again after a crash.
+    // The change is in the log, so it survives a crash.
     two.crash(0);
     assert_eq!(voters(&two), [1, 2]);
 }
@@ -98,7 +98,8 @@ fn leadership_goes_where_it_is_told_to() {
     assert_eq!(one.multi.leader(GROUP), Some(NodeId(2)));
 }
 
-/// The leader's log begins behind what the newcomer needs: it gets the snapshot, and goes on.
+/// The leader has compacted the entries that a joining node needs. The node gets a snapshot, and
+/// replication continues from there.
 #[test]
 fn a_newcomer_starts_from_a_snapshot() {
     let (mut one, mut two) = (alone(), node(2, &[]));
@@ -113,7 +114,7 @@ fn a_newcomer_starts_from_a_snapshot() {
     let add = ConfChange::new([ConfStep::AddVoter(NodeId(2))]);
     let added = one.multi.propose_conf_change(GROUP, &add).unwrap();
 
-    // A probe, its refusal, and then the snapshot, which waits at the newcomer for its disk.
+    // Run until the leader sends the snapshot, after a rejected probe.
     let snapshots = |node: &Node| {
         let sent = node.outbox.iter().flat_map(|b| &b.messages);
         sent.filter(|(_, m)| matches!(m, Message::InstallSnapshot(_))).count()
@@ -134,7 +135,7 @@ fn a_newcomer_starts_from_a_snapshot() {
     let peer = |node: &Node| node.replica(1).peers().next().unwrap().state;
     assert_eq!(peer(&one), PeerState::Snapshot);
 
-    // The host says how it is doing: still moving, then lost, and then another one goes out.
+    // The host reports progress, then failure. The leader then sends another snapshot.
     one.outbox.clear();
     one.multi.snapshot_status(GROUP, NodeId(2), SnapshotStatus::Moving).unwrap();
     assert_eq!(peer(&one), PeerState::Snapshot);
@@ -148,13 +149,13 @@ fn a_newcomer_starts_from_a_snapshot() {
     two.crash(0);
     assert_eq!(voters(&two), [1, 2], "the snapshot is where it starts from");
 
-    // A broken connection: find out what is there before sending much more.
+    // After a disconnect, the leader probes before it sends more.
     one.multi.unreachable(GROUP, NodeId(2)).unwrap();
     assert_eq!(peer(&one), PeerState::Probe);
 }
 
-/// A snapshot, the hard state and the receipt come in one batch, and nothing of it counts before
-/// the receipt is back.
+/// The snapshot and the hard state are in one batch, and neither is acknowledged before its receipt
+/// is returned.
 #[test]
 fn a_snapshot_is_handed_out_with_its_receipt() {
     let stores = (1..=3).map(|g| (GroupId(g), Store::new(&[])));
@@ -183,7 +184,8 @@ fn a_snapshot_is_handed_out_with_its_receipt() {
     assert_eq!(node.replica(1).status().applied, Index(9));
 }
 
-/// A cold storage holds up its own group and is asked once until it says that it has fetched.
+/// Storage that returns `Pending` blocks only its own group, which requests the entries once and
+/// waits for `fetched`.
 #[test]
 fn entries_that_must_be_fetched_hold_up_one_group() {
     let mut node = Node::with_groups(1, 2, &[1]);
@@ -211,7 +213,7 @@ fn entries_that_must_be_fetched_hold_up_one_group() {
     assert_eq!((fetches(&node), node.machines[&GROUP].len()), (1, 3));
 }
 
-/// A node is removed and comes back as a voter at once: the group needs its vote, and gets it.
+/// A node is removed and immediately added back as a voter. The group needs its vote, and gets it.
 #[test]
 fn a_voter_that_was_removed_and_comes_back_helps_to_elect() {
     let (mut one, mut two) = (node(1, &[1, 2]), node(2, &[1, 2]));

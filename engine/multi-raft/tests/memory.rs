@@ -1,4 +1,4 @@
-//! What a replica takes that has nothing to do, and that it takes nothing for being left alone.
+//! An idle replica uses little memory, and causes no visits or allocations.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod common;
@@ -14,7 +14,7 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The system's allocator, counting.
+/// A counting wrapper around the system allocator.
 struct Counting;
 
 fn count(allocated: usize, freed: usize) {
@@ -22,23 +22,23 @@ fn count(allocated: usize, freed: usize) {
     ALLOCATIONS.with(|n| n.set(n.get() + u64::from(allocated > 0)));
 }
 
-// SAFETY: every call is handed on to the system's allocator as it is.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size(), 0);
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         count(0, layout.size());
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size, layout.size());
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `realloc`.
         unsafe { System.realloc(at, layout, size) }
     }
 }
@@ -47,13 +47,13 @@ unsafe impl GlobalAlloc for Counting {
 static ALLOCATOR: Counting = Counting;
 
 const GROUPS: u64 = 3000;
-/// Of an idle replica of three, in bytes: the core, its places in the lists of the shard, and no
-/// storage.
+/// The limit per idle replica of a three-voter group: the core and its entries in the shard's
+/// lists, without storage.
 const BYTES_MAX: i64 = 1024 + WATCH;
-/// What debug builds remember beside, to check the laws.
+/// The extra bytes that debug builds keep to check invariants.
 const WATCH: i64 = if cfg!(debug_assertions) { 80 } else { 0 };
 
-/// Three nodes that talk without loss; group `g` is elected on node `g % 3`.
+/// Three connected nodes without groups.
 fn settled() -> Vec<Node> {
     let mut nodes: Vec<Node> = (1..=3)
         .map(|id| Node::with(id, std::collections::BTreeMap::new(), config(), Some(1)))
@@ -94,7 +94,7 @@ fn sleepers(nodes: &[Node]) -> usize {
 #[test]
 fn an_idle_replica_is_small_and_costs_nothing() {
     let mut nodes = settled();
-    // Stores are the test's own; they are made before anything is counted.
+    // The stores belong to the test, so they are created before counting starts.
     let stores: Vec<Vec<Store>> =
         (0..3).map(|_| (0..GROUPS).map(|_| Store::new(&[1, 2, 3])).collect()).collect();
     let before = LIVE.get();
@@ -119,7 +119,7 @@ fn an_idle_replica_is_small_and_costs_nothing() {
         work(&mut nodes);
     }
     assert_eq!(sleepers(&nodes) as u64, 3 * GROUPS);
-    // Only the shards themselves are counted: what stays when they are gone is the test's.
+    // Count only the shards: memory that remains after dropping them belongs to the test.
     let with = LIVE.get();
     let touched: u64 = nodes.iter().map(|n| n.multi.touches()).sum();
     let asked = ALLOCATIONS.get();

@@ -1,4 +1,4 @@
-//! Three nodes, many groups, seeded faults: messages lost and late, receipts late, nodes that die.
+//! Three nodes and many groups under seeded faults: lost and late messages, late receipts, crashes.
 
 #![allow(clippy::expect_used, reason = "a test that cannot go on fails")]
 
@@ -18,7 +18,7 @@ const GROUPS: u64 = 12;
 struct Run {
     random: u64,
     nodes: Vec<Node>,
-    /// Batches on their way, and from whom.
+    /// The batches in flight, with their senders.
     network: Vec<(NodeId, PeerBatch)>,
     committed: BTreeMap<GroupId, Vec<LogId>>,
     reads: BTreeMap<(usize, ReadId), usize>,
@@ -130,7 +130,7 @@ impl Run {
         any
     }
 
-    /// The faults stop: every group gets a leader and all replicas become equal.
+    /// Stops the faults and checks that every group elects a leader and converges.
     fn recover(&mut self) {
         for _ in 0..300 {
             for n in 0..self.nodes.len() {

@@ -9,7 +9,7 @@ use crate::multi::MultiRaft;
 use crate::peer_shard::PeerShard;
 
 impl Covers {
-    /// The peer that carries `group` to `node`.
+    /// Returns the index of the peer that carries `group` to `node`.
     pub(super) fn place(&self, node: NodeId, group: GroupId) -> Option<usize> {
         self.peers.iter().position(|p| p.id.serves(node, group))
     }
@@ -22,7 +22,7 @@ impl Covers {
         }
     }
 
-    /// A shard of the node of `id` under another shard count.
+    /// Finds a peer on the same node as `id` that has a different shard count.
     fn former_shard(&self, id: PeerShard) -> Option<usize> {
         self.peers.iter().position(|p| p.id.node() == id.node() && p.id.shards() != id.shards())
     }

@@ -1,24 +1,24 @@
-//! The set of groups led by one other node that this node covers, as this side keeps it.
+//! The follower side of a heartbeat set: the groups that one peer leads and this shard follows.
 
 use std::collections::BTreeSet;
 
 use raft_core::{Beat, BeatReply, Epoch, GroupId, Tick};
 
-/// More groups than this do not leave one by one: the whole set ends.
+/// If more groups than this leave the set, the whole set is dropped.
 const LEFT_MAX: usize = 4096;
 
-/// What a beat means.
+/// The outcome of processing a coalesced heartbeat.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// It is late, repeated, or of a conversation that is over: nothing.
+    /// The heartbeat is late, a duplicate or from an older epoch. Ignore it.
     Stale,
-    /// It is of a set that is not known here: nothing hangs on the sender any more.
+    /// The heartbeat refers to an unknown set. The peer's followers must unquiesce.
     Unknown,
-    /// It counts; its changes from this one on are new.
+    /// The heartbeat is valid. Its changes from index `new_from` on are new.
     Heard { new_from: usize },
 }
 
-/// The set of one peer. Which groups hang stands with the groups.
+/// The follower side of one peer's set. The slots record which groups are quiesced.
 #[derive(Debug, Default)]
 pub(super) struct Following {
     epoch: Epoch,
@@ -27,22 +27,22 @@ pub(super) struct Following {
     /// The set is known in this epoch.
     known: bool,
     heard: Tick,
-    /// Until when the silence of the peer does not count, because it was busy.
+    /// When the peer was last busy, capped by the grace period. Its timeout counts from there.
     excused: Tick,
-    /// How many groups hang.
+    /// The number of quiesced followers.
     pub(super) hanging: usize,
-    /// Groups of the set that do not hang.
+    /// The groups in the set that are not quiesced.
     left: BTreeSet<GroupId>,
     answer_due: bool,
 }
 
 impl Following {
-    /// When the peer was heard for the groups that hang.
+    /// When the last valid heartbeat arrived.
     pub(super) fn heard(&self) -> Tick {
         self.heard
     }
 
-    /// When the peer counts as lost, if that matters to anybody.
+    /// When the peer times out, or `None` if no follower is quiesced.
     pub(super) fn deadline(&self, patience: u64) -> Option<Tick> {
         (self.hanging > 0).then(|| Tick(self.heard.max(self.excused).0.saturating_add(patience)))
     }
@@ -52,12 +52,12 @@ impl Following {
         self.excused = at.min(Tick(self.heard.0.saturating_add(grace_ticks)));
     }
 
-    /// Whether a beat begins another conversation: what hangs here does so on one that is over.
+    /// Whether `beat` starts a new epoch, which invalidates the current set.
     pub(super) fn is_superseded(&self, beat: &Beat) -> bool {
         beat.epoch > self.epoch
     }
 
-    /// Takes a beat; nothing may hang if it begins another conversation.
+    /// Processes a heartbeat. If it starts a new epoch, unquiesce all followers first.
     pub(super) fn beat(&mut self, beat: &Beat, now: Tick) -> Meaning {
         if beat.epoch < self.epoch || beat.epoch == self.epoch && beat.seq <= self.seq {
             return Meaning::Stale;
@@ -78,8 +78,7 @@ impl Following {
         }
     }
 
-    /// A group of the set does not hang any more, or never did: the peer learns it before anything
-    /// else that this node answers.
+    /// Records that a group in the set is not quiesced. Every reply from now on lists it.
     pub(super) fn leave(&mut self, group: GroupId) {
         self.left.insert(group);
     }
@@ -89,24 +88,23 @@ impl Following {
         self.left.remove(&group);
     }
 
-    /// Whether so many have left that the whole set had better end.
+    /// Whether so many groups have left that the whole set should be dropped.
     pub(super) fn is_abandoned(&self) -> bool {
         self.left.len() > LEFT_MAX
     }
 
-    /// Forgets the set: in this conversation nothing is confirmed any more.
+    /// Forgets the set. Further replies in this epoch confirm nothing.
     pub(super) fn forget(&mut self) {
         self.known = false;
         self.hanging = 0;
         self.left.clear();
     }
 
-    /// Whether an answer is due.
     pub(super) fn has_answer(&self) -> bool {
         self.answer_due
     }
 
-    /// The answer that is due, with what is true by now.
+    /// Takes the pending reply, built from the current state.
     pub(super) fn answer(&mut self, incarnation: u64) -> Option<BeatReply> {
         std::mem::take(&mut self.answer_due).then(|| BeatReply {
             epoch: self.epoch,

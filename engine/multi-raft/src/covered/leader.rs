@@ -1,48 +1,49 @@
-//! The set of groups led here that one other node covers, as this side keeps it.
+//! The leader side of a heartbeat set: the groups that this shard leads and one peer follows.
 
 use std::collections::VecDeque;
 
 use raft_core::{Beat, BeatReply, CoverChange, Epoch, GroupId, Seen, Term, Tick};
 
-/// Changes in one beat at most: what is left waits for the answer.
+/// The maximum number of changes per heartbeat. The rest wait for the reply.
 const CHANGES_MAX: usize = 4096;
-/// Beats whose time of leaving is remembered.
+/// The number of heartbeats whose send time is kept.
 const SENT_MAX: usize = 64;
-/// Changes nobody has answered, beyond twice the groups there are: then the set begins anew.
+/// The set is reset if its unacknowledged changes exceed twice the number of slots by this much.
 const BACKLOG_MAX: usize = 1 << 16;
 
-/// What an answer means.
+/// The outcome of processing a heartbeat reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// It is late, repeated, or of another conversation: nothing.
+    /// The reply is late, a duplicate or from another epoch. Ignore it.
     Stale,
-    /// The other side does not know the set, or is not who it was: begin anew.
+    /// The peer does not know the set, has restarted or reports an invalid version. Reset the set.
     Broken,
-    /// It counts. These groups are now covered, these others are not any more.
+    /// The reply is valid. It acknowledges the groups in `agreed`; those in `left` have left the
+    /// set.
     Heard { agreed: Vec<GroupId>, left: Vec<GroupId> },
 }
 
-/// The set for one peer. A group is in it from some version on; the peer covers those whose version
-/// it has answered, and has not said to have left.
+/// The leader side of one peer's set. A group's follower counts as quiesced once the peer has
+/// acknowledged the version that added the group, until the peer reports that it has left.
 #[derive(Debug)]
 pub(super) struct Leading {
     epoch: Epoch,
     seq: u64,
-    /// The newest beat that was answered, when it left, and the version the answer named.
+    /// The latest acknowledged heartbeat, its send time, and the set version in its reply.
     answered: u64,
     asked: Tick,
     agreed: u64,
-    /// What follows that version.
+    /// The changes after that version.
     changes: VecDeque<CoverChange>,
-    /// Since which version each slot is in the set; zero for those that are not.
+    /// The version at which each slot joined the set, or zero if it is not a member.
     since: Vec<u64>,
     members: usize,
     sent: VecDeque<(u64, Tick)>,
-    /// When anything of the peer was heard last.
+    /// The last contact with the peer.
     heard: Option<Tick>,
-    /// Until when the silence of the peer does not count, because it was busy.
+    /// When the peer was last busy, capped by the grace period. Its timeout counts from there.
     excused: Tick,
-    /// The run of the peer that answers in this epoch.
+    /// The incarnation of the peer that replies in this epoch.
     run: Option<u64>,
 }
 
@@ -76,14 +77,14 @@ impl Leading {
         self.since(slot) > 0
     }
 
-    /// When the peer was heard, for a group that it covers.
+    /// The last exchange with the peer, if it has acknowledged the slot as a member.
     pub(super) fn seen(&self, slot: u32) -> Option<Seen> {
         let since = self.since(slot);
         let heard = self.heard.filter(|_| since > 0 && since <= self.agreed)?;
         Some(Seen { heard, asked: self.asked })
     }
 
-    /// Whether the peer was heard so recently.
+    /// Whether the peer has made contact and has not timed out since.
     pub(super) fn is_alive(&self, now: Tick, patience: u64) -> bool {
         self.heard.is_some_and(|heard| now.0 < heard.max(self.excused).0.saturating_add(patience))
     }
@@ -95,17 +96,16 @@ impl Leading {
         }
     }
 
-    /// A sign of life.
     pub(super) fn hear(&mut self, now: Tick) {
         self.heard = Some(now);
     }
 
-    /// Whether there is anything to say, or anybody to keep.
+    /// Whether the set has members or unacknowledged changes.
     pub(super) fn is_needed(&self) -> bool {
         self.members > 0 || !self.changes.is_empty()
     }
 
-    /// When the peer counts as lost, if that matters to anybody.
+    /// When the peer times out, or `None` if the set is unused or the peer has made no contact.
     pub(super) fn deadline(&self, patience: u64) -> Option<Tick> {
         let heard = self.heard.filter(|_| self.is_needed())?;
         Some(Tick(heard.max(self.excused).0.saturating_add(patience)))
@@ -129,7 +129,7 @@ impl Leading {
         self.members += 1;
     }
 
-    /// Takes a group out of the set, if it is in it.
+    /// Removes a group from the set, if it is a member.
     pub(super) fn uncover(&mut self, slot: u32, group: GroupId) {
         if self.is_member(slot) {
             self.since[slot as usize] = 0;
@@ -143,7 +143,7 @@ impl Leading {
         (0..self.since.len() as u32).filter(|s| self.is_member(*s)).collect()
     }
 
-    /// Forgets the set, and that the peer was heard.
+    /// Starts a new epoch with an empty set, and forgets the last contact.
     pub(super) fn reset(&mut self) {
         let epoch = Epoch { session: self.epoch.session + 1, ..self.epoch };
         let since = std::mem::take(&mut self.since);
@@ -152,7 +152,7 @@ impl Leading {
         self.since.fill(0);
     }
 
-    /// The next beat, which leaves now.
+    /// Builds the next heartbeat, and records `now` as its send time.
     pub(super) fn beat(&mut self, now: Tick) -> Beat {
         self.seq += 1;
         if self.sent.len() == SENT_MAX {
@@ -163,7 +163,8 @@ impl Leading {
         Beat { epoch: self.epoch, seq: self.seq, base: self.agreed, changes }
     }
 
-    /// Takes an answer. Who is said to have left is out of the set; the peer is told so.
+    /// Processes a reply. Groups that it lists as left are removed, which the next heartbeats
+    /// report.
     pub(super) fn answer(
         &mut self,
         reply: &BeatReply,
@@ -197,7 +198,7 @@ impl Leading {
         self.agreed = reply.version;
         let mut left = Vec::new();
         for &group in &reply.left {
-            // One that came into the set after what the peer speaks of has not left it.
+            // A group that joined the set after the reply's version has not left it.
             let member =
                 slot_of(group).filter(|slot| (1..=reply.version).contains(&self.since(*slot)));
             if let Some(slot) = member {

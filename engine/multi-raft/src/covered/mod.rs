@@ -1,13 +1,13 @@
-//! Heartbeats of whole nodes: groups that have nothing to say share one beat per pair of nodes.
+//! Coalesced heartbeats: idle groups share one heartbeat per pair of shards.
 //!
-//! A leader puts a group into the set that it keeps for a peer once that peer has everything and
-//! knows it. From then on the peer's replica *hangs*: it has no timer, the beats are its
-//! heartbeats. When all its peers that can be reached hang, the leader itself *sleeps*. Every
-//! change of the set is numbered and repeated until it is answered, so both sides agree on it
-//! whatever is lost; what the follower leaves it names in every answer. An answer never carries
-//! match or commit.
+//! A leader adds its group to a peer's *heartbeat set* once that peer has the whole log and knows
+//! that it is committed. The follower then quiesces: it stops its timer, and the coalesced
+//! heartbeats stand in for its own. When all reachable followers are quiesced, so is the leader.
+//! Changes to the set are numbered and resent until acknowledged, so both sides agree despite
+//! message loss. Every reply lists the groups that have left the set on the follower's side. A
+//! reply never carries a match or commit index.
 //!
-//! `leader.rs` and `follower.rs` keep the two ends of one set; this file tells the groups.
+//! `leader.rs` and `follower.rs` hold the two sides of a set. This file applies them to the groups.
 
 mod connections;
 mod follower;
@@ -27,30 +27,30 @@ use follower::Meaning;
 use leader::Answer;
 use peer::Peer;
 
-/// Peer shards with which groups are shared, at most.
+/// The maximum number of peer shards.
 const PEERS_MAX: usize = 1024;
-/// Spreads the bits of a group and a node.
+/// The multiplier that hashes a group and a node into an election rank.
 const TURN_SPREAD: u64 = 0xD6E8_FEB8_6659_FD93;
-/// What part of the elections that may be under way at once begins with a tick in any case.
+/// Every tick may start at least `elections_max` divided by this many elections.
 const ELECTIONS_SHARE: u64 = 32;
-/// Groups woken per tick for a peer that came back, at least.
+/// The minimum number of leaders unquiesced per tick for a peer that has returned.
 const RETURNS_MIN: usize = 64;
 
-/// The part that a group plays.
+/// A group's role in the heartbeat sets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Cover {
-    /// None.
+    /// Not in any set.
     #[default]
     None,
-    /// Led here and in the set of at least one peer. The low half of the index is enough to see
-    /// that the configuration has changed.
+    /// A leader in the set of at least one peer. `conf` is the low half of the configuration's
+    /// index, which is enough to detect a change.
     Leads { conf: u32, term: Term },
-    /// It hangs on this peer.
+    /// A quiesced follower in the set of the peer with this index.
     Hangs { peer: u32, term: Term },
 }
 
 impl Cover {
-    /// Whether a running replica still has this part. A term has one leader, so a follower that
+    /// Whether a running replica still has this role. A term has one leader, so a follower that
     /// knows a leader in the same term still follows the same peer.
     #[inline(always)]
     pub(crate) fn fits<S: Storage>(self, core: &RaftCore<S>) -> bool {
@@ -82,7 +82,7 @@ pub struct BeatConfig {
     pub elections_max: u64,
 }
 
-/// What a shard knows of other nodes.
+/// A shard's state for coalesced heartbeats.
 #[derive(Debug)]
 pub(crate) struct Covers {
     config: BeatConfig,
@@ -102,11 +102,12 @@ impl Covers {
 
     fn reach(&self, slot: u32, group: GroupId, node: NodeId, now: Tick) -> Reach {
         let Some(peer) = self.place(node, group).map(|p| &self.peers[p]) else {
-            // It was never heard; when it is, it learns of the groups that sleep. One for which
-            // there is no place never does.
+            // The node has made no contact yet. When it does, its quiesced leaders are woken. That
+            // cannot happen if the peer table is full.
             return if self.peers.len() < PEERS_MAX { Reach::Away } else { Reach::Awake };
         };
-        // Who stands connected and is silent can be asked by a beat, or by heartbeats alone.
+        // A connected but silent peer can be probed only if it supports coalesced heartbeats.
+        // Otherwise it needs per-group heartbeats.
         let can_sleep_without = peer.speaks || !peer.up;
         if !self.is_alive(peer, now) && can_sleep_without {
             Reach::Away
@@ -117,7 +118,7 @@ impl Covers {
         }
     }
 
-    /// Whether this node and those that are connected can elect one of them.
+    /// Whether this node and the connected nodes form a quorum.
     pub(crate) fn is_quorum_up(&self, own: NodeId, group: GroupId, conf: &ConfState) -> bool {
         let is_up = |node: &&NodeId| {
             **node == own || self.place(**node, group).is_some_and(|at| self.peers[at].up)
@@ -131,7 +132,7 @@ impl Covers {
         self.peers.iter().any(Peer::wants_beats)
     }
 
-    /// How many elections may begin at this tick while so many are under way.
+    /// How many elections may start in this tick, given the number in flight.
     pub(crate) fn elections(&self, under_way: u64) -> u64 {
         let max = self.config.elections_max;
         max.saturating_sub(under_way).max(max / ELECTIONS_SHARE).max(1)
@@ -139,7 +140,7 @@ impl Covers {
 
     pub(crate) fn next_deadline(&self, now: Tick) -> Option<Tick> {
         let patience = self.config.patience_ticks;
-        // Long due if there was nobody to beat for: it leaves when time next moves.
+        // `next_beat` is in the past after a period without heartbeats. Use the next tick then.
         let beat = self.beats_wanted().then(|| self.next_beat.max(Tick(now.0 + 1)));
         let peers = self.peers.iter().flat_map(|p| {
             let returns = (!p.returns.is_empty()).then(|| Tick(now.0 + 1));
@@ -152,7 +153,7 @@ impl Covers {
         self.beats_due || self.peers.iter().any(|p| p.following.has_answer())
     }
 
-    /// Takes what is to be said to other nodes.
+    /// Moves the pending heartbeats and replies to `out`.
     pub(crate) fn take_output(&mut self, now: Tick, out: &mut MultiReady) {
         let beats = std::mem::take(&mut self.beats_due);
         for peer in &mut self.peers {
@@ -166,7 +167,8 @@ impl Covers {
     }
 }
 
-/// Brings a group with a part in some set to the present, before anything else reaches it.
+/// Prepares a member of a heartbeat set for an input: updates a follower's last leader contact, or
+/// unquiesces a leader.
 pub(crate) fn before<S: Storage>(
     covers: Option<&Covers>,
     core: &mut RaftCore<S>,
@@ -205,7 +207,7 @@ impl<S: Storage> MultiRaft<S> {
         (count(RaftCore::hangs), count(RaftCore::sleeps))
     }
 
-    /// A peer answered a heartbeat of a group led here: it may be covered from now on.
+    /// Handles a reply to a per-group heartbeat: adds the group to the peer's set if it qualifies.
     pub(crate) fn heartbeat_answered(&mut self, group: GroupId, from: NodeId) {
         let Some(slot) = self.router.slot(group) else { return };
         let place = |c: &mut Covers| c.place(from, group).or_else(|| c.place_or_new(from.into()));
@@ -246,7 +248,8 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// A node gives a sign of life. If it was lost, it learns of the groups that sleep here.
+    /// Records contact with a peer. If it was down, schedules the wakeup of the leaders that
+    /// quiesced without it.
     fn heard(&mut self, at: usize) {
         let now = self.now();
         let Some(covers) = &mut self.covers else { return };
@@ -307,7 +310,7 @@ impl<S: Storage> MultiRaft<S> {
         if *cover == Cover::None && core.can_hang(id.node(), term) {
             self.busy.excuse(core, self.now);
             core.handle_time(self.now);
-            // Time may have ended the patience of this replica.
+            // Advancing the clock may have started an election.
             if core.can_hang(id.node(), term) {
                 following.hanging += 1;
                 core.hang();
@@ -322,7 +325,7 @@ impl<S: Storage> MultiRaft<S> {
         self.touch_slot(slot, |_| ());
     }
 
-    /// The leader's node does not speak for this group any more.
+    /// Handles the leader's removal of `group` from the set.
     fn uncovered(&mut self, at: usize, group: GroupId) {
         let slot = self.router.slot(group);
         let Some(covers) = &mut self.covers else { return };
@@ -331,18 +334,18 @@ impl<S: Storage> MultiRaft<S> {
         let cover = self.slots[slot as usize].cover;
         if matches!(cover, Cover::Hangs { peer, .. } if peer as usize == at) {
             self.unhang(slot, (0, 1));
-            // Should it have left by that very touch, it has nothing to tell any more.
+            // Unquiescing may have marked the group as left, but it is no longer in the set.
             if let Some(covers) = &mut self.covers {
                 covers.peers[at].following.drop(group);
             }
         }
     }
 
-    /// A follower waits for itself again.
+    /// Unquiesces a follower, which restarts its election timer.
     fn unhang(&mut self, slot: u32, turn: (u64, u64)) {
         let Cover::Hangs { peer, .. } = self.slots[slot as usize].cover else { return };
         self.touch_slot(slot, |core| core.unhang(turn));
-        // The touch itself may have found that it follows no more.
+        // The touch may already have cleared the role, if the replica no longer follows.
         if self.slots[slot as usize].cover != Cover::None {
             self.slots[slot as usize].cover = Cover::None;
             if let Some(covers) = &mut self.covers {
@@ -351,7 +354,7 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// Nothing hangs on a node any more: it is lost, or does not know what does.
+    /// Unquiesces all followers of a peer and forgets its set, after a timeout or a set mismatch.
     fn let_go(&mut self, at: usize) {
         let hangs = |slot: &u32| match self.slots[*slot as usize].cover {
             Cover::Hangs { peer, .. } => peer as usize == at,
@@ -368,8 +371,8 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// Which of those that may follow a lost leader this node is, of how many: all of them wake at
-    /// the same time, and another order in each group spreads the groups over the nodes.
+    /// Returns this node's rank among the voters other than `lost`, and their number. They all
+    /// unquiesce at once, and a different order per group spreads the new leaders over the nodes.
     fn turn(&self, slot: u32, lost: NodeId) -> (u64, u64) {
         let Slot { group, core: Some(core), .. } = &self.slots[slot as usize] else {
             return (0, 1);
@@ -407,13 +410,13 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// A node is lost, or its set with it: the groups it was in are looked at, and sleep on if they
-    /// have a quorum without it.
+    /// Resets the set of a peer that is down or has lost it. Its leaders unquiesce, and quiesce
+    /// again if they have a quorum without the peer.
     fn lose(&mut self, at: usize) {
         let Some(covers) = &mut self.covers else { return };
         covers.peers[at].returns.clear();
         let slots = covers.peers[at].leading.members();
-        // A leader that wakes wants to know when the node was heard: it may lead on.
+        // Unquiesce before the reset: a leader needs the peer's last contact to stay in office.
         for slot in &slots {
             self.touch_slot(*slot, |_| ());
         }
@@ -423,12 +426,12 @@ impl<S: Storage> MultiRaft<S> {
         slots.into_iter().for_each(|slot| self.try_sleep(slot));
     }
 
-    /// Wakes a leader and lets it say so.
+    /// Unquiesces a leader and makes it send heartbeats immediately.
     fn wake(&mut self, slot: u32) {
         self.touch_or_nudge(slot, true, |_| ());
     }
 
-    /// After every touch of a group with a part in some set: whether it still plays it.
+    /// Takes a group out of the heartbeat sets if it is stopped or no longer has its role.
     pub(crate) fn check_cover(&mut self, slot: u32) {
         let Some(covers) = &mut self.covers else { return };
         let Slot { group, core: Some(core), stopped, cover, .. } = &mut self.slots[slot as usize]
@@ -452,7 +455,7 @@ impl<S: Storage> MultiRaft<S> {
         }
     }
 
-    /// Time has moved: nodes may be lost, beats may be due.
+    /// Schedules due heartbeats, times out peers and wakes leaders for peers that have returned.
     pub(crate) fn advance_covers(&mut self) {
         let now = self.now();
         let Some(covers) = &mut self.covers else { return };

@@ -1,4 +1,4 @@
-//! What is shared with one shard of another node.
+//! The heartbeat state shared with one shard of another node.
 
 use raft_core::NodeId;
 
@@ -13,22 +13,22 @@ const VACANT: NodeId = NodeId(0);
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) id: PeerShard,
-    /// It understands beats.
+    /// Whether the peer supports coalesced heartbeats.
     pub(super) speaks: bool,
-    /// A connection to it stands.
+    /// Whether the peer is connected.
     pub(super) up: bool,
     pub(super) leading: Leading,
     pub(super) following: Following,
-    /// Groups that sleep here and need to be told of, now that the node is back.
+    /// The slots of quiesced leaders that must contact the peer, now that it has returned.
     pub(super) returns: Vec<u32>,
-    /// How many of them each tick: all within the time after which a follower campaigns.
+    /// How many of them to wake per tick, so that all are done within an election timeout.
     pub(super) returns_at_once: usize,
-    /// A leader went to sleep while this member was silent.
+    /// Whether a leader quiesced while this peer, a member of its group, was silent.
     pub(super) missed: bool,
 }
 
 impl Peer {
-    /// A node that nothing is known of, for a run with this incarnation.
+    /// Creates a peer with empty sets. `incarnation` is that of the local node.
     pub(super) fn new(id: PeerShard, incarnation: u64) -> Self {
         Self {
             id,
@@ -46,7 +46,7 @@ impl Peer {
         self.id == id
     }
 
-    /// Frees this place for another peer. Groups refer to peers by place, so it is not removed.
+    /// Frees this entry for another peer. Groups refer to peers by index, so it is not removed.
     pub(super) fn vacate(&mut self) {
         *self = Self::new(VACANT.into(), 0);
     }
@@ -55,8 +55,8 @@ impl Peer {
         self.id.node() == VACANT
     }
 
-    /// Whether beats are for anybody: for the groups of the set, or to hear whether a node lives
-    /// that leaders sleep without. It may be up all the time, and only have had nothing to say.
+    /// Whether to send heartbeats: for the set, or to probe a peer that leaders quiesced without.
+    /// Such a peer may have been up all along, with nothing to send.
     pub(super) fn wants_beats(&self) -> bool {
         self.speaks && (self.leading.is_needed() || self.missed && self.up)
     }

@@ -1,4 +1,4 @@
-//! The two ends of one set: what counts, and what does not.
+//! Tests of the leader and follower sides of a heartbeat set.
 
 use raft_core::{Beat, BeatReply, CoverChange, Epoch, GroupId, Seen, Term, Tick};
 
@@ -13,7 +13,7 @@ fn cover(leading: &mut Leading, group: u64) {
     leading.cover(group as u32, GroupId(group), Term(1));
 }
 
-/// What the peer says that knows everything and has left nothing.
+/// The reply of a peer that has applied all changes and has left no group.
 fn reply(beat: &Beat) -> BeatReply {
     BeatReply {
         epoch: beat.epoch,
@@ -29,7 +29,7 @@ fn heard(agreed: &[u64]) -> Answer {
     Answer::Heard { agreed: agreed.iter().copied().map(GroupId).collect(), left: Vec::new() }
 }
 
-/// A set of one group, agreed on by a beat that left at tick 1.
+/// A set with one group, acknowledged in reply to a heartbeat sent at tick 1.
 fn agreed() -> (Leading, BeatReply) {
     let mut leading = Leading::new(3);
     cover(&mut leading, 5);
@@ -104,7 +104,7 @@ fn who_left_is_out_until_it_comes_in_again() {
     assert_eq!(leading.answer(&left, Tick(8), slot_of), out);
     assert!(!leading.is_member(5));
     cover(&mut leading, 5);
-    // Said before the peer can know that the group is in the set again.
+    // This reply was sent before the peer could know that the group rejoined the set.
     let late = BeatReply { left: vec![GroupId(5)], ..reply(&second) };
     assert_eq!(leading.answer(&late, Tick(9), slot_of), heard(&[]));
     assert!(leading.is_member(5));
@@ -134,13 +134,13 @@ fn changes_are_taken_once_and_in_order() {
 
 #[test]
 fn a_set_that_is_not_known_is_not_answered_for() {
-    // This node restarted: what the sender builds upon is gone.
+    // This node has restarted, so it lacks the heartbeat's base version.
     let mut following = Following::default();
     assert_eq!(following.beat(&beat(1, 5, 2, &[7]), Tick(1)), Meaning::Unknown);
     following.forget();
     assert_eq!(following.answer(9).map(|a| a.known), Some(false));
     assert_eq!(following.beat(&beat(1, 6, 0, &[7]), Tick(2)), Meaning::Unknown, "and stays so");
-    // Until the sender begins anew.
+    // The set stays unknown until the sender starts a new epoch.
     assert!(following.is_superseded(&beat(2, 1, 0, &[7])));
     assert_eq!(following.beat(&beat(2, 1, 0, &[7]), Tick(3)), Meaning::Heard { new_from: 0 });
     assert_eq!(following.beat(&beat(1, 9, 0, &[7]), Tick(4)), Meaning::Stale, "of the old set");

@@ -1,5 +1,4 @@
-//! A node in memory: a shard of groups, the disk beneath it, and state machines that remember
-//! names.
+//! An in-memory node: a shard, its simulated disk, and state machines that record log IDs.
 #![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
@@ -14,11 +13,11 @@ use raft_core::{
     StorageError, Term,
 };
 
-/// One group's durable side; clones share it.
+/// The storage of one group. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     log: Rc<RefCell<MemStorage>>,
-    /// Reading entries takes a moment.
+    /// While set, reading entries returns `Pending`.
     is_cold: Rc<Cell<bool>>,
 }
 
@@ -28,7 +27,7 @@ impl Store {
         Self { log: Rc::new(RefCell::new(log)), is_cold: Rc::default() }
     }
 
-    /// An empty log of a replica that was in this term before.
+    /// An empty log whose hard state has this term.
     pub(crate) fn in_term(voters: &[u64], term: u64) -> Self {
         let store = Self::new(voters);
         store.write(None, Some(HardState { term: Term(term), ..HardState::default() }), &[]);
@@ -43,7 +42,7 @@ impl Store {
         self.log.borrow_mut().write(snapshot, hard, entries).unwrap();
     }
 
-    /// The entries up to here go into a snapshot.
+    /// Replaces the entries that `snapshot` covers with it.
     pub(crate) fn compact(&self, snapshot: SnapshotMeta) {
         self.log.borrow_mut().compact(snapshot).unwrap();
     }
@@ -92,7 +91,7 @@ impl Storage for Store {
     }
 }
 
-/// One poll's batch, on its way to the disk.
+/// One poll's persist batch, not yet durable.
 struct Write {
     receipt: Receipt,
     hard_states: Vec<(GroupId, HardState)>,
@@ -100,7 +99,7 @@ struct Write {
     entries: Vec<(GroupId, Entry)>,
 }
 
-/// A node: its shard, and everything its host would keep.
+/// A shard and the state of its host.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) multi: MultiRaft<Store>,
@@ -113,9 +112,9 @@ pub(crate) struct Node {
     pub(crate) ready: MultiReady,
     writes: VecDeque<Write>,
     config: Config,
-    /// Ticks it has not noticed yet.
+    /// Ticks that have passed while the node was paused.
     pub(crate) owed: u64,
-    /// Which run this is, of a node that shares its heartbeats.
+    /// The node's incarnation, if it uses coalesced heartbeats.
     run: Option<u64>,
 }
 
@@ -128,12 +127,12 @@ impl Node {
         Self::on(id, BTreeMap::new())
     }
 
-    /// A node that finds these groups on its disk.
+    /// Starts a node from these stores.
     pub(crate) fn on(id: u64, stores: BTreeMap<GroupId, Store>) -> Self {
         Self::with(id, stores, config(), None)
     }
 
-    /// A node in its so-and-so-manieth run, if it shares heartbeats.
+    /// Starts a node. Passing an incarnation enables coalesced heartbeats.
     pub(crate) fn with(
         id: u64,
         stores: BTreeMap<GroupId, Store>,
@@ -174,7 +173,7 @@ impl Node {
         Self::on(id, (1..=count).map(|g| (GroupId(g), Store::new(voters))).collect())
     }
 
-    /// One poll, into `ready` and from there to where it belongs. Returns what the poll returned.
+    /// Polls once and dispatches the output. Returns whether there was any.
     pub(crate) fn poll(&mut self) -> bool {
         let mut ready = std::mem::take(&mut self.ready);
         let any = self.multi.poll_ready(&mut ready);
@@ -204,7 +203,7 @@ impl Node {
         self.writes.len()
     }
 
-    /// Syncs the oldest `count` writes and hands back the last of their receipts only.
+    /// Syncs the oldest `count` writes and returns only the last receipt to the shard.
     pub(crate) fn sync(&mut self, count: usize) {
         if let Some(receipt) = self.land(count) {
             self.multi.persisted(receipt);
@@ -215,12 +214,12 @@ impl Node {
         let mut newest = None;
         for write in self.writes.drain(..count) {
             for (group, hard) in write.hard_states {
-                // What was destroyed meanwhile has no disk any more.
+                // The group may have been destroyed since.
                 let Some(store) = self.stores.get(&group) else { continue };
                 store.write(None, Some(hard), &[]);
             }
             for (group, snapshot) in write.snapshots {
-                // The content of a snapshot is made up: nobody looks at what it covers.
+                // The snapshot's contents are placeholders: no test inspects them.
                 let applied = vec![LogId::default(); snapshot.last.index.0 as usize];
                 self.machines.insert(group, applied);
                 self.stores[&group].write(Some(&snapshot), None, &[]);
@@ -234,14 +233,14 @@ impl Node {
         newest
     }
 
-    /// Polls and syncs until nothing more comes.
+    /// Polls and syncs until there is no more output.
     pub(crate) fn settle(&mut self) {
         while self.poll() || self.writes() > 0 {
             self.sync(self.writes());
         }
     }
 
-    /// Dies with the writes that were not synced, but for the oldest `kept`, and comes back.
+    /// Crashes and restarts. Of the unsynced writes, only the oldest `kept` survive.
     pub(crate) fn crash(&mut self, kept: usize) {
         let _ = self.land(kept);
         let stores = std::mem::take(&mut self.stores);
@@ -259,7 +258,7 @@ impl Node {
     }
 }
 
-/// What the documentation of the output promises.
+/// Checks the documented invariants of `MultiReady`.
 fn check_shape(ready: &MultiReady) {
     assert!(ready.messages.is_sorted_by(|a, b| a.to < b.to), "one batch per node, ascending");
     assert!(ready.messages.iter().all(|b| !b.messages.is_empty()), "no empty batch");
