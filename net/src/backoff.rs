@@ -1,4 +1,4 @@
-//! How long to wait before dialing again.
+//! Exponential backoff for reconnects.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// A backoff whose jitter follows from `seed`.
+    /// Creates a backoff whose jitter is derived from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { ceiling: BACKOFF_FIRST, random: seed }
     }
 
-    /// How long to wait after one more failure.
+    /// Returns the wait before the next attempt. Call it after each failure.
     pub fn next_wait(&mut self) -> Duration {
         let ceiling = self.ceiling;
         self.ceiling = (ceiling * 2).min(BACKOFF_MAX);

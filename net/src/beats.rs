@@ -1,7 +1,7 @@
-//! Node frames: what one node says to another for all their groups at once.
+//! Node frames: coalesced heartbeats and their replies.
 //!
-//! Each is a frame of its own, before the messages of a turn, and goes only to a peer whose hello
-//! names [`FEATURE_BEATS`]. A newer one makes an older one of its kind superfluous.
+//! Each message has its own frame, sent ahead of the Raft messages of a loop iteration, and only to
+//! a peer that sets [`FEATURE_BEATS`]. A newer message supersedes an older one of its kind.
 
 use bytes::{Buf, Bytes};
 use raft_core::{Beat, BeatReply, CoverChange, Epoch, GroupId, NodeMessage, Term};
@@ -9,26 +9,26 @@ use raft_core::{Beat, BeatReply, CoverChange, Epoch, GroupId, NodeMessage, Term}
 use crate::error::RecordError;
 use crate::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameKind};
 
-/// The feature bit of a hello: this node understands beats.
+/// Handshake feature bit: this node supports coalesced heartbeats.
 pub const FEATURE_BEATS: u32 = 2;
 
-/// The words of a beat before its changes.
+/// The words of a heartbeat before its changes.
 const BEAT_WORDS: usize = 6;
 /// The words of a change.
 const CHANGE_WORDS: usize = 2;
-/// The words of an answer before its groups.
+/// The words of a reply before its groups.
 const REPLY_WORDS: usize = 8;
 
-/// What the first word of a body says.
+/// The message type, in the first word of the body.
 mod tag {
     pub(super) const BEAT: u64 = 1;
     pub(super) const REPLY: u64 = 2;
 }
 
-/// Appends a whole frame to `out`.
+/// Appends `message` to `out` as one complete frame.
 ///
 /// # Panics
-/// If the message is longer than a frame, which holds some 500,000 changes.
+/// If the message exceeds a frame, which holds about 500,000 changes.
 pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + FRAME_HEADER_BYTES, 0);
@@ -38,7 +38,7 @@ pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
             let count = beat.changes.len() as u64;
             put(out, [tag::BEAT, incarnation, session, beat.seq, beat.base, count]);
             for change in &beat.changes {
-                // No group is led in term zero.
+                // Term zero marks a removal, because it never has a leader.
                 match change {
                     CoverChange::Cover { group, term } => put(out, [group.0, term.0]),
                     CoverChange::Uncover { group } => put(out, [group.0, 0]),
@@ -58,10 +58,10 @@ pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
     frame::seal(&mut out[start..], FrameKind::Node, 1);
 }
 
-/// Decodes the body of a node frame. Allocates no more than the body takes.
+/// Decodes the body of a node frame. Allocation is proportional to the size of the body.
 ///
 /// # Errors
-/// Any [`RecordError`]; nothing of the body may be used.
+/// A [`RecordError`] if the body is malformed. Discard all of it.
 pub fn decode_node_message(mut body: Bytes) -> Result<NodeMessage, RecordError> {
     let kind = FrameKind::Node as u8;
     if body.len() < 8 {
@@ -102,7 +102,7 @@ pub fn decode_node_message(mut body: Bytes) -> Result<NodeMessage, RecordError> 
     Ok(NodeMessage::BeatReply(BeatReply { epoch, incarnation, seq, version, known, left }))
 }
 
-/// The rest of the body is so many items.
+/// Checks that the rest of the body is exactly `count` items of `words` words each.
 fn check_count(body: &Bytes, count: u64, words: usize) -> Result<(), RecordError> {
     let kind = FrameKind::Node as u8;
     let bytes = count.checked_mul(8 * words as u64);

@@ -1,8 +1,8 @@
-//! Bulk frames: snapshots on their way between two nodes, a piece at a time.
+//! Bulk frames: snapshot chunks, their replies and control messages.
 //!
-//! They travel on the lane, in frames of their own behind the messages of a turn, and only to a
-//! peer whose hello names [`FEATURE_SNAPSHOTS`]. A piece is answered before the next one leaves, so
-//! a snapshot never holds more of a lane than one piece.
+//! Each has its own frame on the peer connection. Snapshots are sent only to a peer that sets
+//! [`FEATURE_SNAPSHOTS`]. The sender waits for the reply to each chunk, so a snapshot has at most
+//! one chunk in flight.
 
 use bytes::{Buf, Bytes};
 use raft_core::{ConfState, GroupId, Index, LogId, SnapshotMeta, Term};
@@ -10,9 +10,9 @@ use raft_core::{ConfState, GroupId, Index, LogId, SnapshotMeta, Term};
 use crate::error::RecordError;
 use crate::frame::{self, FRAME_HEADER_BYTES, FrameKind};
 
-/// The feature bit of a hello: this node takes snapshots.
+/// Handshake feature bit: this node accepts snapshots.
 pub const FEATURE_SNAPSHOTS: u32 = 1;
-/// The feature bit of a hello: this node takes notes.
+/// Handshake feature bit: this node accepts control messages.
 pub const FEATURE_NOTES: u32 = 4;
 /// Handshake feature bit: this node accepts forwarded requests.
 pub const FEATURE_FORWARDING: u32 = 8;
@@ -24,69 +24,69 @@ pub const FORWARDING_TAG: u8 = 0x80;
 pub const FEATURE_NODE_MESSAGES: u32 = 1 << 5;
 /// The first byte of a [`Bulk::Note`] whose other bytes continue the stream of node messages.
 pub const NODE_MESSAGES_TAG: u8 = 0x81;
-/// A note at most, in bytes.
+/// The maximum size of a control message, in bytes.
 pub const NOTE_BYTES_MAX: usize = 256 << 10;
-/// The data of a piece at most, in bytes.
+/// The maximum size of a snapshot chunk's data, in bytes.
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
 
-/// The words before the configuration and the data of a piece.
+/// The words of a chunk before its configuration and data.
 const PIECE_WORDS: usize = 9;
-/// The words of an answer.
+/// The words of a chunk reply.
 const ANSWER_WORDS: usize = 5;
 
-/// What the first word of a body says.
+/// The message type, in the first word of the body.
 mod tag {
     pub(super) const PIECE: u64 = 1;
     pub(super) const ANSWER: u64 = 2;
     pub(super) const NOTE: u64 = 3;
 }
 
-/// What a bulk frame carries.
+/// The contents of a bulk frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bulk {
-    /// A piece of a snapshot.
+    /// A snapshot chunk.
     Piece(Piece),
-    /// What became of a piece.
+    /// The reply to a snapshot chunk.
     Answer(Answer),
-    /// Something that nodes tell each other beside Raft: at most [`NOTE_BYTES_MAX`] bytes, which
-    /// mean nothing here. Only to a peer whose hello names [`FEATURE_NOTES`].
+    /// A control message outside Raft: at most [`NOTE_BYTES_MAX`] bytes, opaque to this crate. Send
+    /// it only to a peer that sets [`FEATURE_NOTES`].
     Note(Bytes),
 }
 
-/// A piece of the file of a snapshot.
+/// A chunk of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// The group.
     pub group: GroupId,
     /// The term of the leader that sends it.
     pub term: Term,
-    /// What the snapshot stands for.
+    /// The snapshot's last log ID and configuration.
     pub snapshot: SnapshotMeta,
     /// The length of the whole file, in bytes.
     pub file_bytes: u64,
-    /// Where in the file the data belongs.
+    /// The offset of `data` in the file.
     pub offset: u64,
     /// The data, at most [`PIECE_BYTES_MAX`] bytes.
     pub data: Bytes,
 }
 
-/// How far a snapshot has come.
+/// The reply to a snapshot chunk, which reports the progress of the transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The group.
     pub group: GroupId,
     /// The last entry that the snapshot includes.
     pub last: LogId,
-    /// From where in the file to go on; `None` if the snapshot is not wanted, or cannot be kept.
+    /// The file offset to continue at; `None` if the receiver rejects the snapshot or cannot store
+    /// it.
     pub next: Option<u64>,
 }
 
 impl Bulk {
-    /// Appends a whole frame to `out`.
+    /// Appends this message to `out` as one complete frame.
     ///
     /// # Panics
-    /// If a piece or a note is larger than it may be, or the configuration of a piece contradicts
-    /// itself.
+    /// If a chunk or control message exceeds its size limit, or a chunk's configuration is invalid.
     pub fn seal_into(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + FRAME_HEADER_BYTES, 0);
@@ -130,10 +130,10 @@ impl Bulk {
         frame::seal(&mut out[start..], FrameKind::Bulk, 1);
     }
 
-    /// Decodes the body of a bulk frame. The data of a piece shares its memory.
+    /// Decodes the body of a bulk frame. Chunk data shares the memory of `body`.
     ///
     /// # Errors
-    /// Any [`RecordError`]; nothing of the body may be used.
+    /// A [`RecordError`] if the body is malformed. Discard all of it.
     pub fn decode(mut body: Bytes) -> Result<Self, RecordError> {
         let kind = FrameKind::Bulk as u8;
         let length = RecordError::Length { kind };

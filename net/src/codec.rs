@@ -1,4 +1,4 @@
-//! Records: one message of one group, as bytes.
+//! The encoding of records, each of which is one Raft message of one group.
 //!
 //! A record is a fixed header {group, length, kind, flags} and a payload whose layout depends on
 //! the kind; PROTOCOL.md has the tables. Encoding is canonical: a message has one encoding, and
@@ -37,10 +37,10 @@ mod kind {
     pub(super) const INSTALL_SNAPSHOT: u8 = 12;
 }
 
-/// The one flag there is: a vote was granted, or an election is a transfer of leadership.
+/// The only flag: a vote is granted, or a vote request is part of a leadership transfer.
 const FLAG: u8 = 1;
 
-/// A record header as it lies on the wire, little-endian.
+/// The wire layout of a record header, little-endian.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct RawRecord {
@@ -53,8 +53,8 @@ struct RawRecord {
 
 const _: () = assert!(size_of::<RawRecord>() == RECORD_HEADER_BYTES);
 
-/// What precedes the data of an entry, little-endian. The index is implied: entries are
-/// consecutive from the one after `prev`.
+/// The wire layout of an entry header, little-endian. The index is implied: entries are consecutive
+/// from the one after `prev`.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct RawEntry {
@@ -85,13 +85,13 @@ const fn kind_of(message: &Message) -> u8 {
     }
 }
 
-/// Whether something of another length follows the fixed part of the payload.
+/// Whether a variable-length part follows the fixed part of the payload.
 const fn is_open_ended(kind: u8) -> bool {
     matches!(kind, kind::APPEND_ENTRIES | kind::INSTALL_SNAPSHOT)
 }
 
-/// The payload size of a kind, in bytes; of `AppendEntries` the part before the entries, of
-/// `InstallSnapshot` the part before the configuration.
+/// The size of the fixed part of a kind's payload, in bytes. It excludes the entries of
+/// `AppendEntries` and the configuration of `InstallSnapshot`.
 const fn payload_bytes_of(kind: u8) -> Option<usize> {
     match kind {
         kind::REQUEST_VOTE_REPLY | kind::APPEND_STALE | kind::TIMEOUT_NOW => Some(8),
@@ -117,14 +117,14 @@ pub fn encoded_bytes(message: &Message) -> usize {
     RECORD_HEADER_BYTES + fixed + rest
 }
 
-/// How much [`ConfState::encode`] writes: flags and four lengths of a byte, eight bytes a node.
+/// The output size of [`ConfState::encode`]: a flag byte, four length bytes and 8 bytes per node.
 fn conf_bytes(conf: &ConfState) -> usize {
     let ConfState { voters, voters_outgoing, learners, learners_next, auto_leave: _ } = conf;
     5 + 8 * (voters.len() + voters_outgoing.len() + learners.len() + learners_next.len())
 }
 
-/// Whether the message can be written: a configuration that contradicts itself cannot, for nobody
-/// would read it.
+/// Returns whether `message` can be encoded. A snapshot with an invalid configuration cannot,
+/// because the decoder would reject it.
 #[must_use]
 #[inline]
 pub fn is_encodable(message: &Message) -> bool {
@@ -136,9 +136,9 @@ pub fn is_encodable(message: &Message) -> bool {
 
 /// Appends the record of `message` to `out`.
 ///
-/// The entries of an `AppendEntries` must be consecutive from the one after `prev`, as its
-/// contract says: their indexes are not sent. The caller bounds the size (see
-/// [`encoded_bytes`]); what is larger than a frame cannot travel.
+/// The entries of an `AppendEntries` must be consecutive from the one after `prev`, because their
+/// indexes are not sent. The caller must limit the size (see [`encoded_bytes`]): a record larger
+/// than a frame cannot be sent.
 ///
 /// # Panics
 /// If the record is 4 GiB or longer, or the message is not [encodable](is_encodable).
@@ -219,14 +219,14 @@ fn words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
     out.extend_from_slice(bytemuck::cast_slice(&words.map(u64::to_le)));
 }
 
-/// Decodes the record at the front of `body` and moves `body` behind it.
+/// Decodes the record at the front of `body` and advances `body` past it.
 ///
-/// The data of entries shares the memory of `body`: an entry kept for long keeps its frame.
+/// Entry data shares the memory of `body`, so a retained entry keeps its whole frame allocated.
 /// Allocates only the list of entries, at most four times the size of the record, or the lists of a
 /// configuration, no larger than the record.
 ///
 /// # Errors
-/// Any [`RecordError`]; `body` is then of no further use.
+/// A [`RecordError`] if the record is malformed. Discard the rest of `body`.
 #[inline(always)]
 pub fn decode(body: &mut Bytes) -> Result<(GroupId, Message), RecordError> {
     let front = body.get(..RECORD_HEADER_BYTES).ok_or(RecordError::Truncated)?;
@@ -255,7 +255,7 @@ pub fn decode(body: &mut Bytes) -> Result<(GroupId, Message), RecordError> {
     Ok((GroupId(u64::from_le(raw.group)), message))
 }
 
-/// Decodes the payload of any kind but `AppendEntries`; its fixed part is there.
+/// Decodes the payload of any kind but `AppendEntries`. `words` must hold the fixed part.
 #[inline(always)]
 fn decode_words(kind: u8, flag: bool, words: &mut &[u8]) -> Result<Message, RecordError> {
     let term = Term(words.get_u64_le());
@@ -306,7 +306,7 @@ fn log_id(words: &mut &[u8]) -> LogId {
     LogId::new(Term(words.get_u64_le()), Index(words.get_u64_le()))
 }
 
-/// Decodes the `AppendEntries` in the first `end` bytes of `body`. Its fixed part is there.
+/// Decodes the `AppendEntries` record in the first `end` bytes of `body`.
 #[inline(always)]
 fn decode_entries(body: &Bytes, end: usize) -> Result<AppendEntries, RecordError> {
     let wrong_length = RecordError::Length { kind: kind::APPEND_ENTRIES };
@@ -315,7 +315,7 @@ fn decode_entries(body: &Bytes, end: usize) -> Result<AppendEntries, RecordError
         payload.split_first_chunk::<APPEND_FIXED_BYTES>().ok_or(wrong_length)?;
     let [term, prev_term, prev_index, commit, count] =
         bytemuck::pod_read_unaligned::<[u64; 5]>(fixed).map(u64::from_le);
-    // Every entry takes at least its header, so the bytes at hand bound the list.
+    // Every entry has a header, so the payload length bounds the count and the allocation.
     if count > (rest.len() / ENTRY_HEADER_BYTES) as u64 {
         return Err(wrong_length);
     }

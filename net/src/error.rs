@@ -192,7 +192,7 @@ pub enum BindError {
         .addr.port(), .addr.ip()
     )]
     InUse {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
     /// The process lacks permission to bind the port.
@@ -202,7 +202,7 @@ pub enum BindError {
         .addr.port(), .addr.ip()
     )]
     NotPermitted {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
     /// The address belongs to no local interface.
@@ -211,19 +211,19 @@ pub enum BindError {
         .addr.ip()
     )]
     NotLocal {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
     /// The open file limit was reached.
     #[error("cannot listen on {addr}: too many open files; raise the limit (ulimit -n)")]
     Descriptors {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
     },
     /// Another OS error occurred.
     #[error("cannot listen on {addr}: {source}; choose another address")]
     Other {
-        /// The address asked for.
+        /// The requested address.
         addr: SocketAddr,
         /// The OS error.
         source: io::Error,

@@ -1,4 +1,4 @@
-//! Frames: the unit that lanes carry and checksums protect.
+//! Frames: the checksummed unit of data on a peer connection.
 //!
 //! A frame is a fixed header and a body of records. The header's own checksum makes its length
 //! trustworthy before the body has arrived; it also covers the checksum of the body.
@@ -21,15 +21,15 @@ const _: () = assert!(size_of::<RawHeader>() == FRAME_HEADER_BYTES);
 const _: () = assert!(FRAME_HEADER_BYTES % 8 == 0);
 const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);
 
-/// What a frame carries.
+/// The type of a frame's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum FrameKind {
     /// Records of [`crate::codec`], one per message.
     Messages = 1,
-    /// One piece of a snapshot, or the answer to one: see [`crate::Bulk`].
+    /// A snapshot chunk, its reply or a control message; see [`crate::Bulk`].
     Bulk = 2,
-    /// What one node says to another for all their groups: see [`crate::seal_node_message`].
+    /// A coalesced heartbeat or its reply; see [`crate::seal_node_message`].
     Node = 3,
 }
 
@@ -44,7 +44,7 @@ impl FrameKind {
     }
 }
 
-/// The header as it lies on the wire: every field little-endian, naturally aligned.
+/// The wire layout of the header. Every field is little-endian and naturally aligned.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct RawHeader {
@@ -66,10 +66,10 @@ impl RawHeader {
     }
 }
 
-/// A checked header.
+/// A validated frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// What the body is.
+    /// The type of the body.
     pub kind: FrameKind,
     /// The size of the body, in bytes; with the header at most [`FRAME_BYTES_MAX`].
     pub body_bytes: u32,
@@ -89,8 +89,8 @@ impl FrameHeader {
     /// Reads the header at the front of `bytes`; `None` if more bytes are needed.
     ///
     /// # Errors
-    /// Every [`FrameError`] but those about the body and its records. A wrong magic is told from
-    /// the first byte that differs.
+    /// Any [`FrameError`] except those about the body and its records. A bad magic number is
+    /// reported as soon as one byte differs.
     pub fn read(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
         let seen = bytes.len().min(FRAME_MAGIC.len());
         if bytes[..seen] != FRAME_MAGIC[..seen] {
@@ -125,7 +125,7 @@ impl FrameHeader {
     }
 }
 
-/// Completes a frame in place: `frame` is room for a header followed by the whole body.
+/// Writes the header of a frame in place. `frame` is space for the header, followed by the body.
 ///
 /// # Panics
 /// If `frame` is shorter than a header or longer than [`FRAME_BYTES_MAX`].
@@ -146,11 +146,11 @@ pub fn seal(frame: &mut [u8], kind: FrameKind, records: u32) {
     front.copy_from_slice(bytemuck::bytes_of(&raw));
 }
 
-/// Takes the frame at the front of `input`, if it is whole: its header and its checked body,
-/// which shares the memory of `input`.
+/// Removes the first frame from `input`, if it is complete. Returns its header and its verified
+/// body, which shares the memory of `input`.
 ///
 /// # Errors
-/// Any [`FrameError`] but those about records. `input` is then of no further use.
+/// Any [`FrameError`] except those about records. Discard the rest of `input`.
 pub fn take(input: &mut BytesMut) -> Result<Option<(FrameHeader, Bytes)>, FrameError> {
     let Some(header) = FrameHeader::read(input)? else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! What a peer says to a shard: bytes in, messages out.
+//! The receiving end of a peer connection.
 
 use std::collections::VecDeque;
 
@@ -18,17 +18,17 @@ use crate::frame::{self, FrameHeader, FrameKind};
 pub struct Inbox {
     /// Bytes not yet taken as frames.
     bytes: BytesMut,
-    /// Whether `bytes` shares the memory of an input, which cannot use it again until let go.
+    /// Whether `bytes` shares an input buffer's memory, which cannot be reused until released.
     shared: bool,
-    /// The rest of the frame being handed out.
+    /// The rest of the frame being decoded.
     body: Bytes,
     /// The records `body` must still hold.
     records: u32,
-    /// What bulk frames brought, in order.
+    /// Decoded bulk frames, in order.
     bulk: VecDeque<Bulk>,
-    /// What node frames brought, in order.
+    /// Decoded node frames, in order.
     nodes: VecDeque<NodeMessage>,
-    /// The first error; it stays.
+    /// The first error, which is permanent.
     error: Option<FrameError>,
 }
 
@@ -123,7 +123,7 @@ impl Inbox {
             receive(group, message);
             self.records -= 1;
             if self.records == 0 && self.body.is_empty() {
-                // Lets go of the frame's memory now, not when the next frame comes.
+                // Release the frame's memory now, instead of when the next frame arrives.
                 self.body = Bytes::new();
             }
         }
@@ -158,7 +158,7 @@ impl Inbox {
         Ok(true)
     }
 
-    /// Once the header of an unfinished frame is known to be whole, its memory is taken at once.
+    /// Reserves space for the rest of an incomplete frame, once its header is complete and valid.
     fn make_room(&mut self, bytes: usize) {
         if let Ok(Some(header)) = FrameHeader::read(&self.bytes) {
             let missing = header.frame_bytes().saturating_sub(self.bytes.len());

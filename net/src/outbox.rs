@@ -1,11 +1,11 @@
-//! What a shard has to say to one peer, gathered during a turn and sealed into one frame.
+//! Batches a loop iteration's messages for one peer into frames.
 
 use raft_core::{GroupId, Message};
 
 use crate::codec;
 use crate::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameKind};
 
-/// The bounds of an [`Outbox`].
+/// The limits of an [`Outbox`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutboxLimits {
     /// Beyond this many unsealed bytes messages are dropped.
@@ -28,17 +28,17 @@ impl Default for OutboxLimits {
 #[derive(Debug)]
 pub struct Outbox {
     limits: OutboxLimits,
-    /// Whole frames, then the one being filled: room for its header and its records so far.
+    /// Complete frames, then the open one: space for its header and its records so far.
     bytes: Vec<u8>,
-    /// Where in `bytes` the frame being filled begins.
+    /// The offset of the open frame in `bytes`.
     frame_start: usize,
-    /// The records of the frame being filled.
+    /// The number of records in the open frame.
     frame_records: u32,
     dropped: u64,
 }
 
 impl Outbox {
-    /// An empty outbox.
+    /// Creates an empty outbox.
     #[must_use]
     pub fn new(limits: OutboxLimits) -> Self {
         Self { limits, bytes: Vec::new(), frame_start: 0, frame_records: 0, dropped: 0 }
@@ -76,10 +76,10 @@ impl Outbox {
         true
     }
 
-    /// Appends everything since the last seal to `out` as whole frames, and is empty after.
-    /// Returns how many bytes were appended.
+    /// Appends all queued messages to `out` as complete frames, which empties the outbox. Returns
+    /// the number of bytes appended.
     ///
-    /// An empty `out` is exchanged with the outbox's own buffer instead of copied into.
+    /// If `out` is empty, the buffers are swapped instead of copied.
     pub fn seal_into(&mut self, out: &mut Vec<u8>) -> usize {
         self.seal_frame();
         let bytes = self.bytes.len();
@@ -92,13 +92,13 @@ impl Outbox {
         bytes
     }
 
-    /// Whether there is nothing to seal.
+    /// Returns whether no messages are queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// The unsealed bytes.
+    /// Returns the number of queued bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()

@@ -33,7 +33,7 @@ pub const FEATURE_REVERSE_DIAL: u32 = 1 << 11;
 /// How long the node with the higher ID waits to be dialed before each attempt of its own.
 pub const REVERSE_DIAL_WAIT: Duration = Duration::from_secs(3);
 
-/// Bits that are features, and their mask.
+/// The number of feature bits in the features word, and their mask.
 const FEATURE_BITS: u32 = 24;
 const FEATURES: u32 = (1 << FEATURE_BITS) - 1;
 
@@ -63,7 +63,7 @@ pub struct Hello {
     pub key_groups: u32,
 }
 
-/// A hello as it lies on the wire, every field little-endian.
+/// The wire layout of a hello. Every field is little-endian.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct RawHello {
@@ -120,7 +120,7 @@ pub fn read_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
     take_hello(input)
 }
 
-/// Takes a hello from the front of `input`; what follows it stays.
+/// Consumes a hello from the front of `input`, and leaves any bytes after it.
 fn take_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
     let seen = input.len().min(HELLO_MAGIC.len());
     if input[..seen] != HELLO_MAGIC[..seen] {
@@ -130,7 +130,7 @@ fn take_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
         return Ok(None);
     };
     let raw: RawHello = bytemuck::pod_read_unaligned(front);
-    // The version comes before the checksum: another version may check another way.
+    // Check the version first: another version may use a different checksum.
     let version = u32::from_le(raw.version);
     if version != PROTOCOL_VERSION {
         return Err(Refusal::Version { theirs: version, ours: PROTOCOL_VERSION });
@@ -203,7 +203,7 @@ pub fn validate(theirs: &Hello, own: &Hello, peers: &Peers) -> Result<(), Refusa
     not_before(theirs, known)
 }
 
-/// What must hold of either side's hello.
+/// The checks that both the dialer and the acceptor make on the peer's hello.
 fn agree(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     if theirs.protocol_version != own.protocol_version {
         return Err(Refusal::Version {

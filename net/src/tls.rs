@@ -56,10 +56,10 @@ pub enum TlsError {
     Refused(rustls::Error),
 }
 
-/// What nodes speak with each other, and with clients of their own.
+/// The TLS versions for peers, and by default for clients.
 static NEWEST: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 
-/// The dialing side and the accepting side.
+/// The configurations for dialing and for accepting.
 type Ends = (Arc<ClientConfig>, Arc<ServerConfig>);
 
 /// A node's mutual TLS configuration for peer connections. Cheap to clone.
@@ -115,7 +115,7 @@ fn ends(certs: &[u8], key: &[u8], authorities: &[u8], domain: &str) -> Result<En
     let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
     name_of(NodeId(u64::MAX), domain).ok_or_else(|| TlsError::Domain(domain.to_owned()))?;
     let mut server = server_config(certs, key, Some(authorities), &NEWEST)?;
-    // A lane is made once and stays: nothing is resumed.
+    // Peer connections are long-lived, so sessions are never resumed.
     server.send_tls13_tickets = 0;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -152,7 +152,7 @@ impl ClientTls {
     }
 }
 
-/// What a node goes by that speaks these versions with its clients.
+/// Builds a server configuration. With `authorities`, client certificates are required.
 fn server_config(
     certs: &[u8],
     key: &[u8],
@@ -247,8 +247,8 @@ impl fmt::Debug for NodeTls {
     }
 }
 
-/// Believes what an authority signed for the name that is dialed or for one of these: each node may
-/// have a name of its own, and only its address is known.
+/// Accepts a CA-signed certificate for the dialed name or any of `names`. Each node may have its
+/// own name, while the client knows only its address.
 #[derive(Debug)]
 struct AnyName {
     names: Vec<ServerName<'static>>,
@@ -296,14 +296,14 @@ impl ServerCertVerifier for AnyName {
 pub struct Secure {
     connection: Connection,
     domain: Arc<str>,
-    /// Whether the other side has said that nothing more follows, and whether this one has.
+    /// Whether `close_notify` was received, and whether it was queued for sending.
     ended: bool,
     finished: bool,
 }
 
 impl Secure {
     fn new(mut connection: Connection, domain: Arc<str>) -> Self {
-        // What is handed in is bounded by who hands it in.
+        // Callers limit how much they write.
         connection.set_buffer_limit(None);
         Self { connection, domain, ended: false, finished: false }
     }
@@ -316,7 +316,7 @@ impl Secure {
     pub fn open(&mut self, mut bytes: &[u8], plain: &mut BytesMut) -> Result<(), TlsError> {
         while !bytes.is_empty() {
             let taken = self.connection.read_tls(&mut bytes).map_err(|error| {
-                // Of memory or of a message beyond all limits: what was not taken is lost.
+                // A buffer or message size limit was exceeded. The remaining input is lost.
                 TlsError::Refused(rustls::Error::General(error.to_string()))
             })?;
             let state = self.connection.process_new_packets().map_err(TlsError::Refused)?;
@@ -330,7 +330,7 @@ impl Secure {
                 let length = chunk.len();
                 reader.consume(length);
             }
-            // Nothing is taken of what follows a proper end.
+            // rustls reads nothing after `close_notify`.
             if taken == 0 {
                 break;
             }

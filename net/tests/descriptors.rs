@@ -1,4 +1,4 @@
-//! A process out of descriptors. One test only: it changes the limit of the process.
+//! Descriptor exhaustion. This file has one test, because it changes the process's limit.
 
 mod common;
 
@@ -29,14 +29,14 @@ fn a_listener_without_descriptors_waits_and_recovers() {
     let limits = SocketLimits { accept_backoff: backoff, ..SocketLimits::default() };
     let mut driver = Driver::with(limits, 64);
     let (listener, addr) = driver.listen();
-    // Before the accept is armed: the kernel notes the limit then.
+    // Set the limit before the accept is armed, which is when the kernel reads it.
     limit(256);
     driver.turn(Duration::ZERO);
     let mut hoard = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
         hoard.push(file);
     }
-    // The client's end takes the last one.
+    // Free one descriptor for the client's end.
     hoard.pop();
     let mut client = TcpStream::connect(addr).unwrap();
 
@@ -79,7 +79,7 @@ fn a_listener_without_descriptors_waits_and_recovers() {
         assert!(events.len() <= 1 && start.elapsed().as_secs() < 60, "{events:?}");
         waiting -= events.len();
     }
-    // Closing ends a wait as well as an accept.
+    // Closing a listener also cancels its backoff.
     while let Ok(file) = File::open("/dev/null") {
         hoard.push(file);
     }

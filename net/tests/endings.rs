@@ -1,4 +1,4 @@
-//! How sockets end: closed, reset, refused, half-closed, dropped.
+//! Socket shutdown: close, reset, refused connect, half-close and drop.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -111,7 +111,7 @@ fn a_refused_connect_is_reported() {
 #[test]
 fn a_connect_that_hangs_is_closed_at_once() {
     let mut driver = Driver::new();
-    // Connections beyond a full backlog wait for an answer that does not come.
+    // Once the backlog is full, further connects get no reply.
     let listener =
         socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     listener.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -136,9 +136,9 @@ fn a_dialed_connection_soon_asks_whether_its_other_end_exists() {
     let id = driver.sockets.connect(listener.local_addr().unwrap());
     driver.until(|_, event| matches!(event, SocketEvent::Connected { .. }));
     let (_other_end, dialer) = listener.accept().unwrap();
-    // The kernel's own list: addresses, state, queues, then which timer runs (2 is keep-alive) and
-    // for how many hundredths of a second.
-    // Connections to other listeners, open or closed, may have the same local port.
+    // The columns of /proc/net/tcp: addresses, state, queues, then the active timer (2 is
+    // keepalive) and its remaining time in hundredths of a second. Connections to other listeners,
+    // open or closed, may have the same local port.
     let ends = [dialer, listener.local_addr().unwrap()].map(|end| format!(":{:04X}", end.port()));
     let find_timer = |_| {
         let list = std::fs::read_to_string("/proc/net/tcp").unwrap();

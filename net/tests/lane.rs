@@ -1,4 +1,5 @@
-//! A whole lane over real connections: two nodes, the second with two shards on rings of their own.
+//! An end-to-end peer connection between two nodes. The second has two shards, each with its own
+//! ring.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -35,7 +36,7 @@ fn hello(node: u64, shard: u32) -> Hello {
     }
 }
 
-/// Messages from almost nothing to most of a frame.
+/// Messages that range from empty to most of a frame.
 fn message(number: u64) -> Message {
     let data_bytes = if number % 100 == 99 { 5 << 20 } else { number as usize * 31 };
     let prev = LogId::new(Term(1), Index(number));
@@ -81,7 +82,7 @@ fn converse(driver: &mut Driver, id: SocketId, mut inbox: Inbox) {
     }
 }
 
-/// The shard of node 2 that listens: it reads one hello and hands the connection on.
+/// The listening shard of node 2: reads one hello and hands the connection over.
 fn listening_shard(addr: mpsc::Sender<SocketAddr>, lanes: mpsc::Sender<(OwnedFd, Hello)>) {
     let mut driver = Driver::new();
     let (listener, bound) = driver.listen();
@@ -112,7 +113,7 @@ fn listening_shard(addr: mpsc::Sender<SocketAddr>, lanes: mpsc::Sender<(OwnedFd,
     driver.finish(&[listener]);
 }
 
-/// The shard of node 2 that the lane joins: it answers.
+/// The shard of node 2 that the connection is for: adopts it and replies.
 fn joined_shard(lanes: &mpsc::Receiver<(OwnedFd, Hello)>) {
     let (fd, theirs) = lanes.recv().unwrap();
     let own = hello(2, 1);

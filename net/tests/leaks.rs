@@ -1,5 +1,5 @@
-//! Nothing remains of sockets that are gone, whatever happened to them. One test only: it counts
-//! the descriptors of the process.
+//! Closed sockets leak nothing under random operations. This file has one test, because it counts
+//! the process's descriptors.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,7 +27,7 @@ impl Random {
     }
 }
 
-/// The sockets that must still be reported, and the other ends of some.
+/// The sockets whose close or release is not yet reported, some with their remote ends.
 #[derive(Default)]
 struct World {
     open: BTreeMap<SocketId, Option<TcpStream>>,
@@ -90,7 +90,7 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addr: std::n
         5 => driver.sockets.close(id, false),
         6 => {
             driver.sockets.close(id, true);
-            // A peer that never reads would keep it for ever.
+            // Drop the remote end: it never reads, so the flush would not finish.
             world.open.insert(id, None);
         }
         7 => {

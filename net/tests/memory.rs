@@ -1,4 +1,4 @@
-//! What connections cost in memory. The allocator counts, per thread.
+//! The memory use of connections, measured by an allocator that counts per thread.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -21,18 +21,18 @@ thread_local! {
 
 struct Counting;
 
-// SAFETY: Everything is passed on to the system's allocator unchanged.
+// SAFETY: Every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         BYTES.set(BYTES.get() + layout.size() as isize);
-        // SAFETY: The caller's promise is the one needed.
+        // SAFETY: The caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         BYTES.set(BYTES.get() - layout.size() as isize);
-        // SAFETY: The caller's promise is the one needed.
+        // SAFETY: The caller upholds the contract of `dealloc`.
         unsafe { System.dealloc(block, layout) }
     }
 }
@@ -42,7 +42,7 @@ static ALLOCATOR: Counting = Counting;
 
 const WAIT: Duration = Duration::from_millis(100);
 
-/// One message goes from `from` to `to`, as a shard would send it.
+/// A peer connection that carries messages from `from` to `to`, as a shard would send them.
 struct Lane {
     from: SocketId,
     to: SocketId,
@@ -148,7 +148,7 @@ fn an_idle_connection_costs_little_even_after_a_large_exchange() {
         driver.turn(Duration::ZERO);
         peers.extend([id, peer]);
     }
-    // Spare buffers are shared by all and bounded; the rest is the connections'.
+    // Spare buffers are shared and bounded. The rest counts toward the connections.
     let spare = 9 << 20;
     let each = (BYTES.get() - before - spare).max(0) as usize / peers.len();
     assert!(each <= 20 << 10, "{each} bytes each");

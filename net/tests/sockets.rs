@@ -15,7 +15,7 @@ use net::{SocketEvent, SocketId, SocketLimits, Sockets};
 
 use common::{Driver, pattern, tcp_pair};
 
-/// Sends back what came.
+/// Sends the received bytes back.
 fn echo(sockets: &mut Sockets, id: SocketId) {
     let input = std::mem::take(sockets.input(id).unwrap());
     sockets.output(id).unwrap().extend_from_slice(&input);
@@ -28,7 +28,7 @@ fn echo(sockets: &mut Sockets, id: SocketId) {
 fn many_connections_are_echoed() {
     const CONNECTIONS: usize = 200;
     const ROUNDS: usize = 50;
-    // The small queue fills up all the time, and there are far fewer buffers than connections.
+    // The small queue overflows constantly, and there are far fewer buffers than connections.
     let limits = SocketLimits { recv_buffers: 8, ..SocketLimits::default() };
     let mut driver = Driver::with(limits, 16);
     let (listener, addr) = driver.listen();
@@ -128,7 +128,7 @@ fn a_hundred_mebibytes_pass_both_ways_at_once() {
             }
             other => panic!("{other:?}"),
         };
-        // About a mebibyte waits in each direction, as behind an outbox.
+        // Keep about 1 MiB queued in each direction, as an outbox would.
         let at = queued.entry(id).or_insert(0);
         while *at < BYTES && sockets.pending_output(id) < 1 << 20 {
             let piece = (BYTES - *at).min(300_001);
@@ -149,7 +149,7 @@ fn a_paused_socket_pushes_back_on_its_peer() {
     there.set_nonblocking(true).unwrap();
     let piece = pattern(64 << 10);
     let (mut written, mut still) = (0, 0);
-    // The kernels on both ends take what their buffers hold, which may grow as they fill.
+    // Fill the kernel buffers on both ends, which may grow as they fill.
     while still < 20 {
         driver.expect_silence(Duration::from_millis(5));
         still += 1;
@@ -191,7 +191,7 @@ fn unread_input_is_bounded() {
     driver.until(|sockets, _| sockets.input(id).unwrap().len() >= INPUT_BYTES_MAX);
     driver.expect_silence(Duration::from_millis(50));
     assert!(driver.sockets.input(id).unwrap().len() <= most);
-    // Consumed in small parts it goes on, without an event to start it.
+    // Consuming input in small parts resumes receiving, without an event to trigger it.
     let mut got = Vec::new();
     while got.len() < data.len() {
         let input = driver.sockets.input(id).unwrap();
@@ -251,7 +251,7 @@ fn a_socket_moves_to_another_ring_while_it_receives() {
     assert_eq!(answer, "answer from here");
 }
 
-/// A peer that writes without pause while its connection wanders from ring to ring.
+/// The peer writes continuously while its connection moves between two rings.
 #[test]
 fn no_byte_is_lost_while_a_busy_socket_wanders() {
     let data = pattern(8 << 20);

@@ -1,4 +1,4 @@
-//! Threads of the kernel behind the ring. One test only: it counts those of the process.
+//! io_uring worker threads. This file has one test, because it counts the process's threads.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -11,7 +11,7 @@ use net::SocketEvent;
 
 use common::{Driver, pattern, tcp_pair};
 
-/// How many threads the kernel keeps for operations that block.
+/// The number of io_uring worker threads, which run operations that block.
 fn workers() -> usize {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let names =
@@ -19,8 +19,9 @@ fn workers() -> usize {
     names.filter(|name| name.starts_with("iou-wrk")).count()
 }
 
-/// A send that finds the peer's window closed too often would go to such a thread: one for every
-/// slow reader, and the thread may keep the connection open until the ring is next entered.
+/// A send that keeps finding the peer's window closed must not go to a worker thread. That would
+/// cost a thread per slow reader, which may keep the connection open until the ring is next
+/// entered.
 #[test]
 fn a_slow_reader_costs_no_thread_of_the_kernel() {
     let mut driver = Driver::new();
@@ -36,7 +37,7 @@ fn a_slow_reader_costs_no_thread_of_the_kernel() {
         got
     });
     driver.until(|_, event| matches!(event, SocketEvent::Closed { error: None, .. }));
-    // An idle one stays for seconds.
+    // An idle worker stays for seconds, so any that was used is still there.
     assert_eq!(workers(), 0);
     assert!(reader.join().unwrap() == data, "bytes come as sent");
     driver.finish(&[]);

@@ -41,9 +41,9 @@ fn outcomes() -> impl Strategy<Value = AppendOutcome> {
     ]
 }
 
-/// Every sound configuration of a few nodes, joint ones among them.
+/// Valid configurations of a few nodes, including joint ones.
 fn confs() -> impl Strategy<Value = ConfState> {
-    // Each node draws its parts: a voter, of the old configuration, a learner, a learner to be.
+    // Each node draws a role: incoming or outgoing voter or both, learner, next learner, or none.
     let parts = prop::collection::btree_map(1..=u64::MAX, 0..6u8, 0..12);
     (parts, any::<bool>()).prop_map(|(parts, auto_leave)| {
         let among = |kinds: &[u8]| -> Vec<NodeId> {
@@ -61,7 +61,7 @@ fn confs() -> impl Strategy<Value = ConfState> {
     })
 }
 
-/// Every message there is.
+/// Messages of every kind.
 pub(crate) fn messages() -> impl Strategy<Value = Message> {
     let term = || any::<u64>().prop_map(Term);
     prop_oneof![
@@ -92,7 +92,7 @@ pub(crate) fn messages() -> impl Strategy<Value = Message> {
     ]
 }
 
-/// Decodes all of `bytes`, checking that every step goes forward.
+/// Decodes all of `bytes`, checking that each step consumes input.
 fn decode_all(bytes: Vec<u8>) -> Result<Vec<(GroupId, Message)>, RecordError> {
     let mut body = Bytes::from(bytes);
     let mut messages = Vec::new();
@@ -136,7 +136,7 @@ proptest! {
         let _ = decode_all(bytes);
     }
 
-    /// What decodes has one encoding only: a changed record is another message or none.
+    /// The encoding is canonical: a mutated record decodes to a different message or not at all.
     #[test]
     fn mutated_records_are_other_messages_or_none(
         group in any::<u64>(),
@@ -157,7 +157,7 @@ proptest! {
         }
     }
 
-    /// Counts and orders that lie, behind a header that does not.
+    /// Arbitrary counts and orders behind a valid record header.
     #[test]
     fn arbitrary_configurations_never_panic(
         conf in prop::collection::vec(prop_oneof![0..4u8, any::<u8>()], 0..96),
@@ -219,7 +219,7 @@ fn joint() -> ConfState {
     }
 }
 
-/// The bytes of PROTOCOL.md.
+/// The examples in PROTOCOL.md.
 #[test]
 fn the_bytes_of_records_do_not_change() {
     let mut bytes = Vec::new();
@@ -246,7 +246,7 @@ fn the_bytes_of_records_do_not_change() {
     assert_eq!(bytes, golden);
 }
 
-/// The bytes of PROTOCOL.md.
+/// The snapshot example in PROTOCOL.md, a `TimeoutNow` and a configuration change entry.
 #[test]
 fn the_bytes_of_changed_members_do_not_change() {
     #[rustfmt::skip]
@@ -295,7 +295,7 @@ fn configurations_that_lie_are_refused() {
         assert_eq!(changed(&|bytes| bytes.truncate(end)), RecordError::Configuration);
     }
     assert_eq!(changed(&|bytes| bytes.push(0)), RecordError::Configuration);
-    // An unknown flag, a list longer than the record, nodes that descend, a learner who votes.
+    // An unknown flag, a list longer than the record, unsorted IDs, a learner that is a voter.
     for (at, byte) in [(0, 2), (1, 255), (2, 9), (26, 200), (44, 5)] {
         assert_eq!(changed(&|bytes| bytes[conf_at + at] = byte), RecordError::Configuration);
     }

@@ -9,7 +9,7 @@ fn frame(body: &[u8], records: u32) -> Vec<u8> {
     bytes
 }
 
-/// The bytes of PROTOCOL.md.
+/// The example in PROTOCOL.md.
 #[test]
 fn the_bytes_of_a_header_do_not_change() {
     let bytes = frame(b"123456789", 3);
@@ -41,7 +41,7 @@ fn every_changed_byte_is_detected() {
     }
 }
 
-/// A header that says what it should not, under a right checksum.
+/// Returns the error for a header that is modified by `change` but has a valid checksum.
 fn forged(change: impl FnOnce(&mut RawHeader)) -> FrameError {
     let bytes = frame(b"", 0);
     let mut raw: RawHeader = bytemuck::pod_read_unaligned(&bytes);

@@ -85,7 +85,7 @@ proptest! {
         let _ = drain(&mut inbox, &mut Vec::new());
     }
 
-    /// Behind right checksums: what a faulty peer could send.
+    /// Arbitrary bodies with valid checksums, as a faulty peer could send.
     #[test]
     fn arbitrary_bodies_never_panic(
         mut body in prop::collection::vec(prop_oneof![Just(0), 0..16u8, any::<u8>()], 0..256),
@@ -99,7 +99,7 @@ proptest! {
     }
 }
 
-/// A frame of `bodies` one after the other that says it holds `records`.
+/// An inbox fed with one frame that has this body and this record count in its header.
 fn frame_of(records: u32, body: &[u8]) -> Inbox {
     let mut bytes = vec![0; FRAME_HEADER_BYTES];
     bytes.extend_from_slice(body);

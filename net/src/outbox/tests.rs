@@ -26,7 +26,7 @@ fn heartbeat(round: u64) -> Message {
     Message::Heartbeat(Heartbeat { term: Term(1), commit: Index(1), round })
 }
 
-/// The frames of `bytes`, in bytes and records.
+/// The size and record count of each frame in `bytes`.
 fn frames(mut bytes: &[u8]) -> Vec<(usize, u32)> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {

@@ -28,7 +28,7 @@ fn encoded(hello: &Hello) -> BytesMut {
     BytesMut::from(&out[..])
 }
 
-/// What node 2 says to a dialer's hello that differs from node 1's by `change`.
+/// The result of node 2 accepting node 1's hello, modified by `change`.
 fn accept(change: impl FnOnce(&mut Hello)) -> Result<SessionEvent, Refusal> {
     let mut theirs = hello(1);
     change(&mut theirs);
@@ -42,7 +42,7 @@ fn accept(change: impl FnOnce(&mut Hello)) -> Result<SessionEvent, Refusal> {
     event
 }
 
-/// What node 1 says to an answer that differs from node 2's by `change`.
+/// The result of node 1 dialing and receiving node 2's hello, modified by `change`.
 fn dial(change: impl FnOnce(&mut Hello)) -> Result<SessionEvent, Refusal> {
     let mut theirs = hello(2);
     change(&mut theirs);
@@ -66,7 +66,7 @@ fn two_sides_meet_byte_by_byte() {
         let whole = at + 1 == HELLO_BYTES;
         assert_eq!(event != SessionEvent::Waiting, whole);
     }
-    // The answer names the dialer's shard, not the shard the listener runs on.
+    // The reply names the dialer's shard, not the shard the listener runs on.
     assert_eq!(to_dialer[..], encoded(&hello(2))[..]);
     to_dialer.extend_from_slice(b"frames");
 
@@ -155,7 +155,7 @@ fn every_changed_byte_of_a_hello_is_detected() {
     }
 }
 
-/// The bytes of PROTOCOL.md.
+/// The example in PROTOCOL.md.
 #[test]
 fn the_bytes_of_a_hello_do_not_change() {
     let hello = Hello { features: 5, ..hello(1) };

@@ -1,4 +1,4 @@
-//! Two ends without a socket between them: who agrees, who refuses, and that bytes come out whole.
+//! TLS between two in-memory endpoints: authentication, data integrity and certificate checks.
 
 #[path = "../../tests/support/authority.rs"]
 mod authority;
@@ -9,13 +9,13 @@ use rcgen::KeyPair;
 use super::renewal::{CertificateError, Chain};
 use super::*;
 
-/// The TLS of a node whose certificate has this name.
+/// The TLS configuration of a node whose certificate has this name.
 fn tls(name: &str, signed_by: &Authority, believes: &Authority) -> Tls {
     let [cert, key] = signed_by.sign(&[name]);
     Tls::new(cert.as_bytes(), key.as_bytes(), believes.pem.as_bytes(), "example").unwrap()
 }
 
-/// Lets both talk until nobody has anything to say; what came out at each end.
+/// Runs the handshake, sends each side's bytes, and returns the plaintext that each received.
 fn talk(
     (a, says): (&mut Secure, &[u8]),
     (b, answers): (&mut Secure, &[u8]),
@@ -25,7 +25,7 @@ fn talk(
     for _ in 0..20 {
         let mut wire = Vec::new();
         a.seal(std::mem::take(&mut says), &mut wire).unwrap();
-        // Torn anywhere.
+        // Split the bytes regardless of record boundaries.
         for part in wire.chunks(777) {
             b.open(part, &mut at_b)?;
         }
@@ -49,7 +49,7 @@ fn what_goes_in_at_one_end_comes_out_at_the_other() {
     assert_eq!(&heard[..], b"short");
     assert!(acceptor.speaks_for(NodeId(1)) && dialer.speaks_for(NodeId(2)));
     assert!(!acceptor.speaks_for(NodeId(2)) && !acceptor.speaks_for(NodeId(11)));
-    // A changed bit is noticed.
+    // A flipped bit is detected.
     let mut wire = Vec::new();
     dialer.seal(b"more", &mut wire).unwrap();
     wire[9] ^= 1;
@@ -73,7 +73,7 @@ fn who_has_another_name_or_authority_is_refused() {
         println!("{what}: {error}");
         assert!(matches!(error, TlsError::Refused(_)), "{what}: {error}");
     }
-    // As dialer: the acceptor sees the certificate, and whom it speaks for.
+    // The acceptor also checks the dialer's certificate: its CA, and the node it is valid for.
     let bad = tls("node-3.example", &other, &ca);
     let two = tls("node-2.example", &ca, &ca);
     let (mut dialer, mut acceptor) = (bad.dial(NodeId(2)).unwrap(), two.accept().unwrap());

@@ -2,11 +2,11 @@
 
 use bytes::BytesMut;
 
-/// Larger buffers go back to the allocator.
+/// Larger output buffers are freed.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Spare output buffers hold at most this many bytes together.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
-/// Larger input buffers go back to the allocator.
+/// Larger input buffers are freed.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 /// At most this many spare buffers are kept of each kind.
 const COUNT_MAX: usize = 256;
@@ -27,7 +27,7 @@ impl Buffers {
         buffer
     }
 
-    /// Takes back an output buffer.
+    /// Keeps an output buffer for reuse, if it is within the limits.
     pub(super) fn recycle_output(&mut self, mut buffer: Vec<u8>) {
         let bytes = buffer.capacity();
         let room = self.output_bytes + bytes <= OUTPUT_BYTES_MAX && self.outputs.len() < COUNT_MAX;
@@ -43,8 +43,8 @@ impl Buffers {
         self.inputs.pop().unwrap_or_else(|| BytesMut::with_capacity(bytes))
     }
 
-    /// Takes back an input buffer that held at most `peak` bytes at once. What its connection left
-    /// unread is forgotten: the next one must never see it.
+    /// Keeps an input buffer for reuse, unless its `peak` length is too large. Unread bytes are
+    /// discarded: the next connection must never see them.
     pub(super) fn recycle_input(&mut self, mut buffer: BytesMut, peak: usize) {
         buffer.clear();
         if peak <= INPUT_BYTES_MAX && self.inputs.len() < COUNT_MAX {

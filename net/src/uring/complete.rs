@@ -1,4 +1,4 @@
-//! From completion queue entries to events.
+//! Turns completion queue entries into events.
 
 use std::io;
 use std::net::Shutdown;
@@ -38,7 +38,7 @@ impl Sockets {
             self.in_flight -= 1;
             socket.cancels.remove(data.op);
             if result < 0 {
-                // Too late or too early: if the operation is still there it is asked again.
+                // The cancellation came too late or too early. Retry if the operation is in flight.
                 socket.cancelled.remove(data.op);
             }
         } else {
@@ -83,8 +83,8 @@ impl Sockets {
                 Op::Notice => {}
             }
         }
-        // An end of stream is heeded at the next submission: with TLS it may come with the last
-        // bytes, to which the owner may owe an answer.
+        // End of stream is handled at the next submit: with TLS it may arrive together with the
+        // last bytes, which the owner may still have to reply to.
         if socket.is_drained() && socket.is_quiet() {
             self.finish(id, events);
         } else {
@@ -92,7 +92,8 @@ impl Sockets {
         }
     }
 
-    /// The socket that waits for the completion, if it is still the one that asked for it.
+    /// Returns the socket of a completion, if its generation matches and the operation is in
+    /// flight.
     fn awaited(&self, data: UserData) -> Option<SocketId> {
         let place = self.slots.get(data.slot as usize)?;
         let socket = place.socket.as_ref()?;
@@ -101,7 +102,7 @@ impl Sockets {
             .then(|| SocketId::new(place.generation, data.slot))
     }
 
-    /// Takes the socket out of the slab and reports its end.
+    /// Removes the socket from the slab and reports it as closed or released.
     fn finish(&mut self, id: SocketId, events: &mut Vec<SocketEvent>) {
         let Some(socket) = self.remove(id) else {
             return;
@@ -117,8 +118,8 @@ impl Sockets {
                 if input_peak > 0 {
                     self.buffers.recycle_input(input, input_peak);
                 }
-                // A thread of the kernel that helped with a send may let go of the connection only
-                // when the ring is next entered; the peer hears of the end now.
+                // An io_uring worker thread that handled a send may hold the socket until the ring
+                // is next entered. Shut it down so that the peer sees the close now.
                 if let Some(fd) = fd {
                     let _ = SockRef::from(&fd).shutdown(Shutdown::Write);
                 }
@@ -128,10 +129,10 @@ impl Sockets {
     }
 }
 
-/// The descriptor a completion brought.
+/// Takes ownership of the descriptor in an accept completion.
 fn own(fd: i32) -> OwnedFd {
     // SAFETY: The kernel has just installed this descriptor for an accept of this process, and
-    // said so only here, so nobody else owns it.
+    // reports it only in this completion, so it has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
@@ -139,18 +140,18 @@ fn failure(result: i32) -> io::Error {
     io::Error::from_raw_os_error(-result)
 }
 
-/// Whether the listener has to wait before it accepts again.
+/// Handles an accept completion. Returns whether the listener must back off.
 fn accepted(socket: &mut Socket, id: SocketId, result: i32, events: &mut Vec<SocketEvent>) -> bool {
     if result >= 0 {
         let fd = own(result);
         let peer = SockRef::from(&fd).peer_addr().ok().and_then(|addr| addr.as_socket());
-        // Without an address the connection is over already.
+        // Without a peer address, the connection is already closed.
         if let (Some(peer), Ending::Open) = (peer, socket.ending) {
             events.push(SocketEvent::Accepted { listener: id, fd, peer });
         }
         return false;
     }
-    // These concern one connection that is gone; anything else would come again at once.
+    // These errors affect only one attempt. Any other would recur immediately.
     let passing = matches!(-result, libc::ECONNABORTED | libc::EINTR | libc::EPROTO);
     match &mut socket.role {
         Role::Listener { stalled, .. } if !passing && socket.ending == Ending::Open => {

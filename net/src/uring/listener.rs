@@ -1,4 +1,4 @@
-//! Listening sockets, made by hand.
+//! Creates listening sockets.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -9,15 +9,14 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::error::BindError;
 
-/// How many connections the kernel keeps for a listener that has not accepted them yet.
+/// The length of the accept queue.
 const BACKLOG: i32 = 1024;
 
-/// How long a port may stay taken. The kernel ends the ring of a killed process after the process
-/// itself, and only then its sockets: who restarts at once finds the port in use for milliseconds,
-/// on a busy machine for longer.
+/// How long to retry a port that is in use. The kernel tears down a killed process's ring, and with
+/// it the sockets, only after the process exits. An immediate restart therefore finds the port in
+/// use for milliseconds, or longer on a busy machine.
 const PORT_WAIT: Duration = Duration::from_secs(2);
 
-/// How long to wait before the next look at a taken port.
 const PORT_PAUSE: Duration = Duration::from_millis(5);
 
 /// Binds a TCP listener to `addr`. Sets `SO_REUSEADDR` for fast restarts, but not `SO_REUSEPORT`,

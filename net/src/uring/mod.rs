@@ -1,9 +1,8 @@
 //! TCP on a shared io_uring ring.
 //!
-//! [`Sockets`] keeps the sockets of a shard. The owner calls [`Sockets::submit`] before it enters
-//! the ring and [`Sockets::complete`] for every completion that bears the tag; nothing here
-//! enters the kernel to wait, and nothing blocks. Cost follows work: a socket that nothing
-//! happened to is not looked at.
+//! [`Sockets`] holds the sockets of a shard. The owner calls [`Sockets::submit`] before it enters
+//! the ring, and [`Sockets::complete`] for every completion with the tag. Neither blocks or waits
+//! in the kernel. Cost depends on activity: idle sockets are not visited.
 
 mod buffers;
 mod complete;
@@ -34,11 +33,11 @@ use crate::tls::Secure;
 
 pub use listener::bind_listener;
 
-/// How long a connection is silent before the kernel asks whether its other end still exists.
+/// The idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// How long after an unanswered question it asks again.
+/// The interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// How many unanswered questions end the connection.
+/// The number of unanswered probes that closes the connection.
 const KEEPALIVE_RETRIES: u32 = 3;
 /// The TCP keepalive idle time and probe interval of dialed connections. It is short because only
 /// the dialer can reconnect to a rebooted peer, and it may have nothing to send.
@@ -46,7 +45,7 @@ pub const DIALED_KEEPALIVE: Duration = Duration::from_secs(2);
 /// How long probes or data may go unacknowledged before a dialed connection is closed.
 pub const DIALED_SILENCE_MAX: Duration = Duration::from_secs(8);
 
-/// The bounds of [`Sockets`].
+/// The limits of [`Sockets`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SocketLimits {
     /// Maximum bytes per receive.
@@ -102,7 +101,7 @@ pub enum SocketEvent {
         /// The address of its other end.
         peer: SocketAddr,
     },
-    /// A socket of [`Sockets::connect`] is connected and receives.
+    /// A socket from [`Sockets::connect`] is connected and has started receiving.
     Connected {
         /// The socket.
         id: SocketId,
@@ -112,7 +111,7 @@ pub enum SocketEvent {
         /// The socket.
         id: SocketId,
     },
-    /// The kernel has taken all output.
+    /// All output has been handed to the kernel.
     Sent {
         /// The socket.
         id: SocketId,
@@ -138,10 +137,10 @@ pub enum SocketEvent {
     },
 }
 
-/// A place in the slab.
+/// An entry of the slab.
 #[derive(Debug)]
 struct Slot {
-    /// How many sockets it held before.
+    /// Incremented each time a socket is removed.
     generation: u32,
     socket: Option<Box<Socket>>,
 }
@@ -155,12 +154,12 @@ pub struct Sockets {
     tag: u8,
     limits: SocketLimits,
     slots: Vec<Slot>,
-    /// Empty slots, the longest unused first, so that generations last.
+    /// Empty slots, reused in FIFO order so that generations wrap as late as possible.
     free: VecDeque<u32>,
-    /// Sockets that may want something, in the order they were touched.
+    /// The slots that the next submit must visit, in FIFO order.
     dirty: VecDeque<u32>,
     pool: Pool,
-    /// Sockets that found no buffer to receive into, in that order.
+    /// Sockets that found no free shared buffer, in FIFO order.
     starved: VecDeque<SocketId>,
     buffers: Buffers,
     in_flight: usize,
@@ -211,9 +210,9 @@ impl Sockets {
     /// Takes ownership of a connected stream socket and starts receiving. Enables `TCP_NODELAY`,
     /// and keepalives that detect a dead peer in about two minutes.
     pub fn adopt(&mut self, fd: OwnedFd) -> SocketId {
-        // The ring waits itself; a non-blocking socket would fail its operations instead.
+        // io_uring does the waiting. On a non-blocking socket, operations would fail instead.
         let blocking = SockRef::from(&fd).set_nonblocking(false);
-        // A socket that is not TCP has nothing to delay, and no peer that could vanish.
+        // The TCP options fail on other socket types, which do not need them.
         let _ = prepare(&SockRef::from(&fd));
         let mut socket = Socket::new(Some(fd), Role::Stream);
         if let Err(error) = blocking {
@@ -294,8 +293,8 @@ impl Sockets {
         self.get(id).is_some_and(|socket| socket.has_more)
     }
 
-    /// The output of a socket; append to it, and the next [`Self::submit`] sends it. `None` if the
-    /// socket is gone or ending.
+    /// Returns the output buffer. The next [`Self::submit`] sends the bytes appended to it. Returns
+    /// `None` if the socket no longer exists, is closing or is being released.
     pub fn output(&mut self, id: SocketId) -> Option<&mut Vec<u8>> {
         self.touch(id);
         let slot = self.slots.get_mut(id.slot())?;
@@ -309,7 +308,7 @@ impl Sockets {
         Some(&mut socket.filling)
     }
 
-    /// How many bytes of output the kernel has not taken; 0 if the socket is gone.
+    /// Returns the number of output bytes not yet handed to the kernel; 0 for an unknown socket.
     #[must_use]
     pub fn pending_output(&self, id: SocketId) -> usize {
         self.get(id).map_or(0, Socket::pending_output)
@@ -373,7 +372,7 @@ impl Sockets {
         self.len
     }
 
-    /// Whether there are no sockets.
+    /// Returns whether there are no sockets.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -386,7 +385,7 @@ impl Sockets {
         taken.map(|(slot, place)| SocketId::new(place.generation, slot as u32)).collect()
     }
 
-    /// How often a listener had to wait because a connection could not be accepted.
+    /// Returns how often a listener has backed off after a failed accept.
     #[must_use]
     pub fn accept_stalls(&self) -> u64 {
         self.accept_stalls
@@ -424,7 +423,7 @@ impl Sockets {
         place.socket.as_deref_mut()
     }
 
-    /// Lets the next submission look at the socket.
+    /// Queues the socket for the next submit.
     fn touch(&mut self, id: SocketId) {
         if let Some(socket) = self.get_mut(id) {
             if !socket.dirty {
@@ -442,7 +441,7 @@ fn prepare_dialed(socket: &socket2::Socket) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(DIALED_SILENCE_MAX))
 }
 
-/// What every connection gets, accepted or dialed.
+/// Sets the TCP options common to accepted and dialed connections.
 fn prepare(socket: &socket2::Socket) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(

@@ -1,17 +1,17 @@
-//! Which operation of which socket a completion belongs to.
+//! The `user_data` encoding that maps a completion to its socket and operation.
 
 /// An operation on a socket. At most one of each kind is in flight per socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Op {
-    /// Accept connections until told otherwise.
+    /// A multishot accept, or a single one if the open file limit is low.
     Accept = 0,
     Connect = 1,
     Receive = 2,
     Send = 3,
-    /// The pause of a listener that cannot accept.
+    /// The timeout after a failed accept.
     Wait = 4,
-    /// Nothing: its completion is the occasion to report an end.
+    /// A no-op, whose completion triggers the report that the socket is closed or released.
     Notice = 5,
 }
 
@@ -42,10 +42,10 @@ impl OpSet {
     }
 }
 
-/// The marks on an operation and on its completion: tag(8), op(8), generation(16), slot(32).
+/// The `user_data` of a submission and its completion: tag(8), op(8), generation(16), slot(32).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UserData {
-    /// Whose completion it is among those who share the ring.
+    /// Identifies the owner among the users of the ring.
     pub(super) tag: u8,
     /// The operation, or the one to be cancelled.
     pub(super) op: Op,
@@ -53,7 +53,7 @@ pub(super) struct UserData {
     pub(super) cancel: bool,
     /// The low bits of the socket's generation.
     pub(super) generation: u16,
-    /// The socket's place in the slab.
+    /// The socket's index in the slab.
     pub(super) slot: u32,
 }
 

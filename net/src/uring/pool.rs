@@ -1,7 +1,6 @@
-//! The memory that many sockets receive into.
+//! Receive buffers shared by many sockets: an io_uring provided buffer ring.
 //!
-//! It is lent to the kernel, which takes a buffer when bytes have come and not before: a connection
-//! that says nothing needs none.
+//! The kernel picks a buffer only when data arrives, so an idle connection holds none.
 
 use std::io;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -39,17 +38,16 @@ fn page_bytes() -> io::Result<usize> {
 /// The buffers of one ring.
 #[derive(Debug)]
 pub(super) struct Pool {
-    /// Where the kernel finds the buffers: a ring of [`BufRingEntry`], as many as there are
-    /// buffers.
+    /// The ring that the kernel reads, with one [`BufRingEntry`] per buffer.
     entries: Pages,
     buffers: Vec<Box<[u8]>>,
-    /// How often one was lent; it wraps.
+    /// The ring's tail: the number of buffers provided so far, wrapping.
     lent: u16,
 }
 
 impl Pool {
-    /// Lends `count` buffers, a power of two, to the ring that `submitter` belongs to, under the
-    /// name `group`.
+    /// Registers `count` buffers, a power of two, as buffer group `group` on the ring of
+    /// `submitter`.
     pub(super) fn new(
         submitter: &Submitter<'_>,
         group: u16,
@@ -63,24 +61,23 @@ impl Pool {
             lent: 0,
         };
         let start = pool.entries.as_mut_ptr() as u64;
-        // SAFETY: the pages have room for so many entries. They stay as long as an operation may
-        // look at them: see `Drop for Sockets`.
+        // SAFETY: the pages have room for `count` entries, and stay allocated while an operation
+        // may access them; see `Drop for Sockets`.
         unsafe { submitter.register_buf_ring_with_flags(start, count, group, 0)? };
         (0..count).for_each(|buffer| pool.lend(buffer));
         Ok(pool)
     }
 
-    /// How many buffers there are.
     pub(super) fn count(&self) -> usize {
         self.buffers.len()
     }
 
-    /// What the kernel has put into a buffer that a completion has brought back.
+    /// Returns the first `bytes` bytes of a buffer that a completion has returned.
     pub(super) fn filled(&self, buffer: u16, bytes: usize) -> &[u8] {
         self.buffers.get(usize::from(buffer)).and_then(|b| b.get(..bytes)).unwrap_or_default()
     }
 
-    /// Lends a buffer that a completion has brought back.
+    /// Hands a buffer to the kernel, initially or after a completion has returned it.
     pub(super) fn lend(&mut self, buffer: u16) {
         let place = usize::from(self.lent) % self.buffers.len();
         let Some(memory) = self.buffers.get_mut(usize::from(buffer)) else {
@@ -88,8 +85,8 @@ impl Pool {
         };
         self.lent = self.lent.wrapping_add(1);
         let entries: *mut BufRingEntry = self.entries.as_mut_ptr().cast();
-        // SAFETY: the place lies within the pages. The kernel only reads them, up to the tail,
-        // which stands in an unused part of the first entry.
+        // SAFETY: the index is within the pages. The kernel only reads entries, up to the tail,
+        // which is stored in a reserved field of the first entry.
         unsafe {
             let entry = &mut *entries.add(place);
             entry.set_addr(memory.as_mut_ptr() as u64);

@@ -1,4 +1,4 @@
-//! One socket of the slab: what it is, what it wants, what the kernel holds of it.
+//! The state of one socket, including its buffers and in-flight operations.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -11,13 +11,12 @@ use socket2::SockAddr;
 use super::op::{Op, OpSet};
 use crate::tls::{Secure, TlsError};
 
-/// What a socket is.
 #[derive(Debug)]
 pub(super) enum Role {
     Listener {
-        /// How long to wait when descriptors or memory ran out.
+        /// How long to wait after a failed accept, as when descriptors or memory run out.
         backoff: Timespec,
-        /// Whether that wait is due or under way.
+        /// Whether that wait is pending or in flight.
         stalled: bool,
     },
     Connecting {
@@ -26,61 +25,62 @@ pub(super) enum Role {
     Stream,
 }
 
-/// How far a socket is on its way out.
+/// Whether and how a socket is closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// It is not.
+    /// Not closing.
     Open,
-    /// It closes when its output is sent.
+    /// Closes once its output is sent.
     Flush,
-    /// Its descriptor goes back to the owner when its output is sent.
+    /// Returns its descriptor to the owner once its output is sent.
     Release,
-    /// It closes as soon as the kernel lets go of its buffers.
+    /// Closes as soon as its in-flight operations have completed.
     Now,
 }
 
-/// A socket. Lives in a box from its first operation to its last completion: operations point
-/// into it.
+/// A socket. It stays boxed from its first submission to its last completion, because operations
+/// point into it.
 #[derive(Debug)]
 pub(super) struct Socket {
-    /// `None` only if the socket could not be made; it is ending then.
+    /// `None` only if creating the socket failed, in which case it is closing.
     pub(super) fd: Option<OwnedFd>,
     pub(super) role: Role,
     pub(super) ending: Ending,
-    /// Why it ends, if it failed.
+    /// The error that is closing the socket, if any.
     pub(super) error: Option<io::Error>,
     pub(super) in_flight: OpSet,
-    /// The operations whose cancelling is in flight.
+    /// The operations with a cancellation in flight.
     pub(super) cancels: OpSet,
-    /// The operations that need no (further) cancelling.
+    /// The operations that need no further cancellation request.
     pub(super) cancelled: OpSet,
-    /// Whether it is on the list of sockets to look at when submitting.
+    /// Whether it is in the list of sockets that the next submit visits.
     pub(super) dirty: bool,
     pub(super) paused: bool,
-    /// Whether the owner still owes it output, end of stream or not.
+    /// Whether the owner keeps it open after end of stream, to send more output.
     pub(super) held: bool,
-    /// Whether the peer has said that it sends no more.
+    /// Whether the peer has sent end of stream or `close_notify`.
     pub(super) ended: bool,
-    /// The kernel's while a receive is in flight; empty before the first, and if it is shared.
+    /// Owned by the kernel while a receive is in flight. Allocated by the first receive that does
+    /// not use the shared buffers.
     pub(super) receive_buffer: Box<[u8]>,
-    /// The length of that buffer, if it differs from the limit of all sockets.
+    /// The length of `receive_buffer`, if it overrides the default limit.
     pub(super) recv_bytes: Option<NonZeroU32>,
-    /// Whether it receives into buffers that it shares with others.
+    /// Whether it receives into the shared buffers.
     pub(super) shares: bool,
-    /// Whether it waits for one of these.
+    /// Whether it is waiting for a shared buffer.
     pub(super) starved: bool,
-    /// Whether there was more to receive when it last did.
+    /// Whether the kernel had more data after the last receive.
     pub(super) has_more: bool,
     pub(super) input: BytesMut,
-    /// The most bytes `input` held since it was last empty.
+    /// The peak length of `input` since its buffer was last recycled.
     pub(super) input_peak: usize,
-    /// What the owner appends to.
+    /// The output buffer that the owner appends to.
     pub(super) filling: Vec<u8>,
-    /// The kernel's while a send is in flight.
+    /// Owned by the kernel while a send is in flight.
     pub(super) sending: Vec<u8>,
     /// How much of `sending` is sent.
     pub(super) sent: usize,
-    /// Stands between what travels and `input` and `filling`, if it does.
+    /// The TLS state, if any. `input` and `filling` always hold plaintext.
     pub(super) secure: Option<Box<Secure>>,
 }
 
@@ -117,7 +117,7 @@ impl Socket {
         Fd(self.fd.as_ref().map_or(-1, AsRawFd::as_raw_fd))
     }
 
-    /// Bytes that the kernel has not taken yet.
+    /// The output bytes not yet handed to the kernel.
     pub(super) fn pending_output(&self) -> usize {
         self.sending.len() - self.sent + self.filling.len()
     }
@@ -129,7 +129,7 @@ impl Socket {
         self.pending_output() > 0 || self.secure.as_deref().is_some_and(wants)
     }
 
-    /// Makes what is to travel of what was appended, once everything before has left.
+    /// Moves `filling` to `sending`, encrypted if TLS is on. `sending` must be fully sent.
     pub(super) fn seal(&mut self) {
         let Some(secure) = &mut self.secure else {
             std::mem::swap(&mut self.sending, &mut self.filling);
@@ -174,7 +174,7 @@ impl Socket {
             && self.has_output()
     }
 
-    /// Whether an end has nothing left to wait for but the kernel.
+    /// Whether the socket is closing and waits only for its in-flight operations.
     pub(super) fn is_drained(&self) -> bool {
         match self.ending {
             Ending::Open => false,
@@ -183,19 +183,19 @@ impl Socket {
         }
     }
 
-    /// Whether the kernel holds nothing of it.
+    /// Whether no operation or cancellation is in flight.
     pub(super) fn is_quiet(&self) -> bool {
         self.in_flight.is_empty() && self.cancels.is_empty()
     }
 
-    /// An end of stream closes the socket, after its output, unless the owner is not done.
+    /// After end of stream, starts a flushing close unless the socket is held or paused.
     pub(super) fn heed_end_of_stream(&mut self) {
         if self.ended && !self.held && !self.paused && self.ending == Ending::Open {
             self.ending = Ending::Flush;
         }
     }
 
-    /// The other side is not who it should be: it is told so, then this ends.
+    /// Handles a TLS error: discards unencrypted output, sends the alert and then closes.
     pub(super) fn refuse(&mut self, error: TlsError) {
         if self.ending != Ending::Now {
             self.ending = Ending::Flush;
@@ -204,7 +204,7 @@ impl Socket {
         }
     }
 
-    /// It ends because of `error`; a first error stays.
+    /// Closes the socket with `error`, unless it is already closing without a flush.
     pub(super) fn fail(&mut self, error: io::Error) {
         if self.ending != Ending::Now {
             self.ending = Ending::Now;

@@ -1,4 +1,4 @@
-//! From what sockets want to submission queue entries.
+//! Builds the submission queue entries for the pending work of sockets.
 
 use std::ptr;
 
@@ -9,16 +9,16 @@ use super::op::{Op, OpSet, UserData};
 use super::socket::{Ending, Role, Socket};
 use super::{SocketLimits, Sockets};
 
-/// The most bytes one send names; more follow in the next.
+/// The maximum bytes per send. The rest goes in the next one.
 const SEND_BYTES_MAX: usize = 1 << 30;
 
-/// Says of a receive that it waits before it looks; `IORING_RECVSEND_POLL_FIRST` of the kernel.
+/// The kernel's `IORING_RECVSEND_POLL_FIRST`: poll before the first attempt to receive.
 const POLL_FIRST: u16 = 1;
 
 /// The submission queue has no room.
 struct Full;
 
-/// The submission queue as one socket sees it.
+/// The submission queue, with the `user_data` fields of one socket.
 struct Queue<'a, 'q> {
     sq: &'a mut SubmissionQueue<'q>,
     tag: u8,
@@ -35,15 +35,15 @@ impl Queue<'_, '_> {
 
     fn push(&mut self, entry: squeue::Entry, op: Op, cancel: bool) -> Result<(), Full> {
         let entry = entry.user_data(self.user_data(op, cancel));
-        // SAFETY: Whatever the entry points to lies in a boxed `Socket` or in a buffer it owns.
-        // `arm` marks the operation in flight once this returns, and until its completion the
-        // socket is neither moved nor freed nor is that memory touched; see `Drop for Sockets`.
+        // SAFETY: The entry points only into a boxed `Socket` or a buffer that it owns. The caller
+        // marks the operation in flight once this returns. Until it completes, the socket is
+        // neither moved nor freed, and that memory is not touched; see `Drop for Sockets`.
         unsafe { self.sq.push(&entry) }.map_err(|_| Full)?;
         self.pushed += 1;
         Ok(())
     }
 
-    /// Pushes `op` unless it is in flight, which it is after.
+    /// Pushes `op` and marks it in flight, unless it already is.
     fn start(
         &mut self,
         in_flight: &mut OpSet,
@@ -63,12 +63,12 @@ impl Sockets {
     /// their number. If the queue fills up, enter the ring and call again.
     pub fn submit(&mut self, sq: &mut SubmissionQueue<'_>) -> usize {
         let before = self.in_flight;
-        // Who found no buffer comes before those who had one; by now all are back.
+        // Starved sockets go first, for fairness. All shared buffers have been returned by now.
         for _ in 0..self.pool.count().min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
             if let Some(socket) = self.get_mut(id) {
                 socket.starved = false;
-                // Due until it is armed: the queue may be full.
+                // Keep it dirty until it is armed: the queue may be full.
                 self.touch(id);
                 if self.arm(id.slot() as u32, sq).is_err() {
                     break;
@@ -94,7 +94,7 @@ impl Sockets {
         self.in_flight - before
     }
 
-    /// Pushes all that the socket in this slot wants, if there is one.
+    /// Pushes the pending operations of the socket in this slot, if any.
     fn arm(&mut self, slot: u32, sq: &mut SubmissionQueue<'_>) -> Result<(), Full> {
         let Some(place) = self.slots.get_mut(slot as usize) else { return Ok(()) };
         let Some(socket) = &mut place.socket else { return Ok(()) };
@@ -119,7 +119,7 @@ fn accept(fd: Fd) -> squeue::Entry {
     opcode::Accept::new(fd, ptr::null_mut(), ptr::null_mut()).flags(libc::SOCK_CLOEXEC).build()
 }
 
-/// Pushes all that `socket` wants. May be called again after [`Full`].
+/// Pushes the pending operations of `socket`. May be called again after [`Full`].
 fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Result<(), Full> {
     socket.heed_end_of_stream();
     let fd = socket.raw_fd();
@@ -153,14 +153,14 @@ fn arm_send(socket: &mut Socket, fd: Fd, q: &mut Queue<'_, '_>) -> Result<(), Fu
         socket.sent = 0;
         socket.seal();
         if socket.sending.is_empty() {
-            // It waits inside until both sides have agreed.
+            // TLS buffers the plaintext until the handshake completes.
             return Ok(());
         }
     }
     let unsent = &socket.sending[socket.sent..];
     let bytes = unsent.len().min(SEND_BYTES_MAX) as u32;
-    // Without MSG_WAITALL, which takes a thread of the kernel for each peer that reads slowly: what
-    // is left over goes with the next turn.
+    // No MSG_WAITALL: it would occupy a kernel worker thread for each slow reader. The rest of a
+    // short send goes with the next submit.
     let send = opcode::Send::new(fd, unsent.as_ptr(), bytes).flags(libc::MSG_NOSIGNAL);
     q.start(&mut socket.in_flight, Op::Send, || send.build())
 }
@@ -171,12 +171,12 @@ fn arm_receive(
     recv_bytes: usize,
     q: &mut Queue<'_, '_>,
 ) -> Result<(), Full> {
-    // Most of the time there is nothing yet: then the kernel need not look before it waits, nor
-    // take a shared buffer to look with.
+    // Usually no data has arrived yet. Polling first saves the kernel a failed attempt, and the
+    // shared buffer for it.
     let first = if socket.has_more { 0 } else { POLL_FIRST };
     let entry = if socket.shares {
         let receive = opcode::Recv::new(fd, ptr::null_mut(), recv_bytes as u32);
-        // The owner counts on hearing of what was said to be there, even if it is not.
+        // After `has_more`, the owner expects an event even if there is no data, so do not wait.
         let at_once = if socket.has_more { libc::MSG_DONTWAIT } else { 0 };
         let receive = receive.buf_group(u16::from(q.tag)).ioprio(first).flags(at_once);
         receive.build().flags(squeue::Flags::BUFFER_SELECT)
@@ -192,7 +192,8 @@ fn arm_receive(
     q.start(&mut socket.in_flight, Op::Receive, || entry)
 }
 
-/// Cancels what stands between an ending socket and its end.
+/// Cancels the operations that delay a close or release. If none is in flight, submits a no-op to
+/// get a completion.
 fn arm_end(socket: &mut Socket, q: &mut Queue<'_, '_>) -> Result<(), Full> {
     if socket.ending == Ending::Open {
         return Ok(());

@@ -1,4 +1,4 @@
-//! A ring of its own for sockets under test.
+//! A test driver that runs sockets on its own io_uring.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,7 +16,7 @@ use net::{SocketEvent, SocketId, SocketLimits, Sockets, bind_listener};
 
 /// The tag of the sockets; the bits are arbitrary.
 const TAG: u8 = 0xA5;
-/// Nothing under test takes longer.
+/// The upper limit for any wait in a test.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A shard reduced to its sockets.
@@ -42,14 +42,14 @@ impl Driver {
         Self { sockets, ring, completions: Vec::new() }
     }
 
-    /// Submits what is due, waits up to `wait` for a completion and returns the events.
+    /// Submits pending operations, waits up to `wait` for a completion and returns the events.
     pub fn turn(&mut self, wait: Duration) -> Vec<SocketEvent> {
         let mut events = Vec::new();
         self.turn_into(wait, &mut events);
         events
     }
 
-    /// [`Self::turn`] into a list that is used again.
+    /// Like [`Self::turn`], but appends to a reusable list.
     pub fn turn_into(&mut self, wait: Duration, events: &mut Vec<SocketEvent>) {
         while self.sockets.submit(&mut self.ring.submission()) > 0 {
             self.ring.submit().unwrap();
@@ -71,7 +71,7 @@ impl Driver {
         }
     }
 
-    /// Turns until `done`, which sees every event once, says so.
+    /// Runs the loop until `done`, which sees every event once, returns true.
     pub fn until(&mut self, mut done: impl FnMut(&mut Sockets, SocketEvent) -> bool) {
         let start = Instant::now();
         loop {
@@ -86,7 +86,7 @@ impl Driver {
         }
     }
 
-    /// Turns for `time`, in which no event may come.
+    /// Runs the loop for `time` and asserts that there are no events.
     pub fn expect_silence(&mut self, time: Duration) {
         let start = Instant::now();
         while start.elapsed() < time {
@@ -95,7 +95,7 @@ impl Driver {
         }
     }
 
-    /// Turns until `id` is gone and returns why.
+    /// Runs the loop until `id` is closed, and returns the error, if any.
     pub fn until_closed(&mut self, id: SocketId) -> Option<std::io::Error> {
         let mut reason = None;
         self.until(|_, event| match event {
@@ -114,13 +114,13 @@ impl Driver {
         (self.sockets.listen(listener), addr)
     }
 
-    /// A connection with one end here and the other in the test's hands.
+    /// Returns a connection with one end in the driver and the other as a blocking stream.
     pub fn pair(&mut self) -> (SocketId, TcpStream) {
         let (here, there) = tcp_pair();
         (self.sockets.adopt(here.into()), there)
     }
 
-    /// Closes `ids` and checks that nothing remains of them or of anything else.
+    /// Closes `ids` and checks that no socket or operation remains.
     pub fn finish(mut self, ids: &[SocketId]) {
         for id in ids {
             self.sockets.close(*id, false);

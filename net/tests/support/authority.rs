@@ -1,4 +1,4 @@
-//! Who signs certificates under test, and what it signs.
+//! A certificate authority for tests.
 
 use std::ops::Range;
 
@@ -23,7 +23,7 @@ impl Authority {
         self.sign_for_years(names, 2000..4000)
     }
 
-    /// The same, valid during these years.
+    /// Like `sign`, valid during these years.
     pub(crate) fn sign_for_years(&self, names: &[&str], years: Range<i32>) -> [String; 2] {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
@@ -31,7 +31,7 @@ impl Authority {
         params.not_before = date_time_ymd(years.start, 1, 1);
         params.not_after = date_time_ymd(years.end, 1, 1);
         params.use_authority_key_identifier_extension = true;
-        // Whoever has its authority's name is taken for one that signed itself.
+        // A certificate with the same subject as its CA would be treated as self-signed.
         params.distinguished_name.push(DnType::CommonName, "a node");
         [params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem()]
     }
