@@ -16,7 +16,7 @@ pub(crate) struct BusyNodes {
 impl BusyNodes {
     /// Call it before a replica's clock advances to `now`.
     #[inline(always)]
-    pub(crate) fn excuse<S: Storage>(&self, core: &mut RaftCore<S>, now: Tick) {
+    pub(crate) fn postpone_timeouts<S: Storage>(&self, core: &mut RaftCore<S>, now: Tick) {
         if !self.reports.is_empty() {
             let busy_at = |node| self.reports.iter().find(|(id, _)| *id == node).map(|(_, at)| *at);
             core.excuse_busy(now, self.grace_ticks, busy_at);
@@ -39,8 +39,8 @@ impl<S: Storage> MultiRaft<S> {
         self.busy.reports.retain(|(id, _)| *id != node);
         self.busy.reports.push((node, at));
         self.busy.grace_ticks = grace_ticks;
-        if let Some(covers) = &mut self.covers {
-            covers.excuse(node, at, grace_ticks);
+        if let Some(coalescer) = &mut self.coalescer {
+            coalescer.note_busy(node, at, grace_ticks);
         }
     }
 }

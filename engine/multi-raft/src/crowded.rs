@@ -37,8 +37,8 @@ impl<S: Storage> MultiRaft<S> {
         }
         // Each pass follows one pointer in all replicas, so that their cache misses overlap.
         let (cache, mut batch, mut count) = (self.prefetcher, [0; PREFETCHED_SLOTS], 0);
-        for (place, slot) in batch.iter_mut().zip(slots) {
-            (*place, count) = (slot, count + 1);
+        for (entry, slot) in batch.iter_mut().zip(slots) {
+            (*entry, count) = (slot, count + 1);
         }
         batch[..count].iter().for_each(|slot| self.load_slot(*slot));
         let cores =

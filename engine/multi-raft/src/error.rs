@@ -70,7 +70,7 @@ pub enum TransferError {
 
 /// Why an input did not reach a replica. State is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Untouched {
+pub(crate) enum InputError {
     /// The group has no local replica.
     Unknown,
     /// The host has stopped the replica.
@@ -113,11 +113,11 @@ macro_rules! refusals {
 
         impl std::error::Error for $error {}
 
-        impl From<Untouched> for $error {
-            fn from(why: Untouched) -> Self {
+        impl From<InputError> for $error {
+            fn from(why: InputError) -> Self {
                 match why {
-                    Untouched::Unknown => Self::UnknownGroup,
-                    Untouched::Stopped => Self::Refused(raft_core::$error::Stopped),
+                    InputError::Unknown => Self::UnknownGroup,
+                    InputError::Stopped => Self::Refused(raft_core::$error::Stopped),
                 }
             }
         }

@@ -6,7 +6,7 @@ use raft_core::{
 };
 
 use crate::error::{
-    ConfChangeError, ProposeError, ReadError, StepError, TransferError, UnknownGroup, Untouched,
+    ConfChangeError, InputError, ProposeError, ReadError, StepError, TransferError, UnknownGroup,
 };
 use crate::multi::MultiRaft;
 
@@ -22,15 +22,15 @@ impl<S: Storage> MultiRaft<S> {
         from: NodeId,
         message: Message,
     ) -> Result<(), StepError> {
-        let answer = matches!(message, Message::HeartbeatReply(_));
+        let is_heartbeat_reply = matches!(message, Message::HeartbeatReply(_));
         self.touch(
             group,
             #[inline(always)]
             |core| core.handle_message(from, message),
         )?
         .map_err(StepError::Refused)?;
-        if answer && self.covers.is_some() {
-            self.heartbeat_answered(group, from);
+        if is_heartbeat_reply && self.coalescer.is_some() {
+            self.on_heartbeat_reply(group, from);
         }
         Ok(())
     }
@@ -57,7 +57,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn commit_awaited(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
-        self.tell(group, RaftCore::handle_commit_awaited)
+        self.notify(group, RaftCore::handle_commit_awaited)
     }
 
     /// Proposes a membership change and returns its entry's ID; see
@@ -91,7 +91,7 @@ impl<S: Storage> MultiRaft<S> {
         from: NodeId,
         request: TimeoutNow,
     ) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| core.decline_transfer(from, request))
+        self.notify(group, |core| core.decline_transfer(from, request))
     }
 
     /// Starts an election in `group`; see [`RaftCore::handle_campaign`].
@@ -99,7 +99,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn campaign(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
-        self.tell(group, RaftCore::handle_campaign)
+        self.notify(group, RaftCore::handle_campaign)
     }
 
     /// Schedules an election for tick `at`, or the next tick if that is later, unless a leader
@@ -110,7 +110,7 @@ impl<S: Storage> MultiRaft<S> {
     pub fn campaign_at(&mut self, group: GroupId, at: Tick) -> Result<(), UnknownGroup> {
         // Deadlines must be in the future: one at the current tick would not fire.
         let at = at.max(Tick(self.now().0 + 1));
-        self.tell(group, |core| core.handle_campaign_at(at))
+        self.notify(group, |core| core.handle_campaign_at(at))
     }
 
     /// Reports a group's applied index. Call it after applying its committed entries.
@@ -118,7 +118,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn applied(&mut self, group: GroupId, applied: Applied) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| core.handle_applied(applied))
+        self.notify(group, |core| core.handle_applied(applied))
     }
 
     /// Pauses or resumes the delivery of a group's committed entries; see
@@ -127,7 +127,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn pause_apply(&mut self, group: GroupId, is_paused: bool) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| core.pause_apply(is_paused))
+        self.notify(group, |core| core.pause_apply(is_paused))
     }
 
     /// Reports that the entries requested by [`raft_core::Event::Fetch`] are now readable.
@@ -135,7 +135,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn fetched(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
-        self.tell(group, RaftCore::handle_fetched)
+        self.notify(group, RaftCore::handle_fetched)
     }
 
     /// Reports that a group's storage has discarded entries up to and including `through`, which
@@ -144,7 +144,7 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn compacted(&mut self, group: GroupId, through: Index) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| core.handle_compacted(through))
+        self.notify(group, |core| core.handle_compacted(through))
     }
 
     /// Reports progress or failure of a group's snapshot transfer to `to`.
@@ -157,7 +157,7 @@ impl<S: Storage> MultiRaft<S> {
         to: NodeId,
         status: SnapshotStatus,
     ) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| core.handle_snapshot_status(to, status))
+        self.notify(group, |core| core.handle_snapshot_status(to, status))
     }
 
     /// Reports that a group's recent messages to `to` were probably lost, as after a disconnect.
@@ -165,19 +165,19 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn unreachable(&mut self, group: GroupId, to: NodeId) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| core.handle_unreachable(to))
+        self.notify(group, |core| core.handle_unreachable(to))
     }
 
     /// Passes an infallible input to a group. A stopped replica ignores it.
     #[inline]
-    pub(crate) fn tell(
+    pub(crate) fn notify(
         &mut self,
         group: GroupId,
         input: impl FnOnce(&mut RaftCore<S>),
     ) -> Result<(), UnknownGroup> {
         match self.touch(group, input) {
-            Ok(()) | Err(Untouched::Stopped) => Ok(()),
-            Err(Untouched::Unknown) => Err(UnknownGroup),
+            Ok(()) | Err(InputError::Stopped) => Ok(()),
+            Err(InputError::Unknown) => Err(UnknownGroup),
         }
     }
 }

@@ -43,7 +43,7 @@ impl<S: Storage> MultiRaft<S> {
         group: GroupId,
         known: Option<LogId>,
     ) -> Result<(), UnknownGroup> {
-        self.tell(group, |core| match known {
+        self.notify(group, |core| match known {
             Some(predecessor) => core.set_predecessor(predecessor),
             None => core.mark_log_maybe_lost(),
         })

@@ -8,11 +8,11 @@ use raft_core::{
 };
 
 use crate::busy::BusyNodes;
-use crate::covered::{Cover, Covers, before};
+use crate::covered::{Coalescer, SetRole, prepare_input};
 use crate::crowded::PREFETCHED_SLOTS;
-use crate::error::{CreateError, UnknownGroup, Untouched};
+use crate::error::{CreateError, InputError, UnknownGroup};
 use crate::ready::{GroupSink, MultiReady};
-use crate::receipts::{Receipt, Receipts, Tenant};
+use crate::receipts::{Receipt, Receipts, SlotVersion};
 use crate::router::Router;
 use crate::timers::{NEVER, Timers};
 use crate::tombstones::Tombstones;
@@ -35,8 +35,8 @@ pub(crate) struct Slot<S: Storage> {
     /// The deadline in the timer wheel, or any later tick.
     scheduled: Tick,
     /// The group's role in the heartbeat sets.
-    pub(crate) cover: Cover,
-    pub(crate) tenant: Tenant,
+    pub(crate) role: SetRole,
+    pub(crate) version: SlotVersion,
     /// Stopped by the host. A replica that stopped itself tracks that internally.
     pub(crate) stopped: bool,
     /// Counted in [`MultiRaft::electing`].
@@ -63,7 +63,7 @@ pub struct MultiRaft<S: Storage> {
     dirty: Vec<(GroupId, u32)>,
     pub(crate) timers: Timers,
     /// `None` unless coalesced heartbeats are enabled.
-    pub(crate) covers: Option<Box<Covers>>,
+    pub(crate) coalescer: Option<Box<Coalescer>>,
     pub(crate) busy: BusyNodes,
     receipts: Receipts,
     /// The number of elections in flight.
@@ -92,7 +92,7 @@ impl<S: Storage> MultiRaft<S> {
             tombstones: Tombstones::default(),
             dirty: Vec::new(),
             timers: Timers::default(),
-            covers: None,
+            coalescer: None,
             busy: BusyNodes::default(),
             receipts: Receipts::default(),
             electing: 0,
@@ -122,29 +122,29 @@ impl<S: Storage> MultiRaft<S> {
         }
         self.tombstones.allow(group, &storage)?;
         let seed = config.seed ^ group.0.wrapping_mul(0xD6E8_FEB8_6659_FD93);
-        let config = self.shared(Config { id: self.node, seed: 0, ..config });
+        let config = self.intern_config(Config { id: self.node, seed: 0, ..config });
         let mut core =
             RaftCore::with_shared(config, seed, storage, self.now).map_err(CreateError::Boot)?;
         if let Some(old) = self.tombstones.of(group).filter(|old| old.group == group) {
             core.set_predecessor(old.last);
         }
         core.share_conf(&mut self.confs);
-        if self.covers.is_some() {
+        if self.coalescer.is_some() {
             core.allow_sleep();
         }
-        let slot = self.settle_in(group, core);
+        let slot = self.allocate_slot(group, core);
         self.router.insert(group, slot);
         self.settle(slot);
         Ok(())
     }
 
     /// Stores a replica in a vacant or new slot.
-    fn settle_in(&mut self, group: GroupId, core: RaftCore<S>) -> u32 {
+    fn allocate_slot(&mut self, group: GroupId, core: RaftCore<S>) -> u32 {
         if let Some(slot) = self.vacant.pop() {
-            let place = &mut self.slots[slot as usize];
-            place.tenant = place.tenant.wrapping_add(1);
-            (place.group, place.core, place.stopped) = (group, Some(core), false);
-            if std::mem::take(&mut place.is_dirty) {
+            let entry = &mut self.slots[slot as usize];
+            entry.version = entry.version.wrapping_add(1);
+            (entry.group, entry.core, entry.stopped) = (group, Some(core), false);
+            if std::mem::take(&mut entry.is_dirty) {
                 // It is listed under the ID of its former group.
                 self.dirty.retain(|(_, listed)| *listed != slot);
             }
@@ -156,13 +156,13 @@ impl<S: Storage> MultiRaft<S> {
             // often.
             self.slots.reserve_exact((self.slots.len() / SLOTS_SPARE).max(SLOTS_SPARE));
         }
-        let (core, cover) = (Some(core), Cover::None);
-        let (stopped, electing, is_dirty, tenant, scheduled) = (false, false, false, 0, NEVER);
+        let (core, role) = (Some(core), SetRole::None);
+        let (stopped, electing, is_dirty, version, scheduled) = (false, false, false, 0, NEVER);
         self.slots.push(Slot {
             group,
             scheduled,
-            cover,
-            tenant,
+            role,
+            version,
             stopped,
             electing,
             is_dirty,
@@ -173,7 +173,7 @@ impl<S: Storage> MultiRaft<S> {
     }
 
     /// Returns the shared copy of `config`, adding it if it is new.
-    fn shared(&mut self, config: Config) -> Arc<Config> {
+    fn intern_config(&mut self, config: Config) -> Arc<Config> {
         if let Some(known) = self.configs.iter().find(|c| ***c == config) {
             return Arc::clone(known);
         }
@@ -192,7 +192,7 @@ impl<S: Storage> MultiRaft<S> {
         let (ticks, touched) = (now.0.saturating_sub(self.now.0), self.touched);
         self.now = self.now.max(now);
         self.busy.expire(self.now);
-        let most = self.covers.as_ref().map_or(u64::MAX, |c| c.elections(self.electing));
+        let budget = self.coalescer.as_ref().map_or(u64::MAX, |c| c.election_budget(self.electing));
         // Groups with and without a connected quorum are counted separately, so that those without
         // one cannot starve the others.
         let mut elections = [0, 0];
@@ -205,15 +205,15 @@ impl<S: Storage> MultiRaft<S> {
             // A retry already counts as in flight and uses no budget. Otherwise groups without a
             // quorum would use it up forever.
             if core.election_due(self.now) && !core.is_electing() {
-                let vain = self
-                    .covers
+                let lacks_quorum = self
+                    .coalescer
                     .as_ref()
                     .is_some_and(|c| !c.is_quorum_up(self.node, *group, core.conf()));
-                let begun = &mut elections[usize::from(vain)];
-                *begun += 1;
-                if *begun > most {
+                let started = &mut elections[usize::from(lacks_quorum)];
+                *started += 1;
+                if *started > budget {
                     // Spread the deferred elections over the following ticks.
-                    let at = Tick(self.now.0 + 1 + (*begun - most) / ELECTIONS_SPREAD);
+                    let at = Tick(self.now.0 + 1 + (*started - budget) / ELECTIONS_SPREAD);
                     core.defer_election(at);
                     self.timers.schedule(slot, Some(at));
                     continue;
@@ -224,14 +224,14 @@ impl<S: Storage> MultiRaft<S> {
         if let Some(per_tick) = (self.touched - touched).checked_div(ticks) {
             self.is_crowded = per_tick > CROWDED_TIMERS;
         }
-        self.advance_covers();
+        self.advance_coalescer();
     }
 
     /// Returns the tick at which to call [`MultiRaft::advance_to`] next, or `None` if no timer is
     /// set. It may be early, but is never late.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
-        let nodes = self.covers.as_ref().and_then(|c| c.next_deadline(self.now));
+        let nodes = self.coalescer.as_ref().and_then(|c| c.next_deadline(self.now));
         self.timers.next().into_iter().chain(nodes).min()
     }
 
@@ -250,7 +250,7 @@ impl<S: Storage> MultiRaft<S> {
     pub fn stop(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
         let slot = self.router.slot(group).ok_or(UnknownGroup)?;
         self.slots[slot as usize].stopped = true;
-        self.check_cover(slot);
+        self.check_set_role(slot);
         self.settle(slot);
         Ok(())
     }
@@ -261,8 +261,8 @@ impl<S: Storage> MultiRaft<S> {
         while let Some(batch) = self.receipts.next_durable(&receipt) {
             for part in batch.chunks(PREFETCHED_SLOTS) {
                 self.prefetch_slots(part.iter().map(|(slot, ..)| *slot));
-                for (slot, tenant, receipt) in part {
-                    if self.slots[*slot as usize].tenant == *tenant {
+                for (slot, version, receipt) in part {
+                    if self.slots[*slot as usize].version == *version {
                         self.touch_slot(*slot, |core| core.handle_persisted_through(receipt.seq()));
                     }
                 }
@@ -274,7 +274,7 @@ impl<S: Storage> MultiRaft<S> {
     /// Returns whether [`MultiRaft::poll_ready`] has work to do.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        !self.dirty.is_empty() || self.covers.as_ref().is_some_and(|c| c.has_output())
+        !self.dirty.is_empty() || self.coalescer.as_ref().is_some_and(|c| c.has_output())
     }
 
     /// Clears `out`, keeping its allocations, and fills it with the pending output of all groups.
@@ -295,13 +295,13 @@ impl<S: Storage> MultiRaft<S> {
                 |_, has_more| *has_more,
             );
             if let Some(receipt) = sink.receipt {
-                self.receipts.add(slot, self.slots[slot as usize].tenant, receipt);
+                self.receipts.add(slot, self.slots[slot as usize].version, receipt);
             }
         }
         visits.shrink_to(VISITS_KEPT);
         self.visits = visits;
-        if let Some(covers) = &mut self.covers {
-            covers.take_output(self.now, out);
+        if let Some(coalescer) = &mut self.coalescer {
+            coalescer.take_output(self.now, out);
         }
         out.receipt = self.receipts.issue();
         !out.is_empty()
@@ -362,9 +362,9 @@ impl<S: Storage> MultiRaft<S> {
         &mut self,
         group: GroupId,
         input: impl FnOnce(&mut RaftCore<S>) -> R,
-    ) -> Result<R, Untouched> {
-        let slot = self.router.slot(group).ok_or(Untouched::Unknown)?;
-        self.touch_slot(slot, input).ok_or(Untouched::Stopped)
+    ) -> Result<R, InputError> {
+        let slot = self.router.slot(group).ok_or(InputError::Unknown)?;
+        self.touch_slot(slot, input).ok_or(InputError::Stopped)
     }
 
     /// Updates a replica's clock and passes it an input. Returns `None` if the host has stopped it.
@@ -411,16 +411,16 @@ impl<S: Storage> MultiRaft<S> {
         has_ready: impl FnOnce(&RaftCore<S>, &R) -> bool,
     ) -> Option<R> {
         self.touched += 1;
-        let Slot { group, core, stopped, cover, scheduled, electing, is_dirty, .. } =
+        let Slot { group, core, stopped, role, scheduled, electing, is_dirty, .. } =
             &mut self.slots[slot as usize];
         let core = core.as_mut().filter(|_| !*stopped)?;
-        if *cover != Cover::None {
-            before(self.covers.as_deref(), core, (slot, *cover), self.now, nudge);
+        if *role != SetRole::None {
+            prepare_input(self.coalescer.as_deref(), core, (slot, *role), self.now, nudge);
         }
-        self.busy.excuse(core, self.now);
+        self.busy.postpone_timeouts(core, self.now);
         core.handle_time(self.now);
         let result = act(core);
-        let is_steady = cover.fits(core)
+        let is_steady = role.fits(core)
             && *electing == core.is_electing()
             && core.next_deadline().unwrap_or(NEVER) >= *scheduled;
         if !is_steady {
@@ -435,8 +435,8 @@ impl<S: Storage> MultiRaft<S> {
     /// Updates a slot's heartbeat role, election count, timer and dirty flag from its replica.
     #[inline(never)]
     pub(crate) fn settle(&mut self, slot: u32) {
-        if self.slots[slot as usize].cover != Cover::None {
-            self.check_cover(slot);
+        if self.slots[slot as usize].role != SetRole::None {
+            self.check_set_role(slot);
         }
         let Slot { group, core: Some(core), electing, stopped, scheduled, is_dirty, .. } =
             &mut self.slots[slot as usize]

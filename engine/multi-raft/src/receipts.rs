@@ -21,10 +21,10 @@ impl Receipt {
 
 /// The per-group receipts of one batch, each with its slot and the slot's version: the receipt of a
 /// destroyed replica must not reach the next replica in its slot.
-type Batch = Vec<(u32, Tenant, raft_core::Receipt)>;
+type Batch = Vec<(u32, SlotVersion, raft_core::Receipt)>;
 
 /// Incremented each time a slot is reused.
-pub(crate) type Tenant = u32;
+pub(crate) type SlotVersion = u32;
 
 /// Batches in flight, oldest first, and memory for the next ones.
 #[derive(Debug, Default)]
@@ -37,8 +37,8 @@ pub(crate) struct Receipts {
 
 impl Receipts {
     /// Adds a group's receipt to the open batch.
-    pub(crate) fn add(&mut self, slot: u32, tenant: Tenant, receipt: raft_core::Receipt) {
-        self.open.push((slot, tenant, receipt));
+    pub(crate) fn add(&mut self, slot: u32, version: SlotVersion, receipt: raft_core::Receipt) {
+        self.open.push((slot, version, receipt));
     }
 
     /// Closes the open batch and returns its receipt, unless it is empty.

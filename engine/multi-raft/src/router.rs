@@ -25,12 +25,12 @@ impl Router {
     #[inline]
     pub fn slot(&self, group: GroupId) -> Option<u32> {
         let mask = self.table.len().wrapping_sub(1);
-        let mut place = Self::home(group, mask);
+        let mut bucket = Self::home(group, mask);
         loop {
-            match *self.table.get(place)? {
+            match *self.table.get(bucket)? {
                 (_, FREE) => return None,
                 (id, slot) if id == group => return Some(slot),
-                _ => place = (place + 1) & mask,
+                _ => bucket = (bucket + 1) & mask,
             }
         }
     }
@@ -42,11 +42,11 @@ impl Router {
         if (self.sorted.len() + 1) * 4 > self.table.len() * 3 {
             self.grow();
         }
-        let place = self.place(group);
-        if self.table[place].1 != FREE {
+        let bucket = self.bucket(group);
+        if self.table[bucket].1 != FREE {
             return false;
         }
-        self.table[place] = (group, slot);
+        self.table[bucket] = (group, slot);
         let at = self.sorted.partition_point(|g| *g < group);
         self.sorted.insert(at, group);
         true
@@ -56,7 +56,7 @@ impl Router {
     pub fn remove(&mut self, group: GroupId) -> Option<u32> {
         let slot = self.slot(group)?;
         let mask = self.table.len() - 1;
-        let mut hole = self.place(group);
+        let mut hole = self.bucket(group);
         self.table[hole].1 = FREE;
         // Backward-shift deletion: entries displaced past the hole move into it, so that lookups
         // can stop at the first empty bucket.
@@ -94,13 +94,13 @@ impl Router {
 
     /// Returns the bucket that holds `group`, or the one to insert it in. The table is at most
     /// three quarters full.
-    fn place(&self, group: GroupId) -> usize {
+    fn bucket(&self, group: GroupId) -> usize {
         let mask = self.table.len() - 1;
-        let mut place = Self::home(group, mask);
-        while self.table[place].1 != FREE && self.table[place].0 != group {
-            place = (place + 1) & mask;
+        let mut bucket = Self::home(group, mask);
+        while self.table[bucket].1 != FREE && self.table[bucket].0 != group {
+            bucket = (bucket + 1) & mask;
         }
-        place
+        bucket
     }
 
     /// The first bucket to probe for `group`.
@@ -112,8 +112,8 @@ impl Router {
         let size = (self.table.len() * 2).max(8);
         let old = std::mem::replace(&mut self.table, vec![(GroupId(0), FREE); size]);
         for (group, slot) in old.into_iter().filter(|(_, slot)| *slot != FREE) {
-            let place = self.place(group);
-            self.table[place] = (group, slot);
+            let bucket = self.bucket(group);
+            self.table[bucket] = (group, slot);
         }
     }
 }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_leaves_the_others_where_they_are_found() {
+    fn removal_keeps_other_groups_reachable() {
         let group = |n: u32| GroupId(u64::from(n).wrapping_mul(0x1234_5678_9ABC_DEF1));
         for step in 2..7 {
             let mut router = Router::new();

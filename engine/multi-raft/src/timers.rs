@@ -6,13 +6,13 @@ pub(crate) const NEVER: Tick = Tick(u64::MAX);
 /// No slot.
 const NONE: u32 = u32::MAX;
 /// Buckets per level.
-const PLACES: usize = 64;
+const BUCKETS: usize = 64;
 /// The bits of a tick that one level covers.
-const BITS: u32 = PLACES.trailing_zeros();
+const BITS: u32 = BUCKETS.trailing_zeros();
 /// Enough levels for any tick.
 const LEVELS: usize = u64::BITS.div_ceil(BITS) as usize;
 /// The index of the list of expired slots, which follows the buckets.
-const DUE: usize = LEVELS * PLACES;
+const DUE: usize = LEVELS * BUCKETS;
 
 /// A slot's node in a doubly linked list.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct Timers {
     nodes: Vec<Node>,
     lists: Vec<List>,
     /// A bitmap of the non-empty buckets of each level.
-    taken: [u64; LEVELS],
+    occupied: [u64; LEVELS],
     /// The wheel has advanced up to and including this tick.
     time: u64,
 }
@@ -50,7 +50,7 @@ pub(crate) struct Timers {
 impl Default for Timers {
     fn default() -> Self {
         let empty = List { first: NONE, last: NONE };
-        Self { nodes: Vec::new(), lists: vec![empty; DUE + 1], taken: [0; LEVELS], time: 0 }
+        Self { nodes: Vec::new(), lists: vec![empty; DUE + 1], occupied: [0; LEVELS], time: 0 }
     }
 }
 
@@ -78,17 +78,17 @@ impl Timers {
             return;
         }
         self.nodes[slot as usize].deadline = NEVER;
-        let place = list as usize;
+        let bucket = list as usize;
         match prev {
-            NONE => self.lists[place].first = next,
+            NONE => self.lists[bucket].first = next,
             prev => self.nodes[prev as usize].next = next,
         }
         match next {
-            NONE => self.lists[place].last = prev,
+            NONE => self.lists[bucket].last = prev,
             next => self.nodes[next as usize].prev = prev,
         }
-        if self.lists[place].first == NONE && place < DUE {
-            self.taken[place / PLACES] &= !(1 << (place % PLACES));
+        if self.lists[bucket].first == NONE && bucket < DUE {
+            self.occupied[bucket / BUCKETS] &= !(1 << (bucket % BUCKETS));
         }
     }
 
@@ -100,10 +100,10 @@ impl Timers {
                 self.cancel(slot);
                 return Some(slot);
             }
-            match self.next_place().filter(|(_, at)| *at <= now.0) {
-                Some((place, at)) => {
+            match self.next_bucket().filter(|(_, at)| *at <= now.0) {
+                Some((bucket, at)) => {
                     self.time = self.time.max(at);
-                    self.empty(place);
+                    self.cascade(bucket);
                 }
                 None => {
                     self.time = self.time.max(now.0);
@@ -123,48 +123,48 @@ impl Timers {
         if self.lists[DUE].first != NONE {
             return Some(Tick(self.time));
         }
-        self.next_place().map(|(_, at)| Tick(at))
+        self.next_bucket().map(|(_, at)| Tick(at))
     }
 
     fn insert(&mut self, slot: u32, deadline: Tick) {
-        let place = self.place(deadline.0);
-        let list = &mut self.lists[place];
+        let bucket = self.bucket(deadline.0);
+        let list = &mut self.lists[bucket];
         let prev = std::mem::replace(&mut list.last, slot);
         match prev {
             NONE => list.first = slot,
             prev => self.nodes[prev as usize].next = slot,
         }
-        self.nodes[slot as usize] = Node { deadline, list: place as u32, prev, next: NONE };
-        if place < DUE {
-            self.taken[place / PLACES] |= 1 << (place % PLACES);
+        self.nodes[slot as usize] = Node { deadline, list: bucket as u32, prev, next: NONE };
+        if bucket < DUE {
+            self.occupied[bucket / BUCKETS] |= 1 << (bucket % BUCKETS);
         }
     }
 
     /// Returns the list for `deadline`, relative to the current time.
-    fn place(&self, deadline: u64) -> usize {
+    fn bucket(&self, deadline: u64) -> usize {
         if deadline <= self.time {
             return DUE;
         }
         let level = (u64::BITS - 1 - (deadline ^ self.time).leading_zeros()) / BITS;
-        level as usize * PLACES + (deadline >> (level * BITS)) as usize % PLACES
+        level as usize * BUCKETS + (deadline >> (level * BITS)) as usize % BUCKETS
     }
 
     /// Returns the earliest non-empty bucket and a lower bound on its deadlines. All deadlines on a
     /// lower level precede those on a higher one.
-    fn next_place(&self) -> Option<(usize, u64)> {
-        let level = self.taken.iter().position(|taken| *taken != 0)?;
-        let place = self.taken[level].trailing_zeros();
+    fn next_bucket(&self) -> Option<(usize, u64)> {
+        let level = self.occupied.iter().position(|occupied| *occupied != 0)?;
+        let bucket = self.occupied[level].trailing_zeros();
         let shift = level as u32 * BITS;
         // The digits above this level are those of the time, those below are zero.
         let above = self.time.checked_shr(shift + BITS).unwrap_or(0);
-        let digits = above.checked_shl(BITS).unwrap_or(0) | u64::from(place);
-        Some((level * PLACES + place as usize, digits << shift))
+        let digits = above.checked_shl(BITS).unwrap_or(0) | u64::from(bucket);
+        Some((level * BUCKETS + bucket as usize, digits << shift))
     }
 
     /// Moves the slots of a due bucket to lower levels, or to the expired list.
-    fn empty(&mut self, place: usize) {
-        while self.lists[place].first != NONE {
-            let slot = self.lists[place].first;
+    fn cascade(&mut self, bucket: usize) {
+        while self.lists[bucket].first != NONE {
+            let slot = self.lists[bucket].first;
             let deadline = self.nodes[slot as usize].deadline;
             self.cancel(slot);
             self.insert(slot, deadline);
@@ -208,7 +208,7 @@ mod tests {
 
     /// Compares the wheel with a sorted map: every timer expires on time, and none early.
     #[test]
-    fn nothing_is_early_and_nothing_is_late() {
+    fn timers_expire_neither_early_nor_late() {
         let mut random = 7_u64;
         let mut draw = |bound: u64| {
             random = random.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(0x1405_7B7E_F767_814F);

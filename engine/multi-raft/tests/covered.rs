@@ -18,7 +18,7 @@ const TIMEOUT: u64 = 10;
 
 /// A packet in flight.
 #[derive(Clone)]
-enum Parcel {
+enum Packet {
     Messages(PeerBatchCopy),
     Node(NodeId, NodeMessage),
 }
@@ -34,14 +34,14 @@ struct Run {
     random: u64,
     groups: u64,
     nodes: Vec<Node>,
-    network: Vec<(NodeId, Parcel)>,
+    network: Vec<(NodeId, Packet)>,
     /// The remaining ticks for which each node is paused. A paused node neither polls nor receives.
     paused: Vec<u32>,
     committed: BTreeMap<GroupId, Vec<LogId>>,
     leaders: BTreeMap<(GroupId, Term), NodeId>,
     reads: BTreeMap<(usize, ReadId), usize>,
     reads_ready: u64,
-    names: u64,
+    last_id: u64,
     messages: usize,
     /// Whether faults are injected: message loss, duplication and reordering, crashes and pauses.
     faulty: bool,
@@ -66,7 +66,7 @@ impl Run {
             leaders: BTreeMap::new(),
             reads: BTreeMap::new(),
             reads_ready: 0,
-            names: 0,
+            last_id: 0,
             messages: 0,
             faulty: true,
             trace: DefaultHasher::new(),
@@ -105,8 +105,8 @@ impl Run {
                 self.nodes[n].sync(count);
             }
             700..730 => {
-                self.names += 1;
-                let data = Bytes::from(self.names.to_string());
+                self.last_id += 1;
+                let data = Bytes::from(self.last_id.to_string());
                 let _ = self.nodes[n].multi.propose(group, data);
             }
             730..780 => self.read(n, group),
@@ -128,11 +128,11 @@ impl Run {
     /// Advances all clocks by one tick. A paused node catches up when it resumes.
     fn tick(&mut self) {
         for n in 0..self.nodes.len() {
-            self.nodes[n].owed += 1;
+            self.nodes[n].missed_ticks += 1;
             self.paused[n] = self.paused[n].saturating_sub(1);
             if self.paused[n] == 0 {
-                let owed = std::mem::take(&mut self.nodes[n].owed);
-                let now = self.nodes[n].multi.now().0 + owed;
+                let missed_ticks = std::mem::take(&mut self.nodes[n].missed_ticks);
+                let now = self.nodes[n].multi.now().0 + missed_ticks;
                 self.nodes[n].multi.advance_to(Tick(now));
             }
         }
@@ -149,8 +149,8 @@ impl Run {
         if self.paused[n] > 0 {
             return;
         }
-        self.names += 1;
-        let id = ReadId(self.names);
+        self.last_id += 1;
+        let id = ReadId(self.last_id);
         if self.nodes[n].multi.read_index(group, id).is_ok() {
             let known = self.committed.get(&group).map_or(0, Vec::len);
             self.reads.insert((n, id), known);
@@ -163,32 +163,32 @@ impl Run {
         }
         let late = self.faulty && self.below(4) == 0;
         let at = if late { self.below(self.network.len()) } else { 0 };
-        let (from, parcel) = if self.faulty && self.below(20) == 0 {
+        let (from, packet) = if self.faulty && self.below(20) == 0 {
             self.network[at].clone()
         } else {
             self.network.remove(at)
         };
         // Packets for a paused node stay queued.
-        let to = match &parcel {
-            Parcel::Messages(batch) => batch.to,
-            Parcel::Node(to, _) => *to,
+        let to = match &packet {
+            Packet::Messages(batch) => batch.to,
+            Packet::Node(to, _) => *to,
         };
         if self.paused[to.0 as usize - 1] > 0 {
-            self.network.push((from, parcel));
+            self.network.push((from, packet));
         } else if !self.faulty || self.below(20) > 0 {
-            self.deliver(from, parcel);
+            self.deliver(from, packet);
         }
     }
 
-    fn deliver(&mut self, from: NodeId, parcel: Parcel) {
-        match parcel {
-            Parcel::Messages(batch) => {
+    fn deliver(&mut self, from: NodeId, packet: Packet) {
+        match packet {
+            Packet::Messages(batch) => {
                 let node = &mut self.nodes[batch.to.0 as usize - 1];
                 for (group, message) in batch.messages {
                     node.multi.step(group, from, message).expect("a sound message");
                 }
             }
-            Parcel::Node(to, message) => {
+            Packet::Node(to, message) => {
                 self.nodes[to.0 as usize - 1].multi.step_node(from, message);
             }
         }
@@ -201,11 +201,11 @@ impl Run {
             format!("{} {:?}", node.id, batch).hash(&mut self.trace);
             let PeerBatch { to, messages } = batch;
             self.messages += messages.len();
-            self.network.push((node.id, Parcel::Messages(PeerBatchCopy { to, messages })));
+            self.network.push((node.id, Packet::Messages(PeerBatchCopy { to, messages })));
         }
-        for (to, message) in node.said.drain(..) {
+        for (to, message) in node.node_messages.drain(..) {
             format!("{} {to} {message:?}", node.id).hash(&mut self.trace);
-            self.network.push((node.id, Parcel::Node(to, message)));
+            self.network.push((node.id, Packet::Node(to, message)));
         }
         for (group, event) in node.events.drain(..) {
             match event {
@@ -240,7 +240,7 @@ impl Run {
     }
 
     /// Polls, syncs and delivers until idle, without advancing the clocks.
-    fn work(&mut self, without: Option<usize>) {
+    fn run_until_idle(&mut self, without: Option<usize>) {
         let on = |n: usize| Some(n) != without;
         loop {
             let mut busy = false;
@@ -251,10 +251,10 @@ impl Run {
             }
             let waiting = std::mem::take(&mut self.network);
             busy |= !waiting.is_empty();
-            for (from, parcel) in waiting {
-                let (Parcel::Node(to, _) | Parcel::Messages(PeerBatchCopy { to, .. })) = &parcel;
+            for (from, packet) in waiting {
+                let (Packet::Node(to, _) | Packet::Messages(PeerBatchCopy { to, .. })) = &packet;
                 if on(to.0 as usize - 1) && on(from.0 as usize - 1) {
-                    self.deliver(from, parcel);
+                    self.deliver(from, packet);
                 }
             }
             if !busy {
@@ -264,7 +264,7 @@ impl Run {
     }
 
     /// Runs without faults until `done` holds, for at most `ticks` ticks. Returns the ticks taken.
-    fn calm(
+    fn run_until(
         &mut self,
         ticks: u64,
         without: Option<usize>,
@@ -273,7 +273,7 @@ impl Run {
         self.faulty = false;
         self.paused.fill(0);
         for tick in 0..ticks {
-            self.work(without);
+            self.run_until_idle(without);
             if done(self) {
                 return Some(tick);
             }
@@ -305,12 +305,12 @@ impl Run {
 
     /// Waits until all replicas are quiesced and none is touched any more. An earlier message loss
     /// may be detected late and unquiesce a group again, hence the retries.
-    fn rest(&mut self, without: Option<usize>) {
+    fn await_quiescence(&mut self, without: Option<usize>) {
         for _ in 0..4 {
-            let took = self.calm(30 * TIMEOUT, without, |run| run.is_quiet(without));
+            let took = self.run_until(30 * TIMEOUT, without, |run| run.is_quiet(without));
             assert!(took.is_some(), "everybody comes to rest");
             let before = self.touches();
-            assert!(self.calm(10 * TIMEOUT, without, |_| false).is_none());
+            assert!(self.run_until(10 * TIMEOUT, without, |_| false).is_none());
             if self.touches() == before {
                 return;
             }
@@ -322,8 +322,8 @@ impl Run {
     fn recover(&mut self) {
         let groups = self.groups;
         let all_settled = |run: &Self| (1..=groups).all(|g| run.is_settled(GroupId(g)));
-        assert!(self.calm(400, None, all_settled).is_some(), "no progress");
-        self.rest(None);
+        assert!(self.run_until(400, None, all_settled).is_some(), "no progress");
+        self.await_quiescence(None);
         assert!(self.reads.is_empty(), "every read has an outcome");
     }
 }
@@ -333,7 +333,7 @@ fn seeds() -> u64 {
 }
 
 #[test]
-fn covered_groups_are_as_safe_as_others() {
+fn quiescing_groups_are_safe_under_faults() {
     let (mut commits, mut reads) = (0, 0);
     for seed in 0..seeds() {
         let nodes = if seed % 3 == 2 { 5 } else { 3 };
@@ -362,10 +362,10 @@ fn a_seed_gives_one_history() {
 /// When a node fails, the groups that it led hold elections, spread over an election timeout. They
 /// quiesce without the node, and again with it once it has restarted.
 #[test]
-fn groups_of_a_dead_node_are_led_again() {
+fn groups_of_a_failed_node_elect_new_leaders() {
     const GROUPS: u64 = 300;
     let mut run = Run::new(3, 3, GROUPS, false);
-    run.rest(None);
+    run.await_quiescence(None);
     for round in 0..2 {
         let led = |run: &Run, n: usize| {
             let id = run.nodes[n].id;
@@ -384,9 +384,9 @@ fn groups_of_a_dead_node_are_led_again() {
                     && alive.iter().all(|n| run.nodes[*n].multi.leader(g) == leader)
             })
         };
-        let took = run.calm(10 * TIMEOUT, Some(dead), all_led).expect("all are led again");
+        let took = run.run_until(10 * TIMEOUT, Some(dead), all_led).expect("all are led again");
         assert!(took <= 3 * TIMEOUT, "round {round}: {orphans} groups took {took} ticks");
-        run.rest(Some(dead));
+        run.await_quiescence(Some(dead));
         let after: Vec<u64> = alive.iter().map(|n| run.nodes[*n].multi.touches()).collect();
         let touched: u64 = after.iter().zip(&before).map(|(a, b)| a - b).sum();
         assert!(touched < 40 * GROUPS, "{touched} touches");
@@ -394,26 +394,26 @@ fn groups_of_a_dead_node_are_led_again() {
         run.connect(dead);
         let time = run.nodes[alive[0]].multi.now();
         run.nodes[dead].multi.advance_to(time);
-        run.rest(None);
+        run.await_quiescence(None);
     }
 }
 
 /// A proposal wakes its own group and no other.
 #[test]
-fn work_wakes_one_group() {
+fn a_proposal_wakes_only_its_group() {
     let mut run = Run::new(1, 3, 100, false);
-    run.rest(None);
+    run.await_quiescence(None);
     let group = GroupId(17);
     let leader = run.nodes[0].multi.leader(group).unwrap().0 as usize - 1;
     let before = run.touches();
     run.nodes[leader].multi.propose(group, Bytes::from_static(b"x")).unwrap();
-    run.rest(None);
+    run.await_quiescence(None);
     assert!(run.touches() - before <= 40, "{} touches", run.touches() - before);
     assert!(run.nodes.iter().all(|n| n.machines[&group].len() == 2));
     let id = ReadId(1);
     run.nodes[leader].multi.read_index(group, id).unwrap();
     run.reads.insert((leader, id), 2);
-    run.rest(None);
+    run.await_quiescence(None);
     assert_eq!(run.reads_ready, 1);
 }
 
@@ -421,7 +421,7 @@ fn work_wakes_one_group() {
 fn a_write_takes_four_messages_while_many_groups_are_active() {
     for (groups, expected) in [(6, 8..=12), (180, 4..=4)] {
         let mut run = Run::new(1, 3, groups, false);
-        run.rest(None);
+        run.await_quiescence(None);
         let (terms, mut before) = (run.leaders.len(), 0);
         for round in 0..12 {
             before = if round == 2 { run.messages } else { before };
@@ -429,8 +429,8 @@ fn a_write_takes_four_messages_while_many_groups_are_active() {
                 let leader = run.nodes[0].multi.leader(group).unwrap().0 as usize - 1;
                 run.nodes[leader].multi.propose(group, Bytes::from_static(b"x")).unwrap();
             }
-            run.calm(2, None, |_| false);
-            run.work(None);
+            run.run_until(2, None, |_| false);
+            run.run_until_idle(None);
         }
         let per_write = (run.messages - before) / (10 * groups as usize);
         assert!(expected.contains(&per_write), "{per_write} with {groups} groups");
@@ -442,7 +442,7 @@ fn a_write_takes_four_messages_while_many_groups_are_active() {
 
 /// When every group needs an election, the elections are staggered and all of them complete.
 #[test]
-fn elections_come_one_after_the_other() {
+fn elections_are_staggered() {
     const GROUPS: u64 = 2000;
     let mut run = Run::new(5, 3, GROUPS, false);
     let is_led = |run: &Run| {
@@ -456,12 +456,12 @@ fn elections_come_one_after_the_other() {
             let electing = |g: &GroupId| run.nodes[n].multi.replica(*g).unwrap().is_electing();
             most = most.max((1..=GROUPS).map(GroupId).filter(electing).count());
         }
-        run.work(None);
+        run.run_until_idle(None);
         if is_led(&run) == GROUPS {
             break;
         }
     }
     assert_eq!(is_led(&run), GROUPS);
     assert!(most <= 80, "{most} elections at once");
-    run.rest(None);
+    run.await_quiescence(None);
 }

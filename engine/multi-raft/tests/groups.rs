@@ -98,7 +98,7 @@ fn messages_leave_in_one_batch_per_node() {
 }
 
 #[test]
-fn one_receipt_releases_what_waits_in_every_group() {
+fn one_receipt_unblocks_every_group() {
     let mut node = Node::with_groups(1, 100, &[1]);
     for group in 1..=100 {
         node.multi.campaign(GroupId(group)).unwrap();
@@ -129,7 +129,7 @@ fn a_later_receipt_covers_earlier_batches() {
 
 /// Committed entries beyond one poll's limit come with the next poll, without new input.
 #[test]
-fn a_group_with_more_to_say_stays_on_the_list() {
+fn a_group_with_more_output_stays_dirty() {
     let mut node = Node::new(1);
     let store = Store::new(&[1]);
     let small = raft_core::Config { committed_bytes_max: 1, ..config() };
@@ -158,7 +158,7 @@ fn reads_carry_their_group() {
 }
 
 #[test]
-fn groups_that_are_not_here_are_refused() {
+fn inputs_for_unknown_groups_are_rejected() {
     let mut node = Node::with_groups(1, 1, &[1, 2, 3]);
     let (here, gone) = (GroupId(1), GroupId(2));
     let multi = &mut node.multi;
@@ -196,7 +196,7 @@ fn groups_that_are_not_here_are_refused() {
 
 /// A group that is created later starts its election timeout at the shard's current tick.
 #[test]
-fn a_late_group_starts_at_the_present() {
+fn a_late_group_starts_at_the_current_tick() {
     let mut multi = MultiRaft::new(NodeId(1));
     multi.advance_to(Tick(1000));
     multi.create(GroupId(1), config(), Store::new(&[1, 2, 3])).unwrap();
@@ -206,7 +206,7 @@ fn a_late_group_starts_at_the_present() {
 }
 
 #[test]
-fn an_election_comes_when_it_is_told_to() {
+fn an_election_starts_at_the_scheduled_tick() {
     let mut node = Node::with_groups(1, 2, &[1, 2, 3]);
     let campaigns = |node: &Node, g| node.replica(g).role() == Role::PreCandidate;
     node.multi.campaign_at(GroupId(1), Tick(3)).unwrap();
@@ -256,7 +256,7 @@ fn a_stopped_replica_is_silent() {
 
 /// Output that is pending when the host stops the replica is dropped.
 #[test]
-fn what_a_stopped_replica_had_to_say_is_dropped() {
+fn pending_output_of_a_stopped_replica_is_dropped() {
     let mut node = Node::with_groups(1, 1, &[1, 2, 3]);
     node.multi.campaign(GroupId(1)).unwrap();
     node.multi.stop(GroupId(1)).unwrap();

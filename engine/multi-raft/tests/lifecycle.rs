@@ -20,7 +20,7 @@ fn led(voters: &[u64]) -> Node {
 }
 
 /// An empty `AppendEntries` for an empty log, from the leader of `term`.
-fn hello(term: u64) -> Message {
+fn empty_append(term: u64) -> Message {
     Message::AppendEntries(AppendEntries {
         term: Term(term),
         prev: LogId::default(),
@@ -30,7 +30,7 @@ fn hello(term: u64) -> Message {
 }
 
 #[test]
-fn what_is_destroyed_is_gone_and_the_others_stay() {
+fn destroying_a_group_leaves_the_others_running() {
     let mut node = led(&[1]);
     assert_eq!(node.replica(1).role(), Role::Leader);
     let tombstone = node.multi.destroy(G, true).unwrap();
@@ -40,7 +40,7 @@ fn what_is_destroyed_is_gone_and_the_others_stay() {
     assert_eq!(node.multi.len(), 2);
     assert_eq!(node.multi.groups().collect::<Vec<_>>(), [GroupId(2), GroupId(3)]);
     assert!(node.multi.status(G).is_none());
-    assert_eq!(node.multi.step(G, NodeId(2), hello(9)), Err(StepError::UnknownGroup));
+    assert_eq!(node.multi.step(G, NodeId(2), empty_append(9)), Err(StepError::UnknownGroup));
     assert_eq!(node.multi.create(G, config(), Store::new(&[1])), Err(CreateError::Destroyed));
     let later = Store::in_term(&[1], 7);
     assert_eq!(node.multi.create(G, config(), later), Err(CreateError::Destroyed), "in no term");
@@ -50,7 +50,7 @@ fn what_is_destroyed_is_gone_and_the_others_stay() {
 }
 
 #[test]
-fn the_next_life_has_nothing_of_the_last() {
+fn the_next_generation_inherits_no_state() {
     let mut node = led(&[1]);
     node.propose(1, "old");
     node.poll();
@@ -76,7 +76,7 @@ fn the_next_life_has_nothing_of_the_last() {
 }
 
 #[test]
-fn deadlines_and_marks_of_the_old_tenant_do_not_disturb_the_new_one() {
+fn a_reused_slot_inherits_no_timer_or_dirty_flag() {
     let mut node = led(&[1, 2, 3]);
     // It campaigns and has not been polled: its slot is dirty and its timer is set.
     node.multi.campaign(G).unwrap();
@@ -97,7 +97,7 @@ fn deadlines_and_marks_of_the_old_tenant_do_not_disturb_the_new_one() {
 #[test]
 fn a_replica_comes_back_only_in_a_later_term() {
     let mut node = Node::with_groups(1, 1, &[1, 2, 3]);
-    node.multi.step(G, NodeId(2), hello(5)).unwrap();
+    node.multi.step(G, NodeId(2), empty_append(5)).unwrap();
     node.settle();
     let tombstone = node.multi.destroy(G, false).unwrap();
     let last = LogId::default();
@@ -110,12 +110,12 @@ fn a_replica_comes_back_only_in_a_later_term() {
     node.stores.insert(G, store.clone());
     node.multi.create(G, config(), store).unwrap();
     // The old leader's match index is no longer valid, so the reply must make it step down.
-    node.multi.step(G, NodeId(2), hello(5)).unwrap();
+    node.multi.step(G, NodeId(2), empty_append(5)).unwrap();
     node.poll();
     let (_, answer) = &node.outbox.pop().unwrap().messages[0];
     let stale = AppendEntriesReply { term: Term(6), outcome: AppendOutcome::Stale };
     assert_eq!(*answer, Message::AppendEntriesReply(stale));
-    node.multi.step(G, NodeId(2), hello(7)).unwrap();
+    node.multi.step(G, NodeId(2), empty_append(7)).unwrap();
     node.settle();
     assert_eq!(node.multi.leader(G), Some(NodeId(2)));
     // Without members it never campaigns.
@@ -126,7 +126,7 @@ fn a_replica_comes_back_only_in_a_later_term() {
 }
 
 #[test]
-fn tombstones_of_an_earlier_run_count() {
+fn restored_tombstones_are_enforced() {
     let mut node = Node::new(1);
     let next = G.next_generation().unwrap();
     node.multi.add_tombstone(Tombstone::of_term(next, Term(3), true));

@@ -45,7 +45,7 @@ fn deliver(node: &mut Node, from: NodeId, messages: Vec<(GroupId, Message)>) {
 }
 
 /// Runs all of `nodes` for `ticks` ticks.
-fn pass(nodes: &mut [&mut Node], ticks: u64) {
+fn run_ticks(nodes: &mut [&mut Node], ticks: u64) {
     for _ in 0..ticks {
         nodes.iter_mut().for_each(|node| node.multi.tick());
         exchange(nodes);
@@ -53,7 +53,7 @@ fn pass(nodes: &mut [&mut Node], ticks: u64) {
 }
 
 /// A node that leads a single-voter group.
-fn alone() -> Node {
+fn single_voter_leader() -> Node {
     let mut node = node(1, &[1]);
     node.multi.campaign(GROUP).unwrap();
     node.settle();
@@ -67,13 +67,13 @@ fn voters(node: &Node) -> Vec<u64> {
 
 #[test]
 fn a_member_joins_and_another_is_refused_meanwhile() {
-    let (mut one, mut two) = (alone(), node(2, &[]));
+    let (mut one, mut two) = (single_voter_leader(), node(2, &[]));
     let add = |id| ConfChange::new([ConfStep::AddVoter(NodeId(id))]);
     let id = one.multi.propose_conf_change(GROUP, &add(2)).unwrap();
     let again = one.multi.propose_conf_change(GROUP, &add(3));
     let in_progress = raft_core::ConfChangeError::InProgress { index: id.index };
     assert_eq!(again, Err(ConfChangeError::Refused(in_progress)));
-    pass(&mut [&mut one, &mut two], 3);
+    run_ticks(&mut [&mut one, &mut two], 3);
     assert_eq!((voters(&one), voters(&two)), (vec![1, 2], vec![1, 2]));
     for node in [&one, &two] {
         assert!(node.events.contains(&(GROUP, Event::ConfChanged { index: id.index })));
@@ -85,7 +85,7 @@ fn a_member_joins_and_another_is_refused_meanwhile() {
 }
 
 #[test]
-fn leadership_goes_where_it_is_told_to() {
+fn leadership_transfers_to_the_given_voter() {
     let (mut one, mut two) = (node(1, &[1, 2]), node(2, &[1, 2]));
     one.multi.campaign(GROUP).unwrap();
     exchange(&mut [&mut one, &mut two]);
@@ -101,8 +101,8 @@ fn leadership_goes_where_it_is_told_to() {
 /// The leader has compacted the entries that a joining node needs. The node gets a snapshot, and
 /// replication continues from there.
 #[test]
-fn a_newcomer_starts_from_a_snapshot() {
-    let (mut one, mut two) = (alone(), node(2, &[]));
+fn a_joining_node_starts_from_a_snapshot() {
+    let (mut one, mut two) = (single_voter_leader(), node(2, &[]));
     for word in ["a", "b", "c"] {
         one.propose(1, word);
     }
@@ -141,7 +141,7 @@ fn a_newcomer_starts_from_a_snapshot() {
     assert_eq!(peer(&one), PeerState::Snapshot);
     one.multi.snapshot_status(GROUP, NodeId(2), SnapshotStatus::Failed).unwrap();
     assert_eq!(peer(&one), PeerState::Probe);
-    pass(&mut [&mut one, &mut two], 4);
+    run_ticks(&mut [&mut one, &mut two], 4);
 
     assert_eq!(two.stores[&GROUP].log().first().map(|id| id.index), Some(Index(4)));
     assert_eq!(two.machines[&GROUP].last(), Some(&added));
@@ -218,19 +218,19 @@ fn entries_that_must_be_fetched_hold_up_one_group() {
 fn a_voter_that_was_removed_and_comes_back_helps_to_elect() {
     let (mut one, mut two) = (node(1, &[1, 2]), node(2, &[1, 2]));
     one.multi.campaign(GROUP).unwrap();
-    pass(&mut [&mut one, &mut two], 5);
+    run_ticks(&mut [&mut one, &mut two], 5);
     let change = |node: &mut Node, step| {
         node.multi.propose_conf_change(GROUP, &ConfChange::new([step])).unwrap();
     };
     change(&mut one, ConfStep::Remove(NodeId(2)));
-    pass(&mut [&mut one, &mut two], 5);
-    let buried = two.multi.destroy(GROUP, false).unwrap();
-    let store = Store::in_term(&[], buried.term.0 + 1);
+    run_ticks(&mut [&mut one, &mut two], 5);
+    let tombstone = two.multi.destroy(GROUP, false).unwrap();
+    let store = Store::in_term(&[], tombstone.term.0 + 1);
     two.multi.create(GROUP, config(), store.clone()).unwrap();
     two.stores.insert(GROUP, store);
     two.machines.remove(&GROUP);
     change(&mut one, ConfStep::AddVoter(NodeId(2)));
-    pass(&mut [&mut one, &mut two], 300);
+    run_ticks(&mut [&mut one, &mut two], 300);
     assert!(one.multi.status(GROUP).unwrap().established, "it leads again");
     assert_eq!(two.multi.leader(GROUP), Some(NodeId(1)));
 }

@@ -49,12 +49,12 @@ static ALLOCATOR: Counting = Counting;
 const GROUPS: u64 = 3000;
 /// The limit per idle replica of a three-voter group: the core and its entries in the shard's
 /// lists, without storage.
-const BYTES_MAX: i64 = 1024 + WATCH;
+const BYTES_MAX: i64 = 1024 + DEBUG_BYTES;
 /// The extra bytes that debug builds keep to check invariants.
-const WATCH: i64 = if cfg!(debug_assertions) { 80 } else { 0 };
+const DEBUG_BYTES: i64 = if cfg!(debug_assertions) { 80 } else { 0 };
 
 /// Three connected nodes without groups.
-fn settled() -> Vec<Node> {
+fn connected_nodes() -> Vec<Node> {
     let mut nodes: Vec<Node> = (1..=3)
         .map(|id| Node::with(id, std::collections::BTreeMap::new(), config(), Some(1)))
         .collect();
@@ -64,13 +64,14 @@ fn settled() -> Vec<Node> {
     nodes
 }
 
-fn work(nodes: &mut [Node]) {
+fn run_until_idle(nodes: &mut [Node]) {
     loop {
         let mut busy = false;
         for at in 0..nodes.len() {
             nodes[at].settle();
-            let (from, said) = (nodes[at].id, std::mem::take(&mut nodes[at].said));
-            for (to, message) in said {
+            let (from, node_messages) =
+                (nodes[at].id, std::mem::take(&mut nodes[at].node_messages));
+            for (to, message) in node_messages {
                 busy = true;
                 nodes[to.0 as usize - 1].multi.step_node(from, message);
             }
@@ -87,13 +88,13 @@ fn work(nodes: &mut [Node]) {
     }
 }
 
-fn sleepers(nodes: &[Node]) -> usize {
+fn quiesced_replicas(nodes: &[Node]) -> usize {
     nodes.iter().map(|n| n.multi.quiet_groups()).map(|(hang, sleep)| hang + sleep).sum()
 }
 
 #[test]
 fn an_idle_replica_is_small_and_costs_nothing() {
-    let mut nodes = settled();
+    let mut nodes = connected_nodes();
     // The stores belong to the test, so they are created before counting starts.
     let stores: Vec<Vec<Store>> =
         (0..3).map(|_| (0..GROUPS).map(|_| Store::new(&[1, 2, 3])).collect()).collect();
@@ -112,22 +113,22 @@ fn an_idle_replica_is_small_and_costs_nothing() {
         for group in first..(first + 64).min(GROUPS + 1) {
             nodes[group as usize % 3].multi.campaign(GroupId(group)).unwrap();
         }
-        work(&mut nodes);
+        run_until_idle(&mut nodes);
     }
     for _ in 0..60 {
         nodes.iter_mut().for_each(|n| n.multi.tick());
-        work(&mut nodes);
+        run_until_idle(&mut nodes);
     }
-    assert_eq!(sleepers(&nodes) as u64, 3 * GROUPS);
+    assert_eq!(quiesced_replicas(&nodes) as u64, 3 * GROUPS);
     // Count only the shards: memory that remains after dropping them belongs to the test.
     let with = LIVE.get();
     let touched: u64 = nodes.iter().map(|n| n.multi.touches()).sum();
-    let asked = ALLOCATIONS.get();
+    let allocations_before = ALLOCATIONS.get();
     for _ in 0..60 {
         nodes.iter_mut().for_each(|n| n.multi.tick());
-        work(&mut nodes);
+        run_until_idle(&mut nodes);
     }
-    let beats = ALLOCATIONS.get() - asked;
+    let beats = ALLOCATIONS.get() - allocations_before;
     assert!(beats < 60 * 30, "{beats} allocations for the beats of three nodes");
     assert_eq!(nodes.iter().map(|n| n.multi.touches()).sum::<u64>(), touched);
     let with = with.max(LIVE.get());

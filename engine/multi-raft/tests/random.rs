@@ -23,7 +23,7 @@ struct Run {
     committed: BTreeMap<GroupId, Vec<LogId>>,
     reads: BTreeMap<(usize, ReadId), usize>,
     reads_ready: u64,
-    names: u64,
+    last_id: u64,
     trace: DefaultHasher,
 }
 
@@ -37,7 +37,7 @@ impl Run {
             committed: BTreeMap::new(),
             reads: BTreeMap::new(),
             reads_ready: 0,
-            names: 0,
+            last_id: 0,
             trace: DefaultHasher::new(),
         }
     }
@@ -61,8 +61,8 @@ impl Run {
                 self.nodes[n].sync(count);
             }
             600..800 => {
-                self.names += 1;
-                let data = Bytes::from(self.names.to_string());
+                self.last_id += 1;
+                let data = Bytes::from(self.last_id.to_string());
                 let _ = self.nodes[n].multi.propose(group, data);
             }
             800..900 => self.read(n, group),
@@ -79,8 +79,8 @@ impl Run {
     }
 
     fn read(&mut self, n: usize, group: GroupId) {
-        self.names += 1;
-        let id = ReadId(self.names);
+        self.last_id += 1;
+        let id = ReadId(self.last_id);
         if self.nodes[n].multi.read_index(group, id).is_ok() {
             let known = self.committed.get(&group).map_or(0, Vec::len);
             self.reads.insert((n, id), known);
@@ -170,7 +170,7 @@ impl Run {
 }
 
 #[test]
-fn groups_share_a_shard_and_nothing_else() {
+fn groups_on_one_shard_are_independent_under_faults() {
     let seeds = std::env::var("RAFT_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(15);
     let (mut commits, mut reads) = (0, 0);
     for seed in 0..seeds {

@@ -4,21 +4,21 @@
 use raft_core::{GroupId, NodeId, NodeMessage, Storage, Tick};
 
 use super::peer::Peer;
-use super::{Covers, PEERS_MAX};
+use super::{Coalescer, PEERS_MAX};
 use crate::multi::MultiRaft;
 use crate::peer_shard::PeerShard;
 
-impl Covers {
+impl Coalescer {
     /// Returns the index of the peer that carries `group` to `node`.
-    pub(super) fn place(&self, node: NodeId, group: GroupId) -> Option<usize> {
+    pub(super) fn find_peer(&self, node: NodeId, group: GroupId) -> Option<usize> {
         self.peers.iter().position(|p| p.id.serves(node, group))
     }
 
     /// Keeps the sets of a node that is busy at tick `at`, so that its groups stay quiesced.
-    pub(crate) fn excuse(&mut self, node: NodeId, at: Tick, grace_ticks: u64) {
+    pub(crate) fn note_busy(&mut self, node: NodeId, at: Tick, grace_ticks: u64) {
         for peer in self.peers.iter_mut().filter(|p| p.id.node() == node) {
-            peer.leading.excuse(at, grace_ticks);
-            peer.following.excuse(at, grace_ticks);
+            peer.leading.note_busy(at, grace_ticks);
+            peer.following.note_busy(at, grace_ticks);
         }
     }
 
@@ -27,7 +27,7 @@ impl Covers {
         self.peers.iter().position(|p| p.id.node() == id.node() && p.id.shards() != id.shards())
     }
 
-    pub(super) fn place_or_new(&mut self, id: PeerShard) -> Option<usize> {
+    pub(super) fn ensure_peer(&mut self, id: PeerShard) -> Option<usize> {
         let known = self.peers.iter().position(|p| p.is(id));
         if known.is_some() || self.former_shard(id).is_some() {
             return known;
@@ -67,19 +67,20 @@ impl<S: Storage> MultiRaft<S> {
     /// former shards is then dropped.
     pub fn peer_shard_up(&mut self, peer: PeerShard, speaks: bool) {
         self.drop_former_shards(peer);
-        let Some(covers) = &mut self.covers else { return };
-        let Some(at) = covers.place_or_new(peer) else { return };
-        covers.peers[at].speaks = speaks;
-        covers.peers[at].up = true;
+        let Some(coalescer) = &mut self.coalescer else { return };
+        let Some(at) = coalescer.ensure_peer(peer) else { return };
+        coalescer.peers[at].supports_beats = speaks;
+        coalescer.peers[at].up = true;
         if !speaks {
-            self.lose(at);
+            self.reset_leader_set(at);
         }
-        self.heard(at);
+        self.on_contact(at);
     }
 
     /// Like [`MultiRaft::peer_down`], for one shard of a node.
     pub fn peer_shard_down(&mut self, peer: PeerShard) {
-        if let Some(known) = self.covers.iter_mut().flat_map(|c| &mut c.peers).find(|p| p.is(peer))
+        if let Some(known) =
+            self.coalescer.iter_mut().flat_map(|c| &mut c.peers).find(|p| p.is(peer))
         {
             known.up = false;
         }
@@ -87,7 +88,7 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Like [`MultiRaft::step_node`], for one shard of a node.
     pub fn step_peer_shard(&mut self, from: PeerShard, message: NodeMessage) {
-        let Some(at) = self.covers.as_mut().and_then(|c| c.place_or_new(from)) else { return };
+        let Some(at) = self.coalescer.as_mut().and_then(|c| c.ensure_peer(from)) else { return };
         match message {
             NodeMessage::Beat(beat) => self.on_beat(at, &beat),
             NodeMessage::BeatReply(reply) => self.on_beat_reply(at, &reply),
@@ -96,11 +97,11 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Ends the sets of the shards that the node of `peer` had with another shard count.
     fn drop_former_shards(&mut self, peer: PeerShard) {
-        while let Some(at) = self.covers.as_ref().and_then(|c| c.former_shard(peer)) {
-            self.let_go(at);
-            self.lose(at);
-            if let Some(covers) = &mut self.covers {
-                covers.peers[at].vacate();
+        while let Some(at) = self.coalescer.as_ref().and_then(|c| c.former_shard(peer)) {
+            self.drop_follower_set(at);
+            self.reset_leader_set(at);
+            if let Some(coalescer) = &mut self.coalescer {
+                coalescer.peers[at].vacate();
             }
         }
     }

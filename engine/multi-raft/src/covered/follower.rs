@@ -9,13 +9,13 @@ const LEFT_MAX: usize = 4096;
 
 /// The outcome of processing a coalesced heartbeat.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Meaning {
+pub(super) enum BeatOutcome {
     /// The heartbeat is late, a duplicate or from an older epoch. Ignore it.
     Stale,
     /// The heartbeat refers to an unknown set. The peer's followers must unquiesce.
     Unknown,
     /// The heartbeat is valid. Its changes from index `new_from` on are new.
-    Heard { new_from: usize },
+    Accepted { new_from: usize },
 }
 
 /// The follower side of one peer's set. The slots record which groups are quiesced.
@@ -28,12 +28,12 @@ pub(super) struct Following {
     known: bool,
     heard: Tick,
     /// When the peer was last busy, capped by the grace period. Its timeout counts from there.
-    excused: Tick,
+    busy_at: Tick,
     /// The number of quiesced followers.
-    pub(super) hanging: usize,
+    pub(super) quiesced: usize,
     /// The groups in the set that are not quiesced.
     left: BTreeSet<GroupId>,
-    answer_due: bool,
+    reply_due: bool,
 }
 
 impl Following {
@@ -43,13 +43,13 @@ impl Following {
     }
 
     /// When the peer times out, or `None` if no follower is quiesced.
-    pub(super) fn deadline(&self, patience: u64) -> Option<Tick> {
-        (self.hanging > 0).then(|| Tick(self.heard.max(self.excused).0.saturating_add(patience)))
+    pub(super) fn deadline(&self, timeout: u64) -> Option<Tick> {
+        (self.quiesced > 0).then(|| Tick(self.heard.max(self.busy_at).0.saturating_add(timeout)))
     }
 
     /// The peer is busy at tick `at`.
-    pub(super) fn excuse(&mut self, at: Tick, grace_ticks: u64) {
-        self.excused = at.min(Tick(self.heard.0.saturating_add(grace_ticks)));
+    pub(super) fn note_busy(&mut self, at: Tick, grace_ticks: u64) {
+        self.busy_at = at.min(Tick(self.heard.0.saturating_add(grace_ticks)));
     }
 
     /// Whether `beat` starts a new epoch, which invalidates the current set.
@@ -58,23 +58,23 @@ impl Following {
     }
 
     /// Processes a heartbeat. If it starts a new epoch, unquiesce all followers first.
-    pub(super) fn beat(&mut self, beat: &Beat, now: Tick) -> Meaning {
+    pub(super) fn beat(&mut self, beat: &Beat, now: Tick) -> BeatOutcome {
         if beat.epoch < self.epoch || beat.epoch == self.epoch && beat.seq <= self.seq {
-            return Meaning::Stale;
+            return BeatOutcome::Stale;
         }
         if beat.epoch > self.epoch {
             *self = Self { epoch: beat.epoch, known: true, ..Self::default() };
         }
         self.seq = beat.seq;
-        self.answer_due = true;
+        self.reply_due = true;
         let missed = self.version.checked_sub(beat.base).map(|n| n as usize);
         match missed.filter(|n| self.known && *n <= beat.changes.len()) {
             Some(new_from) => {
                 self.heard = now;
                 self.version = beat.base + beat.changes.len() as u64;
-                Meaning::Heard { new_from }
+                BeatOutcome::Accepted { new_from }
             }
-            None => Meaning::Unknown,
+            None => BeatOutcome::Unknown,
         }
     }
 
@@ -96,17 +96,17 @@ impl Following {
     /// Forgets the set. Further replies in this epoch confirm nothing.
     pub(super) fn forget(&mut self) {
         self.known = false;
-        self.hanging = 0;
+        self.quiesced = 0;
         self.left.clear();
     }
 
-    pub(super) fn has_answer(&self) -> bool {
-        self.answer_due
+    pub(super) fn has_reply(&self) -> bool {
+        self.reply_due
     }
 
     /// Takes the pending reply, built from the current state.
-    pub(super) fn answer(&mut self, incarnation: u64) -> Option<BeatReply> {
-        std::mem::take(&mut self.answer_due).then(|| BeatReply {
+    pub(super) fn take_reply(&mut self, incarnation: u64) -> Option<BeatReply> {
+        std::mem::take(&mut self.reply_due).then(|| BeatReply {
             epoch: self.epoch,
             incarnation,
             seq: self.seq,

@@ -13,14 +13,14 @@ const BACKLOG_MAX: usize = 1 << 16;
 
 /// The outcome of processing a heartbeat reply.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum ReplyOutcome {
     /// The reply is late, a duplicate or from another epoch. Ignore it.
     Stale,
     /// The peer does not know the set, has restarted or reports an invalid version. Reset the set.
     Broken,
     /// The reply is valid. It acknowledges the groups in `agreed`; those in `left` have left the
     /// set.
-    Heard { agreed: Vec<GroupId>, left: Vec<GroupId> },
+    Accepted { agreed: Vec<GroupId>, left: Vec<GroupId> },
 }
 
 /// The leader side of one peer's set. A group's follower counts as quiesced once the peer has
@@ -30,7 +30,7 @@ pub(super) struct Leading {
     epoch: Epoch,
     seq: u64,
     /// The latest acknowledged heartbeat, its send time, and the set version in its reply.
-    answered: u64,
+    acked_seq: u64,
     asked: Tick,
     agreed: u64,
     /// The changes after that version.
@@ -42,9 +42,9 @@ pub(super) struct Leading {
     /// The last contact with the peer.
     heard: Option<Tick>,
     /// When the peer was last busy, capped by the grace period. Its timeout counts from there.
-    excused: Tick,
+    busy_at: Tick,
     /// The incarnation of the peer that replies in this epoch.
-    run: Option<u64>,
+    peer_incarnation: Option<u64>,
 }
 
 impl Leading {
@@ -52,7 +52,7 @@ impl Leading {
         Self {
             epoch: Epoch { incarnation, session: 1 },
             seq: 0,
-            answered: 0,
+            acked_seq: 0,
             asked: Tick(0),
             agreed: 0,
             changes: VecDeque::new(),
@@ -60,8 +60,8 @@ impl Leading {
             members: 0,
             sent: VecDeque::new(),
             heard: None,
-            excused: Tick(0),
-            run: None,
+            busy_at: Tick(0),
+            peer_incarnation: None,
         }
     }
 
@@ -85,18 +85,18 @@ impl Leading {
     }
 
     /// Whether the peer has made contact and has not timed out since.
-    pub(super) fn is_alive(&self, now: Tick, patience: u64) -> bool {
-        self.heard.is_some_and(|heard| now.0 < heard.max(self.excused).0.saturating_add(patience))
+    pub(super) fn is_alive(&self, now: Tick, timeout: u64) -> bool {
+        self.heard.is_some_and(|heard| now.0 < heard.max(self.busy_at).0.saturating_add(timeout))
     }
 
     /// The peer is busy at tick `at`.
-    pub(super) fn excuse(&mut self, at: Tick, grace_ticks: u64) {
+    pub(super) fn note_busy(&mut self, at: Tick, grace_ticks: u64) {
         if let Some(heard) = self.heard {
-            self.excused = at.min(Tick(heard.0.saturating_add(grace_ticks)));
+            self.busy_at = at.min(Tick(heard.0.saturating_add(grace_ticks)));
         }
     }
 
-    pub(super) fn hear(&mut self, now: Tick) {
+    pub(super) fn record_contact(&mut self, now: Tick) {
         self.heard = Some(now);
     }
 
@@ -106,16 +106,16 @@ impl Leading {
     }
 
     /// When the peer times out, or `None` if the set is unused or the peer has made no contact.
-    pub(super) fn deadline(&self, patience: u64) -> Option<Tick> {
+    pub(super) fn deadline(&self, timeout: u64) -> Option<Tick> {
         let heard = self.heard.filter(|_| self.is_needed())?;
-        Some(Tick(heard.max(self.excused).0.saturating_add(patience)))
+        Some(Tick(heard.max(self.busy_at).0.saturating_add(timeout)))
     }
 
     pub(super) fn is_overfull(&self) -> bool {
         self.changes.len() > 2 * self.since.len() + BACKLOG_MAX
     }
 
-    pub(super) fn cover(&mut self, slot: u32, group: GroupId, term: Term) {
+    pub(super) fn add(&mut self, slot: u32, group: GroupId, term: Term) {
         debug_assert!(!self.is_member(slot), "group is already in the heartbeat set");
         if self.since.len() <= slot as usize {
             let length = slot as usize + 1;
@@ -130,7 +130,7 @@ impl Leading {
     }
 
     /// Removes a group from the set, if it is a member.
-    pub(super) fn uncover(&mut self, slot: u32, group: GroupId) {
+    pub(super) fn remove(&mut self, slot: u32, group: GroupId) {
         if self.is_member(slot) {
             self.since[slot as usize] = 0;
             self.members -= 1;
@@ -165,22 +165,23 @@ impl Leading {
 
     /// Processes a reply. Groups that it lists as left are removed, which the next heartbeats
     /// report.
-    pub(super) fn answer(
+    pub(super) fn on_reply(
         &mut self,
         reply: &BeatReply,
         now: Tick,
         slot_of: impl Fn(GroupId) -> Option<u32>,
-    ) -> Answer {
-        let due = reply.seq > self.answered && reply.seq <= self.seq;
+    ) -> ReplyOutcome {
+        let due = reply.seq > self.acked_seq && reply.seq <= self.seq;
         if reply.epoch != self.epoch || !due {
-            return Answer::Stale;
+            return ReplyOutcome::Stale;
         }
-        let same_run = *self.run.get_or_insert(reply.incarnation) == reply.incarnation;
+        let same_incarnation =
+            *self.peer_incarnation.get_or_insert(reply.incarnation) == reply.incarnation;
         let fits = reply.version >= self.agreed && reply.version <= self.version();
-        if !reply.known || !same_run || !fits {
-            return Answer::Broken;
+        if !reply.known || !same_incarnation || !fits {
+            return ReplyOutcome::Broken;
         }
-        self.answered = reply.seq;
+        self.acked_seq = reply.seq;
         self.heard = Some(now);
         while self.sent.front().is_some_and(|(seq, _)| *seq <= reply.seq) {
             if let Some((seq, at)) = self.sent.pop_front() {
@@ -189,8 +190,8 @@ impl Leading {
                 }
             }
         }
-        let news = (reply.version - self.agreed) as usize;
-        let agreed = self.changes.drain(..news).filter_map(|change| match change {
+        let acked_changes = (reply.version - self.agreed) as usize;
+        let agreed = self.changes.drain(..acked_changes).filter_map(|change| match change {
             CoverChange::Cover { group, .. } => Some(group),
             CoverChange::Uncover { .. } => None,
         });
@@ -202,10 +203,10 @@ impl Leading {
             let member =
                 slot_of(group).filter(|slot| (1..=reply.version).contains(&self.since(*slot)));
             if let Some(slot) = member {
-                self.uncover(slot, group);
+                self.remove(slot, group);
                 left.push(group);
             }
         }
-        Answer::Heard { agreed, left }
+        ReplyOutcome::Accepted { agreed, left }
     }
 }

@@ -14,17 +14,17 @@ const VACANT: NodeId = NodeId(0);
 pub(super) struct Peer {
     pub(super) id: PeerShard,
     /// Whether the peer supports coalesced heartbeats.
-    pub(super) speaks: bool,
+    pub(super) supports_beats: bool,
     /// Whether the peer is connected.
     pub(super) up: bool,
     pub(super) leading: Leading,
     pub(super) following: Following,
     /// The slots of quiesced leaders that must contact the peer, now that it has returned.
-    pub(super) returns: Vec<u32>,
+    pub(super) to_wake: Vec<u32>,
     /// How many of them to wake per tick, so that all are done within an election timeout.
-    pub(super) returns_at_once: usize,
+    pub(super) wake_rate: usize,
     /// Whether a leader quiesced while this peer, a member of its group, was silent.
-    pub(super) missed: bool,
+    pub(super) needs_probe: bool,
 }
 
 impl Peer {
@@ -32,13 +32,13 @@ impl Peer {
     pub(super) fn new(id: PeerShard, incarnation: u64) -> Self {
         Self {
             id,
-            speaks: false,
+            supports_beats: false,
             up: false,
             leading: Leading::new(incarnation),
             following: Following::default(),
-            returns: Vec::new(),
-            returns_at_once: 0,
-            missed: false,
+            to_wake: Vec::new(),
+            wake_rate: 0,
+            needs_probe: false,
         }
     }
 
@@ -58,6 +58,6 @@ impl Peer {
     /// Whether to send heartbeats: for the set, or to probe a peer that leaders quiesced without.
     /// Such a peer may have been up all along, with nothing to send.
     pub(super) fn wants_beats(&self) -> bool {
-        self.speaks && (self.leading.is_needed() || self.missed && self.up)
+        self.supports_beats && (self.leading.is_needed() || self.needs_probe && self.up)
     }
 }

@@ -106,16 +106,16 @@ pub(crate) struct Node {
     pub(crate) stores: BTreeMap<GroupId, Store>,
     pub(crate) machines: BTreeMap<GroupId, Vec<LogId>>,
     pub(crate) outbox: Vec<PeerBatch>,
-    pub(crate) said: Vec<(NodeId, NodeMessage)>,
+    pub(crate) node_messages: Vec<(NodeId, NodeMessage)>,
     pub(crate) reads: Vec<(GroupId, ReadId, ReadOutcome)>,
     pub(crate) events: Vec<(GroupId, Event)>,
     pub(crate) ready: MultiReady,
     writes: VecDeque<Write>,
     config: Config,
     /// Ticks that have passed while the node was paused.
-    pub(crate) owed: u64,
+    pub(crate) missed_ticks: u64,
     /// The node's incarnation, if it uses coalesced heartbeats.
-    run: Option<u64>,
+    incarnation: Option<u64>,
 }
 
 pub(crate) fn config() -> Config {
@@ -137,10 +137,10 @@ impl Node {
         id: u64,
         stores: BTreeMap<GroupId, Store>,
         config: Config,
-        run: Option<u64>,
+        incarnation: Option<u64>,
     ) -> Self {
         let mut multi = MultiRaft::new(NodeId(id));
-        if let Some(incarnation) = run {
+        if let Some(incarnation) = incarnation {
             multi.share_beats(BeatConfig {
                 incarnation,
                 interval_ticks: config.heartbeat_interval_ticks,
@@ -157,14 +157,14 @@ impl Node {
             stores,
             machines: BTreeMap::new(),
             outbox: Vec::new(),
-            said: Vec::new(),
+            node_messages: Vec::new(),
             reads: Vec::new(),
             events: Vec::new(),
             ready: MultiReady::default(),
             writes: VecDeque::new(),
             config,
-            owed: 0,
-            run,
+            missed_ticks: 0,
+            incarnation,
         }
     }
 
@@ -194,7 +194,7 @@ impl Node {
         self.reads.append(&mut ready.reads);
         self.events.append(&mut ready.events);
         self.outbox.append(&mut ready.messages);
-        self.said.append(&mut ready.nodes);
+        self.node_messages.append(&mut ready.nodes);
         self.ready = ready;
         any
     }
@@ -205,12 +205,12 @@ impl Node {
 
     /// Syncs the oldest `count` writes and returns only the last receipt to the shard.
     pub(crate) fn sync(&mut self, count: usize) {
-        if let Some(receipt) = self.land(count) {
+        if let Some(receipt) = self.write_to_stores(count) {
             self.multi.persisted(receipt);
         }
     }
 
-    fn land(&mut self, count: usize) -> Option<Receipt> {
+    fn write_to_stores(&mut self, count: usize) -> Option<Receipt> {
         let mut newest = None;
         for write in self.writes.drain(..count) {
             for (group, hard) in write.hard_states {
@@ -242,10 +242,10 @@ impl Node {
 
     /// Crashes and restarts. Of the unsynced writes, only the oldest `kept` survive.
     pub(crate) fn crash(&mut self, kept: usize) {
-        let _ = self.land(kept);
+        let _ = self.write_to_stores(kept);
         let stores = std::mem::take(&mut self.stores);
-        let run = self.run.map(|run| run + 1);
-        *self = Self::with(self.id.0, stores, self.config.clone(), run);
+        let incarnation = self.incarnation.map(|incarnation| incarnation + 1);
+        *self = Self::with(self.id.0, stores, self.config.clone(), incarnation);
     }
 
     /// The group's replica.
