@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn beats_and_answers_come_out_as_they_went_in() {
+    fn heartbeats_and_replies_round_trip() {
         let sent = [beat(), reply(), beat()];
         let mut wire = Vec::new();
         sent.iter().for_each(|message| seal_node_message(message, &mut wire));

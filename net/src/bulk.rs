@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_and_answers_come_out_as_they_went_in() {
+    fn bulk_messages_round_trip() {
         let note = |words| Bulk::Note(Bytes::from_static(words));
         let sent = [
             piece(0, b"first"),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_beyond_its_file_is_refused() {
+    fn a_chunk_beyond_its_file_is_rejected() {
         let mut wire = Vec::new();
         piece(16, b"fifth").seal_into(&mut wire);
         let body = Bytes::copy_from_slice(&wire[FRAME_HEADER_BYTES..]);
@@ -274,7 +274,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_an_answer_a_piece_or_an_error(
+        fn any_bytes_are_a_bulk_message_or_an_error(
             tag in 0u64..4,
             rest in proptest::collection::vec(any::<u8>(), 0..200),
         ) {

@@ -28,8 +28,8 @@ pub fn describe(page: &mut String, name: &str, kind: Kind, help: &str) {
 /// Appends a sample. Label values are not escaped, so they must not come from a client.
 pub fn sample(page: &mut String, name: &str, labels: &[(&str, &dyn Display)], value: impl Display) {
     page.push_str(name);
-    for (place, (label, text)) in labels.iter().enumerate() {
-        let _ = write!(page, "{}{label}=\"{text}\"", if place == 0 { '{' } else { ',' });
+    for (index, (label, text)) in labels.iter().enumerate() {
+        let _ = write!(page, "{}{label}=\"{text}\"", if index == 0 { '{' } else { ',' });
     }
     let _ = writeln!(page, "{} {value}", if labels.is_empty() { "" } else { "}" });
 }

@@ -35,7 +35,7 @@ pub const REVERSE_DIAL_WAIT: Duration = Duration::from_secs(3);
 
 /// The number of feature bits in the features word, and their mask.
 const FEATURE_BITS: u32 = 24;
-const FEATURES: u32 = (1 << FEATURE_BITS) - 1;
+const FEATURE_MASK: u32 = (1 << FEATURE_BITS) - 1;
 
 /// The handshake message that each side of a peer connection sends first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +100,8 @@ pub fn encode_hello(hello: &Hello, out: &mut Vec<u8>) {
         incarnation: hello.incarnation.to_le(),
         shard: hello.shard.to_le(),
         shards: hello.shards.to_le(),
-        features: (hello.features & FEATURES | u32::from(hello.command_version) << FEATURE_BITS)
+        features: (hello.features & FEATURE_MASK
+            | u32::from(hello.command_version) << FEATURE_BITS)
             .to_le(),
         key_groups: hello.key_groups.to_le(),
     };
@@ -146,7 +147,7 @@ fn take_hello(input: &mut BytesMut) -> Result<Option<Hello>, Refusal> {
         incarnation: u64::from_le(raw.incarnation),
         shard: u32::from_le(raw.shard),
         shards: u32::from_le(raw.shards),
-        features: u32::from_le(raw.features) & FEATURES,
+        features: u32::from_le(raw.features) & FEATURE_MASK,
         command_version: (u32::from_le(raw.features) >> FEATURE_BITS) as u8,
         key_groups: u32::from_le(raw.key_groups),
     }))
@@ -194,17 +195,17 @@ impl Peers {
 /// # Errors
 /// Any [`Refusal`] except `NotOurs`, `Certificate`, `WrongNode` and `Timeout`.
 pub fn validate(theirs: &Hello, own: &Hello, peers: &Peers) -> Result<(), Refusal> {
-    agree(theirs, own)?;
+    check_compatible(theirs, own)?;
     let node = theirs.node;
     let known = peers.incarnation(node).ok_or(Refusal::UnknownNode { node })?;
     if node > own.node && theirs.features & FEATURE_REVERSE_DIAL == 0 {
         return Err(Refusal::Direction { node });
     }
-    not_before(theirs, known)
+    check_incarnation(theirs, known)
 }
 
 /// The checks that both the dialer and the acceptor make on the peer's hello.
-fn agree(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
+fn check_compatible(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     if theirs.protocol_version != own.protocol_version {
         return Err(Refusal::Version {
             theirs: theirs.protocol_version,
@@ -217,8 +218,8 @@ fn agree(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     if theirs.node == own.node {
         return Err(Refusal::SelfConnection { node: own.node });
     }
-    let says = |hello: &Hello| hello.key_groups > 0;
-    if says(theirs) && says(own) && theirs.key_groups != own.key_groups {
+    let has_key_groups = |hello: &Hello| hello.key_groups > 0;
+    if has_key_groups(theirs) && has_key_groups(own) && theirs.key_groups != own.key_groups {
         return Err(Refusal::KeyGroups { theirs: theirs.key_groups, ours: own.key_groups });
     }
     let both_adapt = theirs.features & own.features & FEATURE_UNEQUAL_SHARDS != 0;
@@ -231,7 +232,7 @@ fn agree(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn not_before(theirs: &Hello, known: u64) -> Result<(), Refusal> {
+fn check_incarnation(theirs: &Hello, known: u64) -> Result<(), Refusal> {
     if theirs.incarnation < known {
         return Err(Refusal::OldIncarnation {
             node: theirs.node,
@@ -344,14 +345,14 @@ impl Session {
                 let Some(theirs) = take_hello(input)? else {
                     return Ok(None);
                 };
-                agree(&theirs, &self.own)?;
+                check_compatible(&theirs, &self.own)?;
                 if theirs.node != *expect {
                     return Err(Refusal::WrongNode { expected: *expect, theirs: theirs.node });
                 }
                 if theirs.shard != self.own.shard {
                     return Err(Refusal::Shard { theirs: theirs.shard, shards: theirs.shards });
                 }
-                not_before(&theirs, *known)?;
+                check_incarnation(&theirs, *known)?;
                 Ok(Some(theirs))
             }
             State::Accepting { peers } => {

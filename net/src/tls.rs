@@ -57,15 +57,15 @@ pub enum TlsError {
 }
 
 /// The TLS versions for peers, and by default for clients.
-static NEWEST: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
+static TLS13_ONLY: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 
 /// The configurations for dialing and for accepting.
-type Ends = (Arc<ClientConfig>, Arc<ServerConfig>);
+type PeerConfigs = (Arc<ClientConfig>, Arc<ServerConfig>);
 
 /// A node's mutual TLS configuration for peer connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Tls {
-    ends: Current<Ends>,
+    configs: Current<PeerConfigs>,
     domain: Arc<str>,
 }
 
@@ -81,8 +81,8 @@ impl Tls {
         authorities: &[u8],
         domain: &str,
     ) -> Result<Self, TlsError> {
-        let ends = Current::new(ends(certs, key, authorities, domain)?);
-        Ok(Self { ends, domain: domain.into() })
+        let configs = Current::new(configs(certs, key, authorities, domain)?);
+        Ok(Self { configs, domain: domain.into() })
     }
 
     /// Returns the TLS state for an outgoing connection to `node`.
@@ -92,7 +92,7 @@ impl Tls {
     pub fn dial(&self, node: NodeId) -> Result<Secure, TlsError> {
         let domain = || TlsError::Domain(self.domain.to_string());
         let name = name_of(node, &self.domain).ok_or_else(domain)?;
-        let connection = ClientConnection::new(self.ends.get().0.clone(), name);
+        let connection = ClientConnection::new(self.configs.get().0.clone(), name);
         Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
     }
 
@@ -102,7 +102,7 @@ impl Tls {
     /// # Errors
     /// [`TlsError::Refused`] if the system random source fails.
     pub fn accept(&self) -> Result<Secure, TlsError> {
-        let connection = ServerConnection::new(self.ends.get().1.clone());
+        let connection = ServerConnection::new(self.configs.get().1.clone());
         Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
     }
 
@@ -111,16 +111,21 @@ impl Tls {
     }
 }
 
-fn ends(certs: &[u8], key: &[u8], authorities: &[u8], domain: &str) -> Result<Ends, TlsError> {
+fn configs(
+    certs: &[u8],
+    key: &[u8],
+    authorities: &[u8],
+    domain: &str,
+) -> Result<PeerConfigs, TlsError> {
     let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
     name_of(NodeId(u64::MAX), domain).ok_or_else(|| TlsError::Domain(domain.to_owned()))?;
-    let mut server = server_config(certs, key, Some(authorities), &NEWEST)?;
+    let mut server = server_config(certs, key, Some(authorities), &TLS13_ONLY)?;
     // Peer connections are long-lived, so sessions are never resumed.
     server.send_tls13_tickets = 0;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut client = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&NEWEST)
+        .with_protocol_versions(&TLS13_ONLY)
         .map_err(|error| unusable(&error))?
         .with_root_certificates(Arc::new(roots(authorities)?))
         .with_client_auth_cert(certificates(certs)?, key)
@@ -210,14 +215,14 @@ impl NodeTls {
         let name = names.first().cloned();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let roots = Arc::new(roots(authorities)?);
-        let signed = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
             .build()
             .map_err(|error| unusable(&error))?;
         let builder = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&NEWEST)
+            .with_protocol_versions(&TLS13_ONLY)
             .map_err(|error| unusable(&error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyName { names, signed }));
+            .with_custom_certificate_verifier(Arc::new(AnyName { names, verifier }));
         let client = match own {
             None => builder.with_no_client_auth(),
             Some((certs, key)) => {
@@ -252,7 +257,7 @@ impl fmt::Debug for NodeTls {
 #[derive(Debug)]
 struct AnyName {
     names: Vec<ServerName<'static>>,
-    signed: Arc<WebPkiServerVerifier>,
+    verifier: Arc<WebPkiServerVerifier>,
 }
 
 impl ServerCertVerifier for AnyName {
@@ -264,7 +269,7 @@ impl ServerCertVerifier for AnyName {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let check = |name: &_| self.signed.verify_server_cert(cert, chain, name, ocsp, now);
+        let check = |name: &_| self.verifier.verify_server_cert(cert, chain, name, ocsp, now);
         let other = || self.names.iter().find_map(|name| check(name).ok());
         check(dialed).or_else(|refusal| other().ok_or(refusal))
     }
@@ -275,7 +280,7 @@ impl ServerCertVerifier for AnyName {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed.verify_tls12_signature(message, cert, signature)
+        self.verifier.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -284,11 +289,11 @@ impl ServerCertVerifier for AnyName {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed.verify_tls13_signature(message, cert, signature)
+        self.verifier.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
+        self.verifier.supported_verify_schemes()
     }
 }
 
@@ -297,7 +302,7 @@ pub struct Secure {
     connection: Connection,
     domain: Arc<str>,
     /// Whether `close_notify` was received, and whether it was queued for sending.
-    ended: bool,
+    peer_closed: bool,
     finished: bool,
 }
 
@@ -305,7 +310,7 @@ impl Secure {
     fn new(mut connection: Connection, domain: Arc<str>) -> Self {
         // Callers limit how much they write.
         connection.set_buffer_limit(None);
-        Self { connection, domain, ended: false, finished: false }
+        Self { connection, domain, peer_closed: false, finished: false }
     }
 
     /// Decrypts received `bytes` and appends any available plaintext to `plain`.
@@ -320,7 +325,7 @@ impl Secure {
                 TlsError::Refused(rustls::Error::General(error.to_string()))
             })?;
             let state = self.connection.process_new_packets().map_err(TlsError::Refused)?;
-            self.ended |= state.peer_has_closed();
+            self.peer_closed |= state.peer_has_closed();
             let mut reader = self.connection.reader();
             while let Ok(chunk) = reader.fill_buf() {
                 if chunk.is_empty() {
@@ -369,7 +374,7 @@ impl Secure {
     /// Returns whether the remote side sent `close_notify`. It may still be reading.
     #[must_use]
     pub fn has_ended(&self) -> bool {
-        self.ended
+        self.peer_closed
     }
 
     /// Returns whether [`Self::seal`] has records to send even without new plaintext.
@@ -381,8 +386,8 @@ impl Secure {
     /// Returns whether the peer's verified certificate is valid for `node`.
     #[must_use]
     pub fn speaks_for(&self, node: NodeId) -> bool {
-        let shown = self.connection.peer_certificates().and_then(<[_]>::first);
-        let parsed = shown.and_then(|cert| ParsedCertificate::try_from(cert).ok());
+        let presented = self.connection.peer_certificates().and_then(<[_]>::first);
+        let parsed = presented.and_then(|cert| ParsedCertificate::try_from(cert).ok());
         let name = name_of(node, &self.domain);
         parsed.zip(name).is_some_and(|(cert, name)| verify_server_name(&cert, &name).is_ok())
     }

@@ -97,7 +97,7 @@ impl BusyNotifier {
     }
 }
 
-/// What the checks of a [`Watchdog`] have seen of one event loop.
+/// The progress of one event loop, as observed by the checks of a [`Watchdog`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoopProgress {
     iteration: Option<u64>,

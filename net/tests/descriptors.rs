@@ -32,12 +32,12 @@ fn a_listener_without_descriptors_waits_and_recovers() {
     // Set the limit before the accept is armed, which is when the kernel reads it.
     limit(256);
     driver.turn(Duration::ZERO);
-    let mut hoard = Vec::new();
+    let mut open_files = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
-        hoard.push(file);
+        open_files.push(file);
     }
     // Free one descriptor for the client's end.
-    hoard.pop();
+    open_files.pop();
     let mut client = TcpStream::connect(addr).unwrap();
 
     let start = Instant::now();
@@ -57,7 +57,7 @@ fn a_listener_without_descriptors_waits_and_recovers() {
     let error = driver.until_closed(dialer).unwrap();
     assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
 
-    hoard.clear();
+    open_files.clear();
     client.write_all(b"still here").unwrap();
     let mut accepted = None;
     driver.until(|sockets, event| match event {
@@ -81,9 +81,9 @@ fn a_listener_without_descriptors_waits_and_recovers() {
     }
     // Closing a listener also cancels its backoff.
     while let Ok(file) = File::open("/dev/null") {
-        hoard.push(file);
+        open_files.push(file);
     }
-    hoard.pop();
+    open_files.pop();
     let _client = TcpStream::connect(addr).unwrap();
     let stalls = driver.sockets.accept_stalls();
     while driver.sockets.accept_stalls() == stalls {

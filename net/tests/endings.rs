@@ -130,7 +130,7 @@ fn a_connect_that_hangs_is_closed_at_once() {
 }
 
 #[test]
-fn a_dialed_connection_soon_asks_whether_its_other_end_exists() {
+fn a_dialed_connection_has_a_short_keepalive() {
     let mut driver = Driver::new();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let id = driver.sockets.connect(listener.local_addr().unwrap());
@@ -172,7 +172,7 @@ fn output_appended_before_the_connection_is_sent_after_it() {
 }
 
 #[test]
-fn a_half_closed_peer_still_gets_the_output_at_hand() {
+fn a_half_closed_peer_still_gets_the_queued_output() {
     let mut driver = Driver::new();
     let (id, mut there) = driver.pair();
     let data = pattern(8 << 20);
@@ -221,7 +221,7 @@ fn an_end_of_stream_waits_for_a_paused_socket() {
 }
 
 #[test]
-fn the_ids_of_the_past_mean_nothing() {
+fn stale_ids_are_ignored() {
     let mut driver = Driver::new();
     let (first, _peer) = driver.pair();
     driver.sockets.close(first, false);

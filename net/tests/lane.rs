@@ -54,7 +54,7 @@ fn message(number: u64) -> Message {
 }
 
 /// Sends all messages and receives as many, each side at its own pace.
-fn converse(driver: &mut Driver, id: SocketId, mut inbox: Inbox) {
+fn exchange_messages(driver: &mut Driver, id: SocketId, mut inbox: Inbox) {
     let mut outbox = Outbox::new(OutboxLimits::default());
     let (mut pushed, mut got) = (0, 0);
     loop {
@@ -83,12 +83,12 @@ fn converse(driver: &mut Driver, id: SocketId, mut inbox: Inbox) {
 }
 
 /// The listening shard of node 2: reads one hello and hands the connection over.
-fn listening_shard(addr: mpsc::Sender<SocketAddr>, lanes: mpsc::Sender<(OwnedFd, Hello)>) {
+fn listening_shard(addr: mpsc::Sender<SocketAddr>, handoffs: mpsc::Sender<(OwnedFd, Hello)>) {
     let mut driver = Driver::new();
     let (listener, bound) = driver.listen();
     addr.send(bound).unwrap();
     let peers = Peers::new([NodeId(1), NodeId(2)]);
-    let mut greeted = None;
+    let mut dialer_hello = None;
     driver.until(|sockets, event| {
         match event {
             SocketEvent::Accepted { fd, .. } => {
@@ -97,13 +97,13 @@ fn listening_shard(addr: mpsc::Sender<SocketAddr>, lanes: mpsc::Sender<(OwnedFd,
             SocketEvent::Received { id } => {
                 if let Some(hello) = read_hello(sockets.input(id).unwrap()).unwrap() {
                     validate(&hello, &self::hello(2, 0), &peers).unwrap();
-                    greeted = Some(hello);
+                    dialer_hello = Some(hello);
                     assert!(sockets.release(id));
                 }
             }
             SocketEvent::Released { fd, input, .. } => {
                 assert!(input.is_empty());
-                lanes.send((fd, greeted.take().unwrap())).unwrap();
+                handoffs.send((fd, dialer_hello.take().unwrap())).unwrap();
                 return true;
             }
             other => panic!("{other:?}"),
@@ -114,25 +114,25 @@ fn listening_shard(addr: mpsc::Sender<SocketAddr>, lanes: mpsc::Sender<(OwnedFd,
 }
 
 /// The shard of node 2 that the connection is for: adopts it and replies.
-fn joined_shard(lanes: &mpsc::Receiver<(OwnedFd, Hello)>) {
-    let (fd, theirs) = lanes.recv().unwrap();
+fn target_shard(handoffs: &mpsc::Receiver<(OwnedFd, Hello)>) {
+    let (fd, theirs) = handoffs.recv().unwrap();
     let own = hello(2, 1);
     assert_eq!(theirs, hello(1, 1));
     let mut driver = Driver::new();
     let id = driver.sockets.adopt(fd);
     encode_hello(&own.answer_to(&theirs), driver.sockets.output(id).unwrap());
-    converse(&mut driver, id, Inbox::new());
+    exchange_messages(&mut driver, id, Inbox::new());
     driver.sockets.close(id, true);
     assert!(driver.until_closed(id).is_none());
     driver.finish(&[]);
 }
 
 #[test]
-fn a_lane_joins_two_shards_through_the_one_that_listens() {
+fn the_listening_shard_hands_a_peer_connection_to_its_shard() {
     let (addr_to, addr) = mpsc::channel();
-    let (lanes_to, lanes) = mpsc::channel();
-    let listening = thread::spawn(move || listening_shard(addr_to, lanes_to));
-    let joined = thread::spawn(move || joined_shard(&lanes));
+    let (handoffs_to, handoffs) = mpsc::channel();
+    let listening = thread::spawn(move || listening_shard(addr_to, handoffs_to));
+    let target = thread::spawn(move || target_shard(&handoffs));
 
     let mut driver = Driver::new();
     let id = driver.sockets.connect(addr.recv().unwrap());
@@ -152,15 +152,15 @@ fn a_lane_joins_two_shards_through_the_one_that_listens() {
         }
         event != SessionEvent::Waiting
     });
-    converse(&mut driver, id, inbox);
+    exchange_messages(&mut driver, id, inbox);
     driver.until_closed(id);
     driver.finish(&[]);
     listening.join().unwrap();
-    joined.join().unwrap();
+    target.join().unwrap();
 }
 
 #[test]
-fn a_stranger_is_refused_before_it_has_said_much() {
+fn a_foreign_protocol_is_rejected_early() {
     let mut driver = Driver::new();
     let (id, mut there) = driver.pair();
     std::io::Write::write_all(&mut there, b"GET / HTTP/1.1\r\n\r\n").unwrap();

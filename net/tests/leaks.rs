@@ -40,7 +40,7 @@ impl World {
         self.open.keys().nth(at).copied()
     }
 
-    fn digest(&mut self, driver: &mut Driver, wait: Duration) {
+    fn handle_events(&mut self, driver: &mut Driver, wait: Duration) {
         for event in driver.turn(wait) {
             match event {
                 SocketEvent::Accepted { fd, .. } => {
@@ -113,7 +113,7 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addr: std::n
     }
 }
 
-fn live(seed: u64) -> usize {
+fn run_seed(seed: u64) -> usize {
     let mut random = Random(seed);
     let mut driver = Driver::with(SocketLimits::default(), 16);
     let (listener, addr) = driver.listen();
@@ -122,7 +122,7 @@ fn live(seed: u64) -> usize {
         act(&mut world, &mut driver, &mut random, addr);
         if random.below(3) == 0 {
             let wait = Duration::from_micros(random.below(200) as u64);
-            world.digest(&mut driver, wait);
+            world.handle_events(&mut driver, wait);
         }
     }
     world.open.insert(listener, None);
@@ -133,7 +133,7 @@ fn live(seed: u64) -> usize {
             assert!(world.open.contains_key(&id), "what is open is known");
             driver.sockets.close(id, false);
         }
-        world.digest(&mut driver, Duration::from_millis(10));
+        world.handle_events(&mut driver, Duration::from_millis(10));
     }
     assert!(world.open.is_empty(), "every end is reported");
     assert_eq!((driver.sockets.in_flight(), driver.sockets.len()), (0, 0));
@@ -141,12 +141,12 @@ fn live(seed: u64) -> usize {
 }
 
 #[test]
-fn random_lives_leave_nothing_behind() {
-    live(0);
+fn random_operations_leak_nothing() {
+    run_seed(0);
     let before = descriptors();
     let mut ended = 0;
     for seed in 1..=20 {
-        ended += live(seed);
+        ended += run_seed(seed);
     }
     assert!(ended > 5000, "{ended} sockets lived");
     assert_eq!(descriptors(), before);

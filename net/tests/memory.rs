@@ -43,7 +43,7 @@ static ALLOCATOR: Counting = Counting;
 const WAIT: Duration = Duration::from_millis(100);
 
 /// A peer connection that carries messages from `from` to `to`, as a shard would send them.
-struct Lane {
+struct PeerConnection {
     from: SocketId,
     to: SocketId,
     outbox: Outbox,
@@ -51,7 +51,7 @@ struct Lane {
     events: Vec<SocketEvent>,
 }
 
-impl Lane {
+impl PeerConnection {
     fn carry(&mut self, driver: &mut Driver, round: u64) {
         let message = Message::Heartbeat(Heartbeat { term: Term(1), commit: Index(1), round });
         for group in 0..100 {
@@ -76,18 +76,19 @@ impl Lane {
 }
 
 #[test]
-fn a_lane_in_motion_does_not_allocate() {
+fn an_active_peer_connection_does_not_allocate() {
     let mut driver = Driver::new();
     let (from, there) = driver.pair();
     let to = driver.sockets.adopt(there.into());
     let outbox = Outbox::new(OutboxLimits::default());
-    let mut lane = Lane { from, to, outbox, inbox: Inbox::new(), events: Vec::new() };
+    let mut connection =
+        PeerConnection { from, to, outbox, inbox: Inbox::new(), events: Vec::new() };
     for round in 0..100 {
-        lane.carry(&mut driver, round);
+        connection.carry(&mut driver, round);
     }
     let before = ALLOCATIONS.get();
     for round in 0..1000 {
-        lane.carry(&mut driver, round);
+        connection.carry(&mut driver, round);
     }
     let allocations = ALLOCATIONS.get() - before;
     assert!(allocations <= 10, "{allocations} allocations for 1000 frames");
@@ -95,7 +96,7 @@ fn a_lane_in_motion_does_not_allocate() {
 }
 
 #[test]
-fn a_client_in_motion_does_not_allocate() {
+fn an_active_client_does_not_allocate() {
     let mut driver = Driver::new();
     let (server, there) = driver.pair();
     let client = driver.sockets.adopt(there.into());

@@ -69,7 +69,7 @@ fn many_connections_are_echoed() {
 }
 
 #[test]
-fn who_found_no_buffer_comes_before_those_who_had_one() {
+fn starved_sockets_get_buffers_first() {
     const BUFFERS: u16 = 4;
     let limits =
         SocketLimits { recv_buffers: BUFFERS, recv_bytes: 1024, ..SocketLimits::default() };
@@ -80,8 +80,8 @@ fn who_found_no_buffer_comes_before_those_who_had_one() {
         there.set_nonblocking(true).unwrap();
         while there.write(&pattern(64 << 10)).is_ok() {}
     }
-    let (meek, mut there) = driver.pair();
-    driver.sockets.share(meek);
+    let (light, mut there) = driver.pair();
+    driver.sockets.share(light);
     there.write_all(b"x").unwrap();
     let (mut turns, mut heard) = (0, false);
     while !heard {
@@ -90,13 +90,13 @@ fn who_found_no_buffer_comes_before_those_who_had_one() {
         for event in driver.turn(Duration::from_millis(50)) {
             let SocketEvent::Received { id } = event else { continue };
             driver.sockets.input(id).unwrap().clear();
-            heard |= id == meek;
+            heard |= id == light;
         }
         for (_, there) in &mut greedy {
             let _ = there.write(&pattern(64 << 10));
         }
     }
-    let all: Vec<_> = greedy.iter().map(|(id, _)| *id).chain([meek]).collect();
+    let all: Vec<_> = greedy.iter().map(|(id, _)| *id).chain([light]).collect();
     driver.finish(&all);
 }
 
@@ -253,7 +253,7 @@ fn a_socket_moves_to_another_ring_while_it_receives() {
 
 /// The peer writes continuously while its connection moves between two rings.
 #[test]
-fn no_byte_is_lost_while_a_busy_socket_wanders() {
+fn no_byte_is_lost_while_a_busy_socket_changes_rings() {
     let data = pattern(8 << 20);
     let (here, mut there) = tcp_pair();
     let sent = data.clone();

@@ -23,7 +23,7 @@ fn workers() -> usize {
 /// cost a thread per slow reader, which may keep the connection open until the ring is next
 /// entered.
 #[test]
-fn a_slow_reader_costs_no_thread_of_the_kernel() {
+fn a_slow_reader_needs_no_worker_thread() {
     let mut driver = Driver::new();
     let (here, mut there) = tcp_pair();
     socket2::SockRef::from(&here).set_send_buffer_size(64 << 10).unwrap();

@@ -106,7 +106,7 @@ fn decode_all(bytes: Vec<u8>) -> Result<Vec<(GroupId, Message)>, RecordError> {
 
 proptest! {
     #[test]
-    fn messages_come_back(parts in prop::collection::vec((any::<u64>(), messages()), 0..8)) {
+    fn messages_round_trip(parts in prop::collection::vec((any::<u64>(), messages()), 0..8)) {
         let parts: Vec<_> = parts.into_iter().map(|(group, m)| (GroupId(group), m)).collect();
         let mut bytes = Vec::new();
         for (group, message) in &parts {
@@ -174,7 +174,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_record_is_an_error(
+    fn a_truncated_record_is_an_error(
         message in messages(),
         cut in any::<prop::sample::Index>(),
     ) {
@@ -281,7 +281,7 @@ fn the_bytes_of_changed_members_do_not_change() {
 }
 
 #[test]
-fn configurations_that_lie_are_refused() {
+fn invalid_configurations_are_rejected() {
     let whole = snapshot_record(&joint());
     let conf_at = RECORD_HEADER_BYTES + 24;
     let changed = |change: &dyn Fn(&mut Vec<u8>)| {
@@ -321,7 +321,7 @@ fn the_data_of_entries_is_not_copied() {
 }
 
 #[test]
-fn lengths_that_lie_are_refused_before_anything_is_allocated() {
+fn invalid_lengths_are_rejected_before_allocating() {
     let mut bytes = Vec::new();
     encode(GroupId(1), &append(1, b"x"), &mut bytes);
 

@@ -71,7 +71,7 @@ fn unknown_kinds_and_flags_are_refused() {
 }
 
 #[test]
-fn garbage_is_told_from_its_first_byte() {
+fn garbage_is_detected_at_its_first_byte() {
     assert_eq!(FrameHeader::read(b"G"), Err(FrameError::BadMagic));
     assert_eq!(FrameHeader::read(b"FLX"), Err(FrameError::BadMagic));
     assert_eq!(FrameHeader::read(b"FLR"), Ok(None));
@@ -85,7 +85,7 @@ proptest! {
     }
 
     #[test]
-    fn bodies_come_back_and_what_follows_stays(
+    fn bodies_round_trip_and_trailing_bytes_remain(
         body in prop::collection::vec(any::<u8>(), 0..256),
         records in any::<u32>(),
         rest in prop::collection::vec(any::<u8>(), 0..32),

@@ -6,11 +6,11 @@ use crate::error::RecordError;
 use crate::frame::{FRAME_HEADER_BYTES, FrameKind};
 use crate::outbox::{Outbox, OutboxLimits};
 
-fn sealed(turns: &[Vec<(u64, Message)>]) -> Vec<u8> {
+fn sealed(batches: &[Vec<(u64, Message)>]) -> Vec<u8> {
     let mut outbox = Outbox::new(OutboxLimits::default());
     let mut out = Vec::new();
-    for turn in turns {
-        for (group, message) in turn {
+    for batch in batches {
+        for (group, message) in batch {
             assert!(outbox.push(GroupId(*group), message));
         }
         outbox.seal_into(&mut out);
@@ -25,18 +25,18 @@ fn drain(inbox: &mut Inbox, to: &mut Vec<(GroupId, Message)>) -> Result<(), Fram
     Ok(())
 }
 
-fn turns() -> impl Strategy<Value = Vec<Vec<(u64, Message)>>> {
+fn batches() -> impl Strategy<Value = Vec<Vec<(u64, Message)>>> {
     prop::collection::vec(prop::collection::vec((any::<u64>(), messages()), 0..6), 0..5)
 }
 
 proptest! {
     #[test]
-    fn messages_come_back_however_the_bytes_are_torn(
-        turns in turns(),
+    fn messages_round_trip_however_the_bytes_are_split(
+        batches in batches(),
         piece in 1..200usize,
         copied in any::<bool>(),
     ) {
-        let bytes = sealed(&turns);
+        let bytes = sealed(&batches);
         let mut inbox = Inbox::new();
         let mut got = Vec::new();
         let mut input = BytesMut::new();
@@ -51,18 +51,18 @@ proptest! {
             drain(&mut inbox, &mut got).unwrap();
         }
         let sent: Vec<_> =
-            turns.into_iter().flatten().map(|(group, m)| (GroupId(group), m)).collect();
+            batches.into_iter().flatten().map(|(group, m)| (GroupId(group), m)).collect();
         prop_assert_eq!(got, sent);
         prop_assert_eq!(inbox.bytes(), 0);
     }
 
     #[test]
     fn a_changed_byte_never_yields_a_wrong_message(
-        turns in turns(),
+        batches in batches(),
         at in any::<prop::sample::Index>(),
         change in 1..=255u8,
     ) {
-        let mut bytes = sealed(&turns);
+        let mut bytes = sealed(&batches);
         prop_assume!(!bytes.is_empty());
         let at = at.index(bytes.len());
         bytes[at] ^= change;
@@ -71,7 +71,7 @@ proptest! {
         let mut got = Vec::new();
         let error = drain(&mut inbox, &mut got).unwrap_err();
         let sent: Vec<_> =
-            turns.into_iter().flatten().map(|(group, m)| (GroupId(group), m)).collect();
+            batches.into_iter().flatten().map(|(group, m)| (GroupId(group), m)).collect();
         prop_assert!(sent.starts_with(&got));
         inbox.feed(&bytes);
         prop_assert_eq!(inbox.next(), Err(error));

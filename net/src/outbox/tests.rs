@@ -38,7 +38,7 @@ fn frames(mut bytes: &[u8]) -> Vec<(usize, u32)> {
 }
 
 #[test]
-fn a_turn_is_one_frame_and_silence_is_none() {
+fn a_batch_is_one_frame_and_an_empty_batch_is_none() {
     let mut outbox = Outbox::new(OutboxLimits::default());
     let mut out = Vec::new();
     assert_eq!(outbox.seal_into(&mut out), 0);
@@ -126,7 +126,7 @@ fn sealing_into_an_empty_buffer_copies_nothing() {
 }
 
 #[test]
-fn a_configuration_that_contradicts_itself_does_not_travel() {
+fn a_snapshot_with_an_invalid_configuration_is_dropped() {
     let mut outbox = Outbox::new(OutboxLimits::default());
     let install = |voters: Vec<NodeId>| {
         let conf = ConfState { voters, ..ConfState::default() };

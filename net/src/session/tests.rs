@@ -51,7 +51,7 @@ fn dial(change: impl FnOnce(&mut Hello)) -> Result<SessionEvent, Refusal> {
 }
 
 #[test]
-fn two_sides_meet_byte_by_byte() {
+fn the_handshake_completes_byte_by_byte() {
     let mut dialer = Session::dial(hello(1), NodeId(2));
     let mut acceptor = Session::accept(Hello { shard: 0, ..hello(2) }, peers());
     let (mut to_acceptor, mut to_dialer) = (Vec::new(), Vec::new());
@@ -130,7 +130,7 @@ fn the_dialer_names_every_fault() {
 }
 
 #[test]
-fn garbage_is_told_from_its_first_byte_and_from_its_length() {
+fn garbage_is_detected_by_its_first_byte_or_its_length() {
     for garbage in [&b"G"[..], b"GET / HTTP/1.1", b"FLRHELLX", &[0; 64]] {
         assert_eq!(read_hello(&mut BytesMut::from(garbage)), Err(Refusal::NotOurs));
     }

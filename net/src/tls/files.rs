@@ -12,7 +12,7 @@ use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ServerConfig, SupportedProtocolVersion};
 
 use super::renewal::{self, Chain};
-use super::{ClientTls, NEWEST, Tls, TlsError, ends, name_of, server_config};
+use super::{ClientTls, TLS13_ONLY, Tls, TlsError, configs, name_of, server_config};
 
 /// The interval between checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub struct ClientTlsFiles {
     pub ca: Option<PathBuf>,
 }
 
-/// The contents of the files, read once, so that what is checked is what is used.
+/// The contents of the files, read once so that the checked bytes are the ones used.
 #[derive(PartialEq, Eq)]
 struct Pem {
     cert: Vec<u8>,
@@ -71,14 +71,14 @@ impl TlsFiles {
     fn load_with_name(&self, name: Option<ServerName<'static>>) -> Result<Tls, TlsError> {
         let Self { cert, key, ca, domain } = self.clone();
         let build = move |pem: &Pem| {
-            ends(&pem.cert, &pem.key, pem.ca.as_deref().unwrap_or_default(), &domain)
+            configs(&pem.cert, &pem.key, pem.ca.as_deref().unwrap_or_default(), &domain)
         };
         let check = move |pem: &Pem, _: Option<&Pem>, now| {
             let ca = pem.ca.as_deref().unwrap_or_default();
             Chain::from_pem(&pem.cert)?.check_for_peers(ca, name.as_ref(), now)
         };
-        let ends = Current::of_files(ClientTlsFiles { cert, key, ca: Some(ca) }, build, check)?;
-        Ok(Tls { ends, domain: self.domain.as_str().into() })
+        let configs = Current::of_files(ClientTlsFiles { cert, key, ca: Some(ca) }, build, check)?;
+        Ok(Tls { configs, domain: self.domain.as_str().into() })
     }
 }
 
@@ -89,7 +89,7 @@ impl ClientTlsFiles {
     /// # Errors
     /// [`TlsError`] if a file is unreadable or invalid.
     pub fn load(&self) -> Result<ClientTls, TlsError> {
-        self.load_for(&NEWEST, &[])
+        self.load_for(&TLS13_ONLY, &[])
     }
 
     /// Like [`Self::load`], with the given TLS versions and ALPN protocols.

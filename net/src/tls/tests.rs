@@ -10,27 +10,27 @@ use super::renewal::{CertificateError, Chain};
 use super::*;
 
 /// The TLS configuration of a node whose certificate has this name.
-fn tls(name: &str, signed_by: &Authority, believes: &Authority) -> Tls {
+fn tls(name: &str, signed_by: &Authority, trusts: &Authority) -> Tls {
     let [cert, key] = signed_by.sign(&[name]);
-    Tls::new(cert.as_bytes(), key.as_bytes(), believes.pem.as_bytes(), "example").unwrap()
+    Tls::new(cert.as_bytes(), key.as_bytes(), trusts.pem.as_bytes(), "example").unwrap()
 }
 
 /// Runs the handshake, sends each side's bytes, and returns the plaintext that each received.
-fn talk(
-    (a, says): (&mut Secure, &[u8]),
-    (b, answers): (&mut Secure, &[u8]),
+fn exchange(
+    (a, from_a): (&mut Secure, &[u8]),
+    (b, from_b): (&mut Secure, &[u8]),
 ) -> Result<(BytesMut, BytesMut), TlsError> {
     let (mut at_a, mut at_b) = (BytesMut::new(), BytesMut::new());
-    let (mut says, mut answers) = (says, answers);
+    let (mut from_a, mut from_b) = (from_a, from_b);
     for _ in 0..20 {
         let mut wire = Vec::new();
-        a.seal(std::mem::take(&mut says), &mut wire).unwrap();
+        a.seal(std::mem::take(&mut from_a), &mut wire).unwrap();
         // Split the bytes regardless of record boundaries.
         for part in wire.chunks(777) {
             b.open(part, &mut at_b)?;
         }
         let mut wire = Vec::new();
-        b.seal(std::mem::take(&mut answers), &mut wire).unwrap();
+        b.seal(std::mem::take(&mut from_b), &mut wire).unwrap();
         for part in wire.chunks(13) {
             a.open(part, &mut at_a)?;
         }
@@ -39,14 +39,14 @@ fn talk(
 }
 
 #[test]
-fn what_goes_in_at_one_end_comes_out_at_the_other() {
+fn data_round_trips_and_corruption_is_detected() {
     let ca = Authority::new();
     let (one, two) = (tls("node-1.example", &ca, &ca), tls("node-2.example", &ca, &ca));
     let (mut dialer, mut acceptor) = (one.dial(NodeId(2)).unwrap(), two.accept().unwrap());
     let long: Vec<u8> = (0..3_000_000u32).map(|n| (n / 7) as u8).collect();
-    let (heard, got) = talk((&mut dialer, &long), (&mut acceptor, b"short")).unwrap();
+    let (reply, got) = exchange((&mut dialer, &long), (&mut acceptor, b"short")).unwrap();
     assert!(got == long, "{} bytes came", got.len());
-    assert_eq!(&heard[..], b"short");
+    assert_eq!(&reply[..], b"short");
     assert!(acceptor.speaks_for(NodeId(1)) && dialer.speaks_for(NodeId(2)));
     assert!(!acceptor.speaks_for(NodeId(2)) && !acceptor.speaks_for(NodeId(11)));
     // A flipped bit is detected.
@@ -58,7 +58,7 @@ fn what_goes_in_at_one_end_comes_out_at_the_other() {
 }
 
 #[test]
-fn who_has_another_name_or_authority_is_refused() {
+fn a_wrong_name_or_ca_is_rejected() {
     let (ca, other) = (Authority::new(), Authority::new());
     let good = tls("node-1.example", &ca, &ca);
     let cases = [
@@ -69,7 +69,7 @@ fn who_has_another_name_or_authority_is_refused() {
     ];
     for (what, tls) in cases {
         let (mut dialer, mut acceptor) = (good.dial(NodeId(2)).unwrap(), tls.accept().unwrap());
-        let error = talk((&mut dialer, b"x"), (&mut acceptor, b"y")).unwrap_err();
+        let error = exchange((&mut dialer, b"x"), (&mut acceptor, b"y")).unwrap_err();
         println!("{what}: {error}");
         assert!(matches!(error, TlsError::Refused(_)), "{what}: {error}");
     }
@@ -77,10 +77,11 @@ fn who_has_another_name_or_authority_is_refused() {
     let bad = tls("node-3.example", &other, &ca);
     let two = tls("node-2.example", &ca, &ca);
     let (mut dialer, mut acceptor) = (bad.dial(NodeId(2)).unwrap(), two.accept().unwrap());
-    assert!(talk((&mut dialer, b"x"), (&mut acceptor, b"y")).is_err());
-    let stranger = tls("node-3.elsewhere", &ca, &ca);
-    let (mut dialer, mut acceptor) = (stranger.dial(NodeId(2)).unwrap(), two.accept().unwrap());
-    talk((&mut dialer, b"x"), (&mut acceptor, b"y")).unwrap();
+    assert!(exchange((&mut dialer, b"x"), (&mut acceptor, b"y")).is_err());
+    let other_cluster = tls("node-3.elsewhere", &ca, &ca);
+    let (mut dialer, mut acceptor) =
+        (other_cluster.dial(NodeId(2)).unwrap(), two.accept().unwrap());
+    exchange((&mut dialer, b"x"), (&mut acceptor, b"y")).unwrap();
     assert!(!acceptor.speaks_for(NodeId(3)) && !acceptor.speaks_for(NodeId(1)));
 }
 
@@ -97,11 +98,11 @@ fn plain_bytes_and_garbage_are_refused() {
 }
 
 #[test]
-fn a_client_believes_a_node_of_the_dialed_address_or_of_a_name_it_was_given() {
+fn a_client_trusts_the_dialed_address_or_a_configured_name() {
     let ca = Authority::new();
     let node = |name: &str| {
         let [cert, key] = ca.sign(&[name]);
-        let config = server_config(cert.as_bytes(), key.as_bytes(), None, &NEWEST).unwrap();
+        let config = server_config(cert.as_bytes(), key.as_bytes(), None, &TLS13_ONLY).unwrap();
         ClientTls(Current::new(config))
     };
     let (by_address, by_name) = (node("10.0.0.2"), node("node-2.example"));
@@ -109,7 +110,7 @@ fn a_client_believes_a_node_of_the_dialed_address_or_of_a_name_it_was_given() {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let client = NodeTls::new(authority.pem.as_bytes(), None, &names).unwrap();
         let mut dialer = client.dial([10, 0, 0, 2].into()).unwrap();
-        talk((&mut dialer, b"secret"), (&mut node.accept().unwrap(), b"")).map(|(_, got)| got)
+        exchange((&mut dialer, b"secret"), (&mut node.accept().unwrap(), b"")).map(|(_, got)| got)
     };
     assert_eq!(reaches(&[], &ca, &by_address).unwrap(), "secret");
     assert_eq!(reaches(&["node-1.example", "node-2.example"], &ca, &by_name).unwrap(), "secret");
@@ -122,7 +123,7 @@ fn a_client_believes_a_node_of_the_dialed_address_or_of_a_name_it_was_given() {
 }
 
 #[test]
-fn what_cannot_be_used_is_said() {
+fn invalid_configurations_name_the_cause() {
     let ca = Authority::new();
     let [cert, own] = ca.sign(&["node-1.example"]);
     let foreign = KeyPair::generate().unwrap().serialize_pem();

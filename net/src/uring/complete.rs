@@ -9,7 +9,7 @@ use socket2::SockRef;
 
 use super::buffers::Buffers;
 use super::op::{Op, UserData};
-use super::socket::{Ending, Role, Socket};
+use super::socket::{CloseState, Role, Socket};
 use super::{SocketEvent, SocketId, Sockets};
 
 impl Sockets {
@@ -28,7 +28,7 @@ impl Sockets {
         let Some(data) = UserData::unpack(user_data).filter(|data| data.tag == self.tag) else {
             return;
         };
-        let Some(id) = self.awaited(data) else {
+        let Some(id) = self.find_socket(data) else {
             return;
         };
         let Some(socket) = self.slots[id.slot()].socket.as_deref_mut() else {
@@ -51,55 +51,56 @@ impl Sockets {
                 Op::Accept => self.accept_stalls += u64::from(accepted(socket, id, result, events)),
                 Op::Connect => connected(socket, id, result, events),
                 Op::Receive => {
-                    let (had_more, told) = (socket.has_more, events.len());
+                    let (had_more, events_before) = (socket.has_more, events.len());
                     socket.has_more = cqueue::sock_nonempty(flags);
                     let shared = cqueue::buffer_select(flags);
-                    let own = std::mem::take(&mut socket.receive_buffer);
+                    let own_buffer = std::mem::take(&mut socket.receive_buffer);
                     let length = usize::try_from(result).unwrap_or(0);
                     let bytes = match shared {
                         Some(buffer) => self.pool.filled(buffer, length),
-                        None => own.get(..length).unwrap_or_default(),
+                        None => own_buffer.get(..length).unwrap_or_default(),
                     };
                     received(socket, id, result, bytes, &mut self.buffers, events);
-                    socket.receive_buffer = own;
-                    socket.has_more &= !socket.ended;
-                    let in_vain = had_more && !socket.has_more && events.len() == told;
-                    if in_vain && socket.shares && socket.ending == Ending::Open {
+                    socket.receive_buffer = own_buffer;
+                    socket.has_more &= !socket.eof;
+                    let found_nothing =
+                        had_more && !socket.has_more && events.len() == events_before;
+                    if found_nothing && socket.uses_pool && socket.close_state == CloseState::Open {
                         events.push(SocketEvent::Received { id });
                     }
                     if let Some(buffer) = shared {
-                        self.pool.lend(buffer);
+                        self.pool.provide(buffer);
                     }
                     if socket.starved {
                         self.starved.push_back(id);
                     }
                 }
                 Op::Send => sent(socket, id, result, &mut self.buffers, events),
-                Op::Wait => {
+                Op::Backoff => {
                     if let Role::Listener { stalled, .. } = &mut socket.role {
                         *stalled = false;
                     }
                 }
-                Op::Notice => {}
+                Op::Nop => {}
             }
         }
         // End of stream is handled at the next submit: with TLS it may arrive together with the
         // last bytes, which the owner may still have to reply to.
-        if socket.is_drained() && socket.is_quiet() {
+        if socket.is_drained() && socket.is_idle() {
             self.finish(id, events);
         } else {
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
     /// Returns the socket of a completion, if its generation matches and the operation is in
     /// flight.
-    fn awaited(&self, data: UserData) -> Option<SocketId> {
-        let place = self.slots.get(data.slot as usize)?;
-        let socket = place.socket.as_ref()?;
+    fn find_socket(&self, data: UserData) -> Option<SocketId> {
+        let entry = self.slots.get(data.slot as usize)?;
+        let socket = entry.socket.as_ref()?;
         let waiting = if data.cancel { socket.cancels } else { socket.in_flight };
-        (place.generation as u16 == data.generation && waiting.contains(data.op))
-            .then(|| SocketId::new(place.generation, data.slot))
+        (entry.generation as u16 == data.generation && waiting.contains(data.op))
+            .then(|| SocketId::new(entry.generation, data.slot))
     }
 
     /// Removes the socket from the slab and reports it as closed or released.
@@ -107,11 +108,12 @@ impl Sockets {
         let Some(socket) = self.remove(id) else {
             return;
         };
-        let Socket { fd, ending, error, input, input_peak, filling, sending, secure, .. } = *socket;
+        let Socket { fd, close_state, error, input, input_peak, filling, sending, secure, .. } =
+            *socket;
         self.buffers.recycle_output(filling);
         self.buffers.recycle_output(sending);
         match fd {
-            Some(fd) if ending == Ending::Release => {
+            Some(fd) if close_state == CloseState::Release => {
                 events.push(SocketEvent::Released { id, fd, input, secure });
             }
             fd => {
@@ -130,31 +132,33 @@ impl Sockets {
 }
 
 /// Takes ownership of the descriptor in an accept completion.
-fn own(fd: i32) -> OwnedFd {
+fn take_fd(fd: i32) -> OwnedFd {
     // SAFETY: The kernel has just installed this descriptor for an accept of this process, and
     // reports it only in this completion, so it has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-fn failure(result: i32) -> io::Error {
+fn os_error(result: i32) -> io::Error {
     io::Error::from_raw_os_error(-result)
 }
 
 /// Handles an accept completion. Returns whether the listener must back off.
 fn accepted(socket: &mut Socket, id: SocketId, result: i32, events: &mut Vec<SocketEvent>) -> bool {
     if result >= 0 {
-        let fd = own(result);
+        let fd = take_fd(result);
         let peer = SockRef::from(&fd).peer_addr().ok().and_then(|addr| addr.as_socket());
         // Without a peer address, the connection is already closed.
-        if let (Some(peer), Ending::Open) = (peer, socket.ending) {
+        if let (Some(peer), CloseState::Open) = (peer, socket.close_state) {
             events.push(SocketEvent::Accepted { listener: id, fd, peer });
         }
         return false;
     }
     // These errors affect only one attempt. Any other would recur immediately.
-    let passing = matches!(-result, libc::ECONNABORTED | libc::EINTR | libc::EPROTO);
+    let is_transient = matches!(-result, libc::ECONNABORTED | libc::EINTR | libc::EPROTO);
     match &mut socket.role {
-        Role::Listener { stalled, .. } if !passing && socket.ending == Ending::Open => {
+        Role::Listener { stalled, .. }
+            if !is_transient && socket.close_state == CloseState::Open =>
+        {
             *stalled = true;
             true
         }
@@ -164,11 +168,11 @@ fn accepted(socket: &mut Socket, id: SocketId, result: i32, events: &mut Vec<Soc
 
 fn connected(socket: &mut Socket, id: SocketId, result: i32, events: &mut Vec<SocketEvent>) {
     if result < 0 {
-        socket.fail(failure(result));
+        socket.fail(os_error(result));
         return;
     }
     socket.role = Role::Stream;
-    if socket.ending == Ending::Open {
+    if socket.close_state == CloseState::Open {
         events.push(SocketEvent::Connected { id });
     }
 }
@@ -182,9 +186,9 @@ fn received(
     events: &mut Vec<SocketEvent>,
 ) {
     match result {
-        0 => socket.ended = true,
+        0 => socket.eof = true,
         1.. => {
-            if matches!(socket.ending, Ending::Flush | Ending::Now) {
+            if matches!(socket.close_state, CloseState::Flush | CloseState::Now) {
                 return;
             }
             if socket.input.is_empty() && socket.input_peak == 0 {
@@ -195,9 +199,9 @@ fn received(
                 None => socket.input.extend_from_slice(bytes),
                 Some(secure) => {
                     let opened = secure.open(bytes, &mut socket.input);
-                    socket.ended |= secure.has_ended();
+                    socket.eof |= secure.has_ended();
                     if let Err(error) = opened {
-                        socket.refuse(error);
+                        socket.fail_tls(error);
                     }
                 }
             }
@@ -205,18 +209,18 @@ fn received(
                 return;
             }
             socket.input_peak = socket.input_peak.max(socket.input.len());
-            if socket.ending == Ending::Open {
+            if socket.close_state == CloseState::Open {
                 events.push(SocketEvent::Received { id });
             }
         }
         _ => match -result {
             libc::EINTR | libc::EAGAIN => {}
-            libc::ENOBUFS if socket.shares => {
+            libc::ENOBUFS if socket.uses_pool => {
                 socket.starved = true;
                 socket.has_more = true;
             }
-            libc::ECANCELED if socket.ending != Ending::Open => {}
-            _ => socket.fail(failure(result)),
+            libc::ECANCELED if socket.close_state != CloseState::Open => {}
+            _ => socket.fail(os_error(result)),
         },
     }
 }
@@ -236,13 +240,13 @@ fn sent(
                 buffers.recycle_output(std::mem::take(&mut socket.sending));
                 socket.sent = 0;
             }
-            if socket.pending_output() == 0 && socket.ending == Ending::Open {
+            if socket.pending_output() == 0 && socket.close_state == CloseState::Open {
                 events.push(SocketEvent::Sent { id });
             }
         }
         _ => match -result {
             libc::EINTR | libc::EAGAIN => {}
-            _ => socket.fail(failure(result)),
+            _ => socket.fail(os_error(result)),
         },
     }
 }

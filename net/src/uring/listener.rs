@@ -15,9 +15,9 @@ const BACKLOG: i32 = 1024;
 /// How long to retry a port that is in use. The kernel tears down a killed process's ring, and with
 /// it the sockets, only after the process exits. An immediate restart therefore finds the port in
 /// use for milliseconds, or longer on a busy machine.
-const PORT_WAIT: Duration = Duration::from_secs(2);
+const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 
-const PORT_PAUSE: Duration = Duration::from_millis(5);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Binds a TCP listener to `addr`. Sets `SO_REUSEADDR` for fast restarts, but not `SO_REUSEPORT`,
 /// which would let two servers share a port unnoticed. Retries for up to two seconds while the port
@@ -26,7 +26,7 @@ const PORT_PAUSE: Duration = Duration::from_millis(5);
 /// # Errors
 /// A [`BindError`] with the cause and the remedy.
 pub fn bind_listener(addr: SocketAddr) -> Result<TcpListener, BindError> {
-    bind_patiently(addr).map_err(|source| match source.raw_os_error() {
+    bind_with_retry(addr).map_err(|source| match source.raw_os_error() {
         Some(libc::EADDRINUSE) => BindError::InUse { addr },
         Some(libc::EACCES | libc::EPERM) => BindError::NotPermitted { addr },
         Some(libc::EADDRNOTAVAIL) => BindError::NotLocal { addr },
@@ -35,16 +35,16 @@ pub fn bind_listener(addr: SocketAddr) -> Result<TcpListener, BindError> {
     })
 }
 
-fn bind_patiently(addr: SocketAddr) -> io::Result<TcpListener> {
-    let until = Instant::now() + PORT_WAIT;
+fn bind_with_retry(addr: SocketAddr) -> io::Result<TcpListener> {
+    let until = Instant::now() + BIND_TIMEOUT;
     loop {
         match bind(addr) {
             Err(error)
                 if error.raw_os_error() == Some(libc::EADDRINUSE) && Instant::now() < until =>
             {
-                thread::sleep(PORT_PAUSE);
+                thread::sleep(BIND_RETRY_INTERVAL);
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_is_let_go_in_time_is_taken() {
+    fn a_port_that_is_freed_in_time_is_bound() {
         let first = bind_listener(([127, 0, 0, 1], 0).into()).unwrap();
         let addr = first.local_addr().unwrap();
         let holder = thread::spawn(move || {

@@ -27,7 +27,7 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, TcpKeepalive, Type};
 use buffers::Buffers;
 use pool::Pool;
 use raft_core::NodeId;
-use socket::{Ending, Role, Socket};
+use socket::{CloseState, Role, Socket};
 
 use crate::tls::Secure;
 
@@ -225,10 +225,10 @@ impl Sockets {
     /// can be queued immediately. A dead peer is detected within seconds.
     pub fn connect(&mut self, addr: SocketAddr) -> SocketId {
         let role = Role::Connecting { addr: SockAddr::from(addr) };
-        let made =
+        let created =
             socket2::Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))
                 .and_then(|socket| prepare_dialed(&socket).map(|()| OwnedFd::from(socket)));
-        let socket = match made {
+        let socket = match created {
             Ok(fd) => Socket::new(Some(fd), role),
             Err(error) => {
                 let mut socket = Socket::new(None, role);
@@ -243,7 +243,7 @@ impl Sockets {
     pub fn secure(&mut self, id: SocketId, secure: Box<Secure>) {
         if let Some(socket) = self.get_mut(id) {
             socket.secure = Some(secure);
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
@@ -251,8 +251,8 @@ impl Sockets {
     /// may have to wait for one.
     pub fn share(&mut self, id: SocketId) {
         if let Some(socket) = self.get_mut(id) {
-            socket.shares = true;
-            self.touch(id);
+            socket.uses_pool = true;
+            self.mark_dirty(id);
         }
     }
 
@@ -282,7 +282,7 @@ impl Sockets {
     /// Returns the unread input, or `None` if the socket no longer exists. Consume from the front;
     /// the rest stays buffered, subject to [`SocketLimits::input_bytes_max`].
     pub fn input(&mut self, id: SocketId) -> Option<&mut BytesMut> {
-        self.touch(id);
+        self.mark_dirty(id);
         self.get_mut(id).map(|socket| &mut socket.input)
     }
 
@@ -296,10 +296,10 @@ impl Sockets {
     /// Returns the output buffer. The next [`Self::submit`] sends the bytes appended to it. Returns
     /// `None` if the socket no longer exists, is closing or is being released.
     pub fn output(&mut self, id: SocketId) -> Option<&mut Vec<u8>> {
-        self.touch(id);
+        self.mark_dirty(id);
         let slot = self.slots.get_mut(id.slot())?;
         let socket = slot.socket.as_mut().filter(|_| slot.generation == id.generation())?;
-        if socket.ending != Ending::Open {
+        if socket.close_state != CloseState::Open {
             return None;
         }
         if socket.filling.capacity() == 0 {
@@ -319,7 +319,7 @@ impl Sockets {
     pub fn pause(&mut self, id: SocketId, paused: bool) {
         if let Some(socket) = self.get_mut(id) {
             socket.paused = paused;
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
@@ -328,7 +328,7 @@ impl Sockets {
     pub fn hold(&mut self, id: SocketId, held: bool) {
         if let Some(socket) = self.get_mut(id) {
             socket.held = held;
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
@@ -337,11 +337,12 @@ impl Sockets {
     /// nothing for an unknown socket.
     pub fn close(&mut self, id: SocketId, flush: bool) {
         if let Some(socket) = self.get_mut(id) {
-            let ending = if flush && !socket.is_listener() { Ending::Flush } else { Ending::Now };
-            if socket.ending != Ending::Now {
-                socket.ending = ending;
+            let close_state =
+                if flush && !socket.is_listener() { CloseState::Flush } else { CloseState::Now };
+            if socket.close_state != CloseState::Now {
+                socket.close_state = close_state;
             }
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
@@ -352,11 +353,11 @@ impl Sockets {
         let Some(socket) = self.get_mut(id) else {
             return false;
         };
-        if socket.ending != Ending::Open || !matches!(socket.role, Role::Stream) {
+        if socket.close_state != CloseState::Open || !matches!(socket.role, Role::Stream) {
             return false;
         }
-        socket.ending = Ending::Release;
-        self.touch(id);
+        socket.close_state = CloseState::Release;
+        self.mark_dirty(id);
         true
     }
 
@@ -381,8 +382,8 @@ impl Sockets {
     /// Returns all socket IDs, including closing ones. Scans every slot; meant for shutdown.
     #[must_use]
     pub fn ids(&self) -> Vec<SocketId> {
-        let taken = self.slots.iter().enumerate().filter(|(_, place)| place.socket.is_some());
-        taken.map(|(slot, place)| SocketId::new(place.generation, slot as u32)).collect()
+        let taken = self.slots.iter().enumerate().filter(|(_, entry)| entry.socket.is_some());
+        taken.map(|(slot, entry)| SocketId::new(entry.generation, slot as u32)).collect()
     }
 
     /// Returns how often a listener has backed off after a failed accept.
@@ -396,35 +397,35 @@ impl Sockets {
             self.slots.push(Slot { generation: 0, socket: None });
             (self.slots.len() - 1) as u32
         });
-        let place = &mut self.slots[slot as usize];
-        place.socket = Some(Box::new(socket));
-        let id = SocketId::new(place.generation, slot);
+        let entry = &mut self.slots[slot as usize];
+        entry.socket = Some(Box::new(socket));
+        let id = SocketId::new(entry.generation, slot);
         self.len += 1;
-        self.touch(id);
+        self.mark_dirty(id);
         id
     }
 
     fn remove(&mut self, id: SocketId) -> Option<Box<Socket>> {
-        let place = self.slots.get_mut(id.slot()).filter(|p| p.generation == id.generation())?;
-        let socket = place.socket.take()?;
-        place.generation = place.generation.wrapping_add(1);
+        let entry = self.slots.get_mut(id.slot()).filter(|p| p.generation == id.generation())?;
+        let socket = entry.socket.take()?;
+        entry.generation = entry.generation.wrapping_add(1);
         self.free.push_back(id.slot() as u32);
         self.len -= 1;
         Some(socket)
     }
 
     fn get(&self, id: SocketId) -> Option<&Socket> {
-        let place = self.slots.get(id.slot()).filter(|p| p.generation == id.generation())?;
-        place.socket.as_deref()
+        let entry = self.slots.get(id.slot()).filter(|p| p.generation == id.generation())?;
+        entry.socket.as_deref()
     }
 
     fn get_mut(&mut self, id: SocketId) -> Option<&mut Socket> {
-        let place = self.slots.get_mut(id.slot()).filter(|p| p.generation == id.generation())?;
-        place.socket.as_deref_mut()
+        let entry = self.slots.get_mut(id.slot()).filter(|p| p.generation == id.generation())?;
+        entry.socket.as_deref_mut()
     }
 
     /// Queues the socket for the next submit.
-    fn touch(&mut self, id: SocketId) {
+    fn mark_dirty(&mut self, id: SocketId) {
         if let Some(socket) = self.get_mut(id) {
             if !socket.dirty {
                 socket.dirty = true;
@@ -436,8 +437,8 @@ impl Sockets {
 
 fn prepare_dialed(socket: &socket2::Socket) -> io::Result<()> {
     prepare(socket)?;
-    let often = TcpKeepalive::new().with_time(DIALED_KEEPALIVE);
-    socket.set_tcp_keepalive(&often.with_interval(DIALED_KEEPALIVE))?;
+    let keepalive = TcpKeepalive::new().with_time(DIALED_KEEPALIVE);
+    socket.set_tcp_keepalive(&keepalive.with_interval(DIALED_KEEPALIVE))?;
     socket.set_tcp_user_timeout(Some(DIALED_SILENCE_MAX))
 }
 
@@ -458,7 +459,7 @@ impl Drop for Sockets {
             self.pool.leak();
         }
         for slot in &mut self.slots {
-            if let Some(socket) = slot.socket.take_if(|socket| !socket.is_quiet()) {
+            if let Some(socket) = slot.socket.take_if(|socket| !socket.is_idle()) {
                 // The kernel may still write to it.
                 std::mem::forget(socket);
             }

@@ -10,14 +10,14 @@ pub(super) enum Op {
     Receive = 2,
     Send = 3,
     /// The timeout after a failed accept.
-    Wait = 4,
+    Backoff = 4,
     /// A no-op, whose completion triggers the report that the socket is closed or released.
-    Notice = 5,
+    Nop = 5,
 }
 
 impl Op {
     pub(super) const ALL: [Self; 6] =
-        [Self::Accept, Self::Connect, Self::Receive, Self::Send, Self::Wait, Self::Notice];
+        [Self::Accept, Self::Connect, Self::Receive, Self::Send, Self::Backoff, Self::Nop];
 }
 
 /// A set of operations.

@@ -42,7 +42,7 @@ pub(super) struct Pool {
     entries: Pages,
     buffers: Vec<Box<[u8]>>,
     /// The ring's tail: the number of buffers provided so far, wrapping.
-    lent: u16,
+    provided: u16,
 }
 
 impl Pool {
@@ -58,13 +58,13 @@ impl Pool {
         let mut pool = Self {
             entries: Pages::new(entries_bytes, page_bytes()?),
             buffers: (0..count).map(|_| vec![0; buffer_bytes].into_boxed_slice()).collect(),
-            lent: 0,
+            provided: 0,
         };
         let start = pool.entries.as_mut_ptr() as u64;
         // SAFETY: the pages have room for `count` entries, and stay allocated while an operation
         // may access them; see `Drop for Sockets`.
         unsafe { submitter.register_buf_ring_with_flags(start, count, group, 0)? };
-        (0..count).for_each(|buffer| pool.lend(buffer));
+        (0..count).for_each(|buffer| pool.provide(buffer));
         Ok(pool)
     }
 
@@ -78,22 +78,22 @@ impl Pool {
     }
 
     /// Hands a buffer to the kernel, initially or after a completion has returned it.
-    pub(super) fn lend(&mut self, buffer: u16) {
-        let place = usize::from(self.lent) % self.buffers.len();
+    pub(super) fn provide(&mut self, buffer: u16) {
+        let index = usize::from(self.provided) % self.buffers.len();
         let Some(memory) = self.buffers.get_mut(usize::from(buffer)) else {
             return;
         };
-        self.lent = self.lent.wrapping_add(1);
+        self.provided = self.provided.wrapping_add(1);
         let entries: *mut BufRingEntry = self.entries.as_mut_ptr().cast();
         // SAFETY: the index is within the pages. The kernel only reads entries, up to the tail,
         // which is stored in a reserved field of the first entry.
         unsafe {
-            let entry = &mut *entries.add(place);
+            let entry = &mut *entries.add(index);
             entry.set_addr(memory.as_mut_ptr() as u64);
             entry.set_len(memory.len() as u32);
             entry.set_bid(buffer);
             let tail = BufRingEntry::tail(entries).cast_mut();
-            AtomicU16::from_ptr(tail).store(self.lent, Ordering::Release);
+            AtomicU16::from_ptr(tail).store(self.provided, Ordering::Release);
         }
     }
 

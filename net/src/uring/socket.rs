@@ -27,7 +27,7 @@ pub(super) enum Role {
 
 /// Whether and how a socket is closing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum CloseState {
     /// Not closing.
     Open,
     /// Closes once its output is sent.
@@ -45,7 +45,7 @@ pub(super) struct Socket {
     /// `None` only if creating the socket failed, in which case it is closing.
     pub(super) fd: Option<OwnedFd>,
     pub(super) role: Role,
-    pub(super) ending: Ending,
+    pub(super) close_state: CloseState,
     /// The error that is closing the socket, if any.
     pub(super) error: Option<io::Error>,
     pub(super) in_flight: OpSet,
@@ -59,14 +59,14 @@ pub(super) struct Socket {
     /// Whether the owner keeps it open after end of stream, to send more output.
     pub(super) held: bool,
     /// Whether the peer has sent end of stream or `close_notify`.
-    pub(super) ended: bool,
+    pub(super) eof: bool,
     /// Owned by the kernel while a receive is in flight. Allocated by the first receive that does
     /// not use the shared buffers.
     pub(super) receive_buffer: Box<[u8]>,
     /// The length of `receive_buffer`, if it overrides the default limit.
     pub(super) recv_bytes: Option<NonZeroU32>,
     /// Whether it receives into the shared buffers.
-    pub(super) shares: bool,
+    pub(super) uses_pool: bool,
     /// Whether it is waiting for a shared buffer.
     pub(super) starved: bool,
     /// Whether the kernel had more data after the last receive.
@@ -89,7 +89,7 @@ impl Socket {
         Self {
             fd,
             role,
-            ending: Ending::Open,
+            close_state: CloseState::Open,
             error: None,
             in_flight: OpSet::default(),
             cancels: OpSet::default(),
@@ -97,10 +97,10 @@ impl Socket {
             dirty: false,
             paused: false,
             held: false,
-            ended: false,
+            eof: false,
             receive_buffer: Box::default(),
             recv_bytes: None,
-            shares: false,
+            uses_pool: false,
             starved: false,
             has_more: false,
             input: BytesMut::new(),
@@ -124,7 +124,7 @@ impl Socket {
 
     /// Whether there is something to send.
     pub(super) fn has_output(&self) -> bool {
-        let closes = self.ending == Ending::Flush;
+        let closes = self.close_state == CloseState::Flush;
         let wants = |secure: &Secure| secure.wants_seal() || closes && !secure.is_finished();
         self.pending_output() > 0 || self.secure.as_deref().is_some_and(wants)
     }
@@ -138,7 +138,7 @@ impl Socket {
         self.sending.clear();
         let mut sealed = secure.seal(&self.filling, &mut self.sending);
         self.filling.clear();
-        if self.ending == Ending::Flush {
+        if self.close_state == CloseState::Flush {
             secure.finish();
             sealed = sealed.and_then(|()| secure.seal(&[], &mut self.sending));
         }
@@ -158,9 +158,9 @@ impl Socket {
     /// Whether a receive should be armed.
     pub(super) fn wants_receive(&self, input_bytes_max: usize) -> bool {
         matches!(self.role, Role::Stream)
-            && self.ending == Ending::Open
+            && self.close_state == CloseState::Open
             && !self.paused
-            && !self.ended
+            && !self.eof
             && !self.starved
             && !self.in_flight.contains(Op::Receive)
             && self.input.len() < input_bytes_max
@@ -169,36 +169,36 @@ impl Socket {
     /// Whether a send should be armed.
     pub(super) fn wants_send(&self) -> bool {
         matches!(self.role, Role::Stream)
-            && self.ending != Ending::Now
+            && self.close_state != CloseState::Now
             && !self.in_flight.contains(Op::Send)
             && self.has_output()
     }
 
     /// Whether the socket is closing and waits only for its in-flight operations.
     pub(super) fn is_drained(&self) -> bool {
-        match self.ending {
-            Ending::Open => false,
-            Ending::Now => true,
-            Ending::Flush | Ending::Release => !self.is_connecting() && !self.has_output(),
+        match self.close_state {
+            CloseState::Open => false,
+            CloseState::Now => true,
+            CloseState::Flush | CloseState::Release => !self.is_connecting() && !self.has_output(),
         }
     }
 
     /// Whether no operation or cancellation is in flight.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.cancels.is_empty()
     }
 
     /// After end of stream, starts a flushing close unless the socket is held or paused.
-    pub(super) fn heed_end_of_stream(&mut self) {
-        if self.ended && !self.held && !self.paused && self.ending == Ending::Open {
-            self.ending = Ending::Flush;
+    pub(super) fn close_on_eof(&mut self) {
+        if self.eof && !self.held && !self.paused && self.close_state == CloseState::Open {
+            self.close_state = CloseState::Flush;
         }
     }
 
     /// Handles a TLS error: discards unencrypted output, sends the alert and then closes.
-    pub(super) fn refuse(&mut self, error: TlsError) {
-        if self.ending != Ending::Now {
-            self.ending = Ending::Flush;
+    pub(super) fn fail_tls(&mut self, error: TlsError) {
+        if self.close_state != CloseState::Now {
+            self.close_state = CloseState::Flush;
             self.error = Some(io::Error::new(io::ErrorKind::PermissionDenied, error));
             self.filling.clear();
         }
@@ -206,8 +206,8 @@ impl Socket {
 
     /// Closes the socket with `error`, unless it is already closing without a flush.
     pub(super) fn fail(&mut self, error: io::Error) {
-        if self.ending != Ending::Now {
-            self.ending = Ending::Now;
+        if self.close_state != CloseState::Now {
+            self.close_state = CloseState::Now;
             self.error = Some(error);
         }
     }

@@ -6,7 +6,7 @@ use io_uring::types::Fd;
 use io_uring::{SubmissionQueue, opcode, squeue};
 
 use super::op::{Op, OpSet, UserData};
-use super::socket::{Ending, Role, Socket};
+use super::socket::{CloseState, Role, Socket};
 use super::{SocketLimits, Sockets};
 
 /// The maximum bytes per send. The rest goes in the next one.
@@ -69,7 +69,7 @@ impl Sockets {
             if let Some(socket) = self.get_mut(id) {
                 socket.starved = false;
                 // Keep it dirty until it is armed: the queue may be full.
-                self.touch(id);
+                self.mark_dirty(id);
                 if self.arm(id.slot() as u32, sq).is_err() {
                     break;
                 }
@@ -96,9 +96,9 @@ impl Sockets {
 
     /// Pushes the pending operations of the socket in this slot, if any.
     fn arm(&mut self, slot: u32, sq: &mut SubmissionQueue<'_>) -> Result<(), Full> {
-        let Some(place) = self.slots.get_mut(slot as usize) else { return Ok(()) };
-        let Some(socket) = &mut place.socket else { return Ok(()) };
-        let generation = place.generation as u16;
+        let Some(entry) = self.slots.get_mut(slot as usize) else { return Ok(()) };
+        let Some(socket) = &mut entry.socket else { return Ok(()) };
+        let generation = entry.generation as u16;
         let mut queue = Queue { sq, tag: self.tag, generation, slot, pushed: 0 };
         let outcome = arm(socket, &self.limits, &mut queue);
         self.in_flight += queue.pushed;
@@ -121,13 +121,13 @@ fn accept(fd: Fd) -> squeue::Entry {
 
 /// Pushes the pending operations of `socket`. May be called again after [`Full`].
 fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Result<(), Full> {
-    socket.heed_end_of_stream();
+    socket.close_on_eof();
     let fd = socket.raw_fd();
-    if socket.ending != Ending::Now {
+    if socket.close_state != CloseState::Now {
         let in_flight = &mut socket.in_flight;
         match &socket.role {
             Role::Listener { backoff, stalled: true } => {
-                q.start(in_flight, Op::Wait, || opcode::Timeout::new(backoff).build())?;
+                q.start(in_flight, Op::Backoff, || opcode::Timeout::new(backoff).build())?;
             }
             Role::Listener { stalled: false, .. } => {
                 q.start(in_flight, Op::Accept, || accept(fd))?;
@@ -145,7 +145,7 @@ fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Res
     if socket.wants_receive(limits.input_bytes_max) {
         arm_receive(socket, fd, limits.recv_bytes, q)?;
     }
-    arm_end(socket, q)
+    arm_close(socket, q)
 }
 
 fn arm_send(socket: &mut Socket, fd: Fd, q: &mut Queue<'_, '_>) -> Result<(), Full> {
@@ -173,12 +173,12 @@ fn arm_receive(
 ) -> Result<(), Full> {
     // Usually no data has arrived yet. Polling first saves the kernel a failed attempt, and the
     // shared buffer for it.
-    let first = if socket.has_more { 0 } else { POLL_FIRST };
-    let entry = if socket.shares {
+    let poll_first = if socket.has_more { 0 } else { POLL_FIRST };
+    let entry = if socket.uses_pool {
         let receive = opcode::Recv::new(fd, ptr::null_mut(), recv_bytes as u32);
         // After `has_more`, the owner expects an event even if there is no data, so do not wait.
-        let at_once = if socket.has_more { libc::MSG_DONTWAIT } else { 0 };
-        let receive = receive.buf_group(u16::from(q.tag)).ioprio(first).flags(at_once);
+        let msg_flags = if socket.has_more { libc::MSG_DONTWAIT } else { 0 };
+        let receive = receive.buf_group(u16::from(q.tag)).ioprio(poll_first).flags(msg_flags);
         receive.build().flags(squeue::Flags::BUFFER_SELECT)
     } else {
         let recv_bytes = socket.recv_bytes.map_or(recv_bytes, |bytes| bytes.get() as usize);
@@ -187,30 +187,30 @@ fn arm_receive(
             socket.receive_buffer = vec![0; recv_bytes].into_boxed_slice();
         }
         let buffer = &mut socket.receive_buffer;
-        opcode::Recv::new(fd, buffer.as_mut_ptr(), buffer.len() as u32).ioprio(first).build()
+        opcode::Recv::new(fd, buffer.as_mut_ptr(), buffer.len() as u32).ioprio(poll_first).build()
     };
     q.start(&mut socket.in_flight, Op::Receive, || entry)
 }
 
 /// Cancels the operations that delay a close or release. If none is in flight, submits a no-op to
 /// get a completion.
-fn arm_end(socket: &mut Socket, q: &mut Queue<'_, '_>) -> Result<(), Full> {
-    if socket.ending == Ending::Open {
+fn arm_close(socket: &mut Socket, q: &mut Queue<'_, '_>) -> Result<(), Full> {
+    if socket.close_state == CloseState::Open {
         return Ok(());
     }
     let drained = socket.is_drained();
     for op in Op::ALL {
-        let unneeded = drained || (op == Op::Receive && socket.ending == Ending::Release);
+        let unneeded = drained || (op == Op::Receive && socket.close_state == CloseState::Release);
         let cancellable = socket.in_flight.contains(op) && !socket.cancelled.contains(op);
-        if unneeded && cancellable && op != Op::Notice {
+        if unneeded && cancellable && op != Op::Nop {
             let cancel = opcode::AsyncCancel::new(q.user_data(op, false));
             q.push(cancel.build(), op, true)?;
             socket.cancelled.insert(op);
             socket.cancels.insert(op);
         }
     }
-    if drained && socket.is_quiet() {
-        q.start(&mut socket.in_flight, Op::Notice, || opcode::Nop::new().build())?;
+    if drained && socket.is_idle() {
+        q.start(&mut socket.in_flight, Op::Nop, || opcode::Nop::new().build())?;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use net::{SocketEvent, SocketId, SocketLimits, Sockets, bind_listener};
 /// The tag of the sockets; the bits are arbitrary.
 const TAG: u8 = 0xA5;
 /// The upper limit for any wait in a test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A shard reduced to its sockets.
 pub struct Driver {
@@ -75,7 +75,7 @@ impl Driver {
     pub fn until(&mut self, mut done: impl FnMut(&mut Sockets, SocketEvent) -> bool) {
         let start = Instant::now();
         loop {
-            assert!(start.elapsed() < PATIENCE, "nothing happens any more");
+            assert!(start.elapsed() < TIMEOUT, "nothing happens any more");
             let mut over = false;
             for event in self.turn(Duration::from_millis(50)) {
                 over |= done(&mut self.sockets, event);
@@ -127,7 +127,7 @@ impl Driver {
         }
         let start = Instant::now();
         while !self.sockets.is_empty() {
-            assert!(start.elapsed() < PATIENCE, "sockets remain: {:?}", self.sockets);
+            assert!(start.elapsed() < TIMEOUT, "sockets remain: {:?}", self.sockets);
             self.turn(Duration::from_millis(10));
         }
         assert_eq!(self.sockets.in_flight(), 0);
@@ -139,8 +139,8 @@ pub fn tcp_pair() -> (TcpStream, TcpStream) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let there = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (here, _) = listener.accept().unwrap();
-    there.set_read_timeout(Some(PATIENCE)).unwrap();
-    there.set_write_timeout(Some(PATIENCE)).unwrap();
+    there.set_read_timeout(Some(TIMEOUT)).unwrap();
+    there.set_write_timeout(Some(TIMEOUT)).unwrap();
     (here, there)
 }
 
