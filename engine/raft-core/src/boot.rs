@@ -1,4 +1,4 @@
-//! From what the storage has to a replica: a follower without a leader.
+//! Startup: loads a replica from storage, as a follower with no known leader.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -62,7 +62,8 @@ impl<S: Storage> RaftCore<S> {
         config.validate()?;
         let InitialState { mut hard, conf } =
             storage.initial_state().map_err(BootError::Storage)?;
-        // A liar may bring a replica to the last term a message can have, and it may campaign then.
+        // A faulty peer may push a replica to the highest valid message term, and the replica may
+        // then campaign past it.
         if hard.term.0 >= 2 * TERM_END.0 {
             return Err(BootError::Storage(StorageError::Corrupt));
         }
@@ -70,7 +71,7 @@ impl<S: Storage> RaftCore<S> {
         let last = log.last().term;
         let snapshot = storage.snapshot_meta();
         if last > hard.term && log.last() == snapshot.last {
-            // The snapshot is durable and the term it came with is not: no vote was given in it.
+            // The snapshot is durable but the term it arrived in is not, so no vote was cast in it.
             hard = HardState { term: last, vote: None, ..hard };
         }
         if last > hard.term {
@@ -78,7 +79,7 @@ impl<S: Storage> RaftCore<S> {
         }
         let conf = load_confs(&storage, &log, &snapshot, conf, torn)?;
         let members = Arc::new(Members::new(conf.newest()));
-        let quiet_until = Tick(now.0.saturating_add(config.election_timeout_ticks));
+        let lease_bound_until = Tick(now.0.saturating_add(config.election_timeout_ticks));
         let installing = torn.then(|| Box::new(Installing { snapshot, batch: None }));
         let mut core = Self {
             position: members.position(config.id),
@@ -89,9 +90,9 @@ impl<S: Storage> RaftCore<S> {
             role: Role::Follower,
             leader: None,
             leader_heard: Tick(0),
-            patience: 0,
-            summoned: NEVER,
-            quiet_until,
+            randomized_timeout: 0,
+            campaign_request: NEVER,
+            lease_bound_until,
             quiet: Quiet::default(),
             leader_commit: Index(0),
             predecessor: LogId::default(),
@@ -114,17 +115,17 @@ impl<S: Storage> RaftCore<S> {
             noted_term: hard.term,
             noted_leader: NodeId(0),
             #[cfg(debug_assertions)]
-            watch: crate::invariants::Watch::default(),
+            previous_state: crate::invariants::PreviousState::default(),
             config,
             storage,
         };
         core.reset_election_timer();
-        core.settle();
+        core.finish_input();
         Ok(core)
     }
 }
 
-/// The configurations of a stored log: what it began with, and every change since.
+/// Loads the configuration history: the initial or snapshot configuration, and all later ones.
 fn load_confs<S: Storage>(
     storage: &S,
     log: &Log,
@@ -146,9 +147,9 @@ fn load_confs<S: Storage>(
     }
     for entry in entries {
         let conf = ConfState::decode(&entry.data).filter(|c| !c.voters.is_empty());
-        let of_log = log.term_at(entry.id.index) == Some(entry.id.term);
+        let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
         let follows = entry.id.index > confs.newest_index() && entry.kind == EntryKind::ConfChange;
-        let Some(conf) = conf.filter(|_| of_log && follows) else {
+        let Some(conf) = conf.filter(|_| is_in_log && follows) else {
             return Err(corrupt);
         };
         confs.push(entry.id.index, conf);

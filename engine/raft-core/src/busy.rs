@@ -27,17 +27,17 @@ impl<S: Storage> RaftCore<S> {
         };
         let (timer, heard, excused, timeout) = match (self.role, self.leader) {
             (Role::Leader, _) if self.timers.is_due(Timer::CheckQuorum, now) => {
-                let excused = self.members.reached(|position| match self.position {
+                let excused = self.members.quorum_value(|position| match self.position {
                     Some(own) if own == position => now.0,
                     _ => excused(self.members.id(position), self.lead.progress[position].heard),
                 });
-                let heard = self.reached(now.0, |progress| progress.heard.0);
+                let heard = self.quorum_value(now.0, |progress| progress.heard.0);
                 (Timer::CheckQuorum, heard, excused, self.config.election_timeout_ticks)
             }
             // An election that the host has asked for is not a timeout.
-            (Role::Follower, Some(leader)) if self.summoned != self.leader_heard => {
+            (Role::Follower, Some(leader)) if self.campaign_request != self.leader_heard => {
                 let heard = self.leader_heard;
-                (Timer::Election, heard.0, excused(leader, heard), self.patience)
+                (Timer::Election, heard.0, excused(leader, heard), self.randomized_timeout)
             }
             _ => return,
         };

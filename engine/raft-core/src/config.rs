@@ -3,9 +3,9 @@
 use crate::error::BootError;
 use crate::ids::NodeId;
 
-/// Timeouts beyond this are no timeouts, and sums of them would overflow.
+/// Upper bound on timeouts, so that their sums cannot overflow.
 const TICKS_MAX: u64 = 1 << 48;
-/// Bookkeeping that the limits on payload do not count, in bytes.
+/// Allowance for per-entry overhead, which the payload limits do not count, in bytes.
 const BACKLOG_SLACK: usize = 1 << 20;
 
 /// The settings of one replica, validated by [`crate::RaftCore::new`]. The caller chooses the
@@ -79,7 +79,7 @@ impl Config {
         }
     }
 
-    /// What the log may hold in memory before commands are refused, in bytes.
+    /// The in-memory log size above which proposals are rejected, in bytes.
     #[inline]
     pub(crate) const fn backlog_bytes_max(&self) -> usize {
         let payload = self.log_cache_bytes_max.saturating_add(self.uncommitted_bytes_max);

@@ -1,4 +1,4 @@
-//! What the host has done: batches that are durable, entries that are applied.
+//! Completion reports from the host: durable batches and applied entries.
 
 use crate::event::Fault;
 use crate::ids::Index;
@@ -24,7 +24,7 @@ impl<S: Storage> RaftCore<S> {
     pub fn handle_persisted_through(&mut self, seq: PersistSeq) {
         self.note_persisted(seq);
         self.evict();
-        self.settle();
+        self.finish_input();
     }
 
     /// Reports that the state machine has applied all entries up to and including this index.
@@ -36,7 +36,7 @@ impl<S: Storage> RaftCore<S> {
     pub fn handle_applied(&mut self, applied: Applied) {
         self.note_applied(applied.0);
         self.evict();
-        self.settle();
+        self.finish_input();
     }
 
     /// Reports that all work in `ready` is complete, refills it, and returns whether it holds new
@@ -57,7 +57,7 @@ impl<S: Storage> RaftCore<S> {
     fn finish(&mut self, ready: &mut Ready) {
         let receipt = ready.receipt.take();
         let applied = ready.committed_entries.last_index();
-        // First, so that nobody else looks at entries that are dropped: their memory goes round.
+        // Drop these references first, so that evicted chunks are unshared and can be reused.
         ready.clear_all();
         if let Some(receipt) = receipt {
             self.note_persisted(receipt.seq());
@@ -66,7 +66,7 @@ impl<S: Storage> RaftCore<S> {
             self.note_applied(applied);
         }
         self.evict();
-        self.settle();
+        self.finish_input();
     }
 
     #[inline(always)]
@@ -79,21 +79,21 @@ impl<S: Storage> RaftCore<S> {
         if self.is_installing() {
             self.finish_install(seq);
         }
-        let rose = durable > self.log.durable;
+        let advanced = durable > self.log.durable;
         self.log.durable = self.log.durable.max(durable);
-        while let Some(gated) = self.persist.open_gate() {
-            self.let_pass(gated);
+        while let Some(gated) = self.persist.pop_gated() {
+            self.release_gated(gated);
         }
-        if let Some((leader, matched)) = self.persist.pay(self.log.durable, rose) {
+        if let Some((leader, matched)) = self.persist.take_ack(self.log.durable, advanced) {
             self.send_acceptance(leader, matched);
         }
         if self.role == Role::Leader && self.log.durable > self.log.commit {
-            self.count_commit();
+            self.maybe_commit();
         }
     }
 
     #[cold]
-    fn let_pass(&mut self, gated: Gated) {
+    fn release_gated(&mut self, gated: Gated) {
         match gated {
             Gated::Message(to, message) => self.outbox.push(to, *message),
             Gated::OwnVote(term) => self.own_vote_durable(term),
@@ -108,13 +108,14 @@ impl<S: Storage> RaftCore<S> {
         if index <= self.log.delivered {
             self.log.applied = index;
         } else {
-            self.note_applied_unasked(index);
+            self.note_applied_undelivered(index);
         }
     }
 
-    /// The state machine has more than it was handed: right only of a durable one, at the start.
+    /// Handles an applied index beyond the delivered one, which is valid only for a durable state
+    /// machine at startup.
     #[cold]
-    fn note_applied_unasked(&mut self, index: Index) {
+    fn note_applied_undelivered(&mut self, index: Index) {
         if index > self.log.durable {
             self.stop(Fault::CommitBeyondLog { commit: index, last: self.log.durable });
         } else if self.polled {
@@ -126,7 +127,7 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// A leader keeps some of its entries in memory, for followers that lag.
+    /// Evicts applied entries from memory. A leader caches some for lagging followers.
     #[inline(always)]
     fn evict(&mut self) {
         if self.role != Role::Leader {

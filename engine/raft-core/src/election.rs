@@ -13,36 +13,36 @@ use crate::storage::Storage;
 use crate::timer::{NEVER, Timer};
 
 impl<S: Storage> RaftCore<S> {
-    /// Draws a new timeout from `n..2n`, so that candidates do not keep meeting (thesis 3.4).
+    /// Restarts the timer with a random timeout in `n..2n`, to avoid split votes (thesis 3.4).
     pub(crate) fn reset_election_timer(&mut self) {
-        if !self.is_electable() || self.quiet.hangs {
+        if !self.is_electable() || self.quiet.follower_quiesced {
             return self.timers.stop(Timer::Election);
         }
         let base = self.config.election_timeout_ticks;
-        self.patience = base + self.rng.below(base);
-        self.timers.set(Timer::Election, self.timers.after(self.patience));
+        self.randomized_timeout = base + self.rng.below(base);
+        self.timers.set(Timer::Election, self.timers.after(self.randomized_timeout));
     }
 
-    /// Whether the time of the election has come too early: the leader was heard since it was set
-    /// (a message of the leader does not touch the timer, so that it costs nothing), or the last
-    /// election has not begun yet. Then it is set anew.
-    pub(crate) fn waits_on(&mut self) -> bool {
-        let until = Tick(self.leader_heard.0.saturating_add(self.patience));
-        let heard = core::mem::replace(&mut self.summoned, NEVER) != self.leader_heard;
+    /// Re-arms the election timer and returns true if it fired too early: the leader made contact
+    /// after it was set (for speed, leader messages do not reset the timer), or the previous
+    /// campaign's vote requests have not been sent yet.
+    pub(crate) fn postpone_election(&mut self) -> bool {
+        let until = Tick(self.leader_heard.0.saturating_add(self.randomized_timeout));
+        let heard = core::mem::replace(&mut self.campaign_request, NEVER) != self.leader_heard;
         if heard && self.leader.is_some() && until > self.timers.now() {
             self.timers.set(Timer::Election, until);
             return true;
         }
-        // No other term is begun while the disk has not even seen the last one.
-        let asking = self.role == Role::Candidate && !self.persist.is_hard_durable();
-        if asking {
+        // Do not start another term until the current one is durable.
+        let is_vote_pending = self.role == Role::Candidate && !self.persist.is_hard_durable();
+        if is_vote_pending {
             self.reset_election_timer();
         }
-        asking
+        is_vote_pending
     }
 
-    /// Whether a leader was heard within the shortest election timeout: then no vote is given
-    /// against it (thesis 4.2.3). A leader counts as heard until it steps down.
+    /// Whether the leader made contact within the minimum election timeout, in which case votes are
+    /// withheld (thesis 4.2.3). Always true on the leader itself.
     pub(crate) fn is_leader_alive(&self) -> bool {
         let heard = self.leader_heard.0.saturating_add(self.config.election_timeout_ticks);
         self.role == Role::Leader || self.leader.is_some() && self.timers.now().0 < heard
@@ -53,9 +53,9 @@ impl<S: Storage> RaftCore<S> {
     /// Does nothing on a leader, on a replica that cannot be elected, during snapshot installation,
     /// or while a leader's lease may depend on this replica.
     pub fn handle_campaign(&mut self) {
-        if !self.stopped && self.role != Role::Leader && !self.is_bound() {
+        if !self.stopped && self.role != Role::Leader && !self.is_lease_bound() {
             self.start_election();
-            self.settle();
+            self.finish_input();
         }
     }
 
@@ -65,65 +65,65 @@ impl<S: Storage> RaftCore<S> {
     /// Does nothing on a leader or on a replica that cannot be elected.
     pub fn handle_campaign_at(&mut self, at: Tick) {
         if !self.stopped && self.role != Role::Leader && self.is_electable() {
-            self.summoned = self.leader_heard;
+            self.campaign_request = self.leader_heard;
             self.timers.set(Timer::Election, at.max(self.timers.after(1)));
-            self.settle();
+            self.finish_input();
         }
     }
 
-    /// The leader has been silent too long, or the host asks for an election.
+    /// Starts an election, after an election timeout or at the host's request.
     pub(crate) fn start_election(&mut self) {
         self.reset_election_timer();
-        if self.is_bound() {
-            // A leader's lease may rest on this replica, whatever its own timer says.
-            return self.timers.set(Timer::Election, self.quiet_until);
+        if self.is_lease_bound() {
+            // A leader's lease may depend on this replica, even though its election timer fired.
+            return self.timers.set(Timer::Election, self.lease_bound_until);
         }
         if !self.may_campaign() {
             return;
         }
         self.leader = None;
-        if self.config.pre_vote { self.ask_pre_votes() } else { self.ask_votes(false) }
+        if self.config.pre_vote { self.request_pre_votes() } else { self.request_votes(false) }
     }
 
-    /// Whether this replica may ask for votes: it counts, and its log is whole.
+    /// Whether this replica may request votes: it is electable, is not installing a snapshot, and
+    /// its log is as up to date as its predecessor's.
     pub(crate) fn may_campaign(&self) -> bool {
-        self.is_electable() && !self.is_installing() && self.may_win(self.log.last())
+        self.is_electable() && !self.is_installing() && self.may_vote_for(self.log.last())
     }
 
-    fn ask_pre_votes(&mut self) {
+    fn request_pre_votes(&mut self) {
         self.abandon_candidacy();
         self.role = Role::PreCandidate;
-        let ask = PreVote { term: self.term.next(), last: self.log.last() };
+        let request = PreVote { term: self.term.next(), last: self.log.last() };
         self.votes.start(self.members.len());
-        // A pre-vote promises nothing, so nothing need be durable: neither ours nor theirs.
+        // Unlike a vote, a pre-vote is not binding, so it need not be durable.
         if let Some(position) = self.position {
             self.votes.record(position, true);
         }
         for to in self.other_voters() {
-            self.outbox.push(to, Message::PreVote(ask));
+            self.outbox.push(to, Message::PreVote(request));
         }
         self.count_votes();
     }
 
-    /// Asks for votes; with `transfer` because the leader wants it so.
-    pub(crate) fn ask_votes(&mut self, transfer: bool) {
+    /// Becomes a candidate in the next term. `transfer` marks a leadership transfer.
+    pub(crate) fn request_votes(&mut self, transfer: bool) {
         self.abandon_candidacy();
         self.role = Role::Candidate;
         self.enter_term(self.term.next());
         self.vote = Some(self.config.id);
         self.note_vote(self.config.id);
         self.votes.start(self.members.len());
-        // Both the own vote and the question wait for the disk. Were the question to leave at once,
-        // a crash could bring this replica back with a shorter log and no memory of the term, and
-        // votes given to the longer log would elect the shorter one.
-        let ask = RequestVote { term: self.term, last: self.log.last(), transfer };
-        self.persist.close(Gated::OwnVote(self.term));
+        // Both the self-vote and the requests wait until the term is durable. If the requests were
+        // sent at once, this replica could restart with a shorter log and without the term, and
+        // votes granted for the longer log would elect the shorter one.
+        let request = RequestVote { term: self.term, last: self.log.last(), transfer };
+        self.persist.push_gated(Gated::OwnVote(self.term));
         for to in self.other_voters() {
-            self.send(to, Message::RequestVote(ask));
+            self.send(to, Message::RequestVote(request));
         }
     }
 
-    /// Who else votes.
     fn other_voters(&self) -> impl Iterator<Item = NodeId> + use<S> {
         let others = (0..self.members.len())
             .filter(|p| Some(*p) != self.position && self.members.is_voter(*p))
@@ -131,7 +131,7 @@ impl<S: Storage> RaftCore<S> {
         others.collect::<Vec<_>>().into_iter()
     }
 
-    /// The own vote is durable: now it counts (thesis 3.8).
+    /// Counts the self-vote, which is now durable (thesis 3.8).
     pub(crate) fn own_vote_durable(&mut self, term: Term) {
         if self.role == Role::Candidate && self.term == term {
             if let Some(position) = self.position {
@@ -143,7 +143,7 @@ impl<S: Storage> RaftCore<S> {
 
     fn count_votes(&mut self) {
         match (self.votes.tally(&self.members), self.role) {
-            (Tally::Won, Role::PreCandidate) => self.ask_votes(false),
+            (Tally::Won, Role::PreCandidate) => self.request_votes(false),
             (Tally::Won, Role::Candidate) => self.become_leader(),
             (Tally::Lost, Role::PreCandidate | Role::Candidate) => {
                 self.become_follower(self.term, None);
@@ -152,7 +152,8 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Follows `leader`, or nobody yet, in `term`, which is not below the own one.
+    /// Becomes a follower of `leader`, if known, in `term`, which must not be below the current
+    /// one.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "term must not decrease (thesis 3.3)");
         let was = self.role;
@@ -160,7 +161,7 @@ impl<S: Storage> RaftCore<S> {
             self.reads.fail_unconfirmed();
             self.timers.stop_all();
             self.lead = Lead::default();
-            self.quiet.sleeps = false;
+            self.quiet.leader_quiesced = false;
         }
         self.abandon_candidacy();
         if term > self.term {
@@ -169,24 +170,24 @@ impl<S: Storage> RaftCore<S> {
         self.role = Role::Follower;
         self.leader = leader;
         self.leader_heard = self.timers.now();
-        // A higher term alone is no reason to wait longer for a leader.
+        // A higher term alone does not restart the election timer.
         if was != Role::Follower || leader.is_some() || !self.timers.is_set(Timer::Election) {
             self.reset_election_timer();
         }
     }
 
-    /// Questions of an abandoned candidacy that still wait for the disk are not asked any more.
+    /// Drops the candidate's vote requests that are still waiting for the disk.
     fn abandon_candidacy(&mut self) {
         if self.role == Role::Candidate {
-            self.persist.drop_gates();
+            self.persist.drop_gated();
         }
     }
 
     fn enter_term(&mut self, term: Term) {
-        self.outgrow_predecessor();
+        self.expire_predecessor();
         self.term = term;
         self.vote = None;
-        self.persist.drop_gates();
+        self.persist.drop_gated();
         self.persist.hard_changed();
     }
 
@@ -195,31 +196,31 @@ impl<S: Storage> RaftCore<S> {
             || m.term == self.term
                 && self.leader.is_none()
                 && self.vote.is_none_or(|vote| vote == from);
-        let quiet = self.is_leader_alive() || self.is_bound();
-        let granted = free && !quiet && self.may_win(m.last);
+        let is_sticky = self.is_leader_alive() || self.is_lease_bound();
+        let granted = free && !is_sticky && self.may_vote_for(m.last);
         let reply = PreVoteReply { term: self.term, asked: m.term, granted };
         self.send(from, Message::PreVoteReply(reply));
     }
 
     pub(crate) fn on_pre_vote_reply(&mut self, position: usize, m: PreVoteReply) {
         if !m.granted && m.term > self.term {
-            // A refusal teaches the term: a candidate that is behind would ask in vain for ever.
+            // Adopt the term of the rejection, or a lagging pre-candidate could never succeed.
             self.become_follower(m.term, None);
         } else if self.role == Role::PreCandidate && m.asked == self.term.next() {
             self.votes.record(position, m.granted);
             self.count_votes();
         } else if self.role == Role::Leader && !m.granted && m.asked == self.term.next() {
-            // A leader has requested no pre-vote for that term.
+            // A leader has requested no pre-vote for that term, so this declines a transfer.
             self.on_transfer_declined(self.members.id(position));
         }
     }
 
     pub(crate) fn on_request_vote(&mut self, from: NodeId, m: RequestVote) {
-        // One vote per term (thesis 3.4), only for a log at least as complete (thesis 3.6.1), and
-        // none once the term has a leader: nobody else can win it.
+        // One vote per term (thesis 3.4), only for a log at least as up to date (thesis 3.6.1), and
+        // none once the term has a leader, since no other candidate can win it.
         let free = self.vote == Some(from) || self.vote.is_none() && self.leader.is_none();
-        let bound = self.is_bound() && !m.transfer;
-        let granted = free && !bound && self.may_win(m.last);
+        let bound = self.is_lease_bound() && !m.transfer;
+        let granted = free && !bound && self.may_vote_for(m.last);
         if granted && self.vote.is_none() {
             self.vote = Some(from);
             self.note_vote(from);
@@ -234,7 +235,8 @@ impl<S: Storage> RaftCore<S> {
     pub(crate) fn on_request_vote_reply(&mut self, position: usize, m: RequestVoteReply) {
         if self.role == Role::Candidate {
             self.votes.record(position, m.granted);
-            // Nobody leads before the own term and vote are durable, whoever votes unasked.
+            // Never become leader before the term and self-vote are durable, even with unsolicited
+            // votes.
             if self.persist.is_hard_durable() {
                 self.count_votes();
             }

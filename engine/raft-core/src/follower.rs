@@ -1,4 +1,4 @@
-//! What a follower does with entries and heartbeats (thesis 3.5).
+//! The follower's handling of AppendEntries and heartbeats (thesis 3.5).
 
 use crate::conf_change::ConfState;
 use crate::entry::{Entry, EntryKind};
@@ -13,7 +13,8 @@ use crate::state::Role;
 use crate::storage::Storage;
 
 impl<S: Storage> RaftCore<S> {
-    /// Notes a sign of life of the leader of the current term. Returns whether to go on.
+    /// Records contact with the leader of the current term. Returns false if the term has another
+    /// leader, which stops the replica.
     pub(crate) fn follow(&mut self, from: NodeId) -> bool {
         if self.role == Role::Leader || self.leader.is_some_and(|leader| leader != from) {
             self.stop(Fault::TwoLeaders { term: self.term });
@@ -29,13 +30,14 @@ impl<S: Storage> RaftCore<S> {
     #[inline(always)]
     fn hear_leader(&mut self) {
         self.leader_heard = self.timers.now();
-        self.quiet_until = self.timers.after(self.config.election_timeout_ticks);
+        self.lease_bound_until = self.timers.after(self.config.election_timeout_ticks);
     }
 
-    /// Whether the leader that is followed goes on where the log ends, with commands of its own
-    /// term. Such a message is sound, and there is nothing to compare or to replace.
+    /// Whether `m` qualifies for the fast path: it comes from the current leader and extends the
+    /// log with current-term entries and no configuration. Such a message is valid and cannot
+    /// conflict.
     #[inline(always)]
-    pub(crate) fn goes_on(&self, from: NodeId, m: &AppendEntries) -> bool {
+    pub(crate) fn is_fast_append(&self, from: NodeId, m: &AppendEntries) -> bool {
         let (term, last) = (self.term, self.log.last());
         let Some(chunk) = m.entries.chunk() else { return false };
         self.role == Role::Follower
@@ -45,29 +47,29 @@ impl<S: Storage> RaftCore<S> {
             && m.prev == last
             && chunk.first == LogId::new(term, Index(last.index.0 + 1))
             && chunk.last.index.0 < INDEX_END
-            && !chunk.broken
+            && !chunk.is_discontiguous
             && !chunk.has_conf
     }
 
-    /// What is left of [`RaftCore::on_append_entries`] for a message that [`RaftCore::goes_on`].
+    /// The fast path of [`RaftCore::on_append_entries`]. Requires [`RaftCore::is_fast_append`].
     #[inline(always)]
-    pub(crate) fn take_next(&mut self, from: NodeId, m: AppendEntries) {
+    pub(crate) fn fast_append(&mut self, from: NodeId, m: AppendEntries) {
         self.log.append_all(m.entries);
         self.hear_leader();
         self.leader_commit = self.leader_commit.max(m.commit);
         let matched = self.log.last_index();
-        self.persist.owe(from, matched);
+        self.persist.defer_ack(from, matched);
         self.advance_commit(m.commit.min(matched));
     }
 
-    /// Takes the entries, if the log has the one before them (thesis 3.5, Log Matching).
+    /// Appends the entries if the log contains the preceding one (thesis 3.5, Log Matching).
     pub(crate) fn on_append_entries(&mut self, from: NodeId, m: AppendEntries) {
-        // Nothing goes past a snapshot that is on its way to the disk: what the leader sent before
-        // it knew of the need is as good as lost.
+        // Nothing is appended until a pending snapshot is durable. The message is dropped as if it
+        // were lost.
         if !self.follow(from) || self.is_installing() {
             return;
         }
-        // Who was just elected knows less than the leader before.
+        // A new leader's commit index may be lower than the previous leader's.
         self.leader_commit = self.leader_commit.max(m.commit);
         let commit = self.log.commit;
         let prev = m.prev;
@@ -76,8 +78,8 @@ impl<S: Storage> RaftCore<S> {
             if prev.index > commit {
                 return self.reject(from, &m);
             }
-            // At or below commit the logs are equal, unless there are two histories. Below the base
-            // nothing is left to compare.
+            // A mismatch at or below the commit index means that the logs have diverged. Below the
+            // compaction point there is nothing to compare.
             if here.is_some() {
                 return self.stop(Fault::CommittedConflict { index: prev.index });
             }
@@ -86,15 +88,15 @@ impl<S: Storage> RaftCore<S> {
         if !self.take_entries(prev.index, m.entries) {
             return;
         }
-        // A delayed message that ends below commit is answered with commit: equal up to there.
+        // The logs match up to the commit index, even if a delayed message ends below it.
         let matched = end.max(commit);
         self.advance_commit(m.commit.min(matched));
         self.accept(from, matched);
     }
 
-    /// Appends what the log lacks. Returns whether to go on.
+    /// Appends the entries that the log lacks. Returns false if the replica stopped.
     fn take_entries(&mut self, prev: Index, entries: Entries) -> bool {
-        // The first entries of a log may say something of what was here before.
+        // The first entries of a log take the slow path, which infers the predecessor.
         if prev == Index(0) || prev != self.log.last_index() || entries.has_conf() {
             return self.merge_entries(prev, entries);
         }
@@ -102,8 +104,8 @@ impl<S: Storage> RaftCore<S> {
         true
     }
 
-    /// The first entry that differs replaces the rest of the log. What is already there stays: a
-    /// delayed message never shortens a log.
+    /// Truncates the log at the first conflict and appends the rest. Matching entries are kept, so
+    /// a delayed message never shortens the log.
     fn merge_entries(&mut self, prev: Index, entries: Entries) -> bool {
         let lacking = if prev == self.log.last_index() { Some(0) } else { self.compare(&entries) };
         let Some(from) = lacking else {
@@ -113,7 +115,7 @@ impl<S: Storage> RaftCore<S> {
         let Some(LogId { term, index: first }) = lacking.first().map(|e| e.id) else {
             return true;
         };
-        self.learn_of_past(term);
+        self.infer_predecessor(term);
         let mut conf_changed = false;
         if first <= self.log.last_index() {
             assert!(self.role != Role::Leader, "Leader Append-Only (thesis figure 3.2)");
@@ -122,7 +124,7 @@ impl<S: Storage> RaftCore<S> {
             conf_changed = self.conf.truncate(first);
         }
         for entry in lacking.iter().filter(|e| e.kind == EntryKind::ConfChange) {
-            // What cannot be read was refused before anything changed.
+            // Validation has already rejected configurations that do not decode.
             let conf = ConfState::decode(&entry.data).unwrap_or_default();
             self.conf.push(entry.id.index, conf);
             conf_changed = true;
@@ -134,8 +136,8 @@ impl<S: Storage> RaftCore<S> {
         true
     }
 
-    /// How many of the entries the log has already. `None` if they contradict what is committed
-    /// here: then the replica has stopped.
+    /// Returns how many leading entries the log already has. Stops the replica and returns `None`
+    /// if one conflicts with a committed entry.
     fn compare(&mut self, entries: &[Entry]) -> Option<usize> {
         for (place, entry) in entries.iter().enumerate() {
             let index = entry.id.index;
@@ -143,7 +145,7 @@ impl<S: Storage> RaftCore<S> {
             if here == Some(entry.id.term) {
                 continue;
             }
-            // Below the base nothing is left to compare: it is committed, and equal.
+            // Compacted entries are committed, so they match.
             if index <= self.log.commit && here.is_none() {
                 continue;
             }
@@ -174,7 +176,7 @@ impl<S: Storage> RaftCore<S> {
         }
         let last = self.log.last_index();
         if m.commit > last {
-            // The leader sends no more than what this replica acknowledged as durable.
+            // A heartbeat's commit index never exceeds what this replica acknowledged as durable.
             return self.stop(Fault::CommitBeyondLog { commit: m.commit, last });
         }
         self.advance_commit(m.commit);
@@ -182,7 +184,7 @@ impl<S: Storage> RaftCore<S> {
         self.send(from, Message::HeartbeatReply(reply));
     }
 
-    /// Whether the election timer runs: on every voter that does not lead.
+    /// Whether the election timer is set, as it must be on every unquiesced non-leader voter.
     #[cfg(debug_assertions)]
     pub(crate) fn waits_for_leader(&self) -> bool {
         self.timers.is_set(crate::timer::Timer::Election)

@@ -1,4 +1,4 @@
-//! A group with nothing to do: what it needs no memory for, and what it shares with others.
+//! Reduces the memory of idle groups: frees buffers and shares configurations.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -9,8 +9,7 @@ use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
 
-/// How many configurations are remembered to be shared: a cluster has few that are the same in many
-/// groups.
+/// Capacity of [`SharedConfs`]. A cluster has few distinct configurations that many groups use.
 const SHARED_MAX: usize = 64;
 
 /// A cache that lets groups with the same membership share one copy of it.
@@ -37,7 +36,7 @@ impl<S: Storage> RaftCore<S> {
     /// group that is expected to stay idle; buffers grow again on demand. Does nothing while work
     /// is pending.
     pub fn shrink_to_fit(&mut self) {
-        if !self.is_at_rest() {
+        if !self.is_idle() {
             return;
         }
         self.log.shrink_to_fit();
@@ -59,9 +58,9 @@ impl<S: Storage> RaftCore<S> {
         self.shrink_to_fit();
     }
 
-    /// Whether everything in the log is durable, committed and applied, and nothing is under way
-    /// or waits to be handed out.
-    pub(crate) fn is_at_rest(&self) -> bool {
+    /// Whether the whole log is durable, committed and applied, with no work in flight and no
+    /// pending output.
+    pub(crate) fn is_idle(&self) -> bool {
         let log = &self.log;
         let last = log.last_index();
         let done = log.applied == last && log.commit == last && log.durable == last;

@@ -1,10 +1,10 @@
-//! The identities of Raft, each its own type so that a term is never taken for an index.
+//! Raft identifiers, each a distinct type so that a term cannot be mistaken for an index.
 
 use core::fmt;
 
-/// Indices stay below this, so that sums of them cannot overflow whatever a peer claims.
+/// Exclusive bound on indexes, so that their sums cannot overflow, whatever a peer sends.
 pub(crate) const INDEX_END: u64 = 1 << 62;
-/// Terms stay below this, so that the next term always exists whatever a peer claims.
+/// Exclusive bound on message terms, so that a next term always exists, whatever a peer sends.
 pub(crate) const TERM_END: Term = Term(1 << 62);
 
 macro_rules! identity {
@@ -48,7 +48,7 @@ identity! {
     Index
 }
 identity! {
-    /// A point in time, in ticks of the caller's choice since the core was made.
+    /// A point in time, in ticks. The caller chooses the length of a tick.
     Tick
 }
 
@@ -127,9 +127,9 @@ impl Term {
 /// `7/42`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogId {
-    /// The term of the leader that made the entry.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its position.
+    /// The entry's position in the log.
     pub index: Index,
 }
 
@@ -166,7 +166,7 @@ mod tests {
     use super::GroupId;
 
     #[test]
-    fn a_group_is_reborn_under_its_number() {
+    fn the_next_generation_keeps_the_group_number() {
         let group = GroupId(7);
         let later = group.next_generation().unwrap();
         assert_eq!((group.number(), group.generation()), (7, 0));

@@ -1,26 +1,26 @@
-//! The laws one replica can check on its own, after every input of a debug build.
+//! Single-replica invariants, checked after every input in debug builds.
 //!
-//! State laws look at one moment, change laws at two. The laws that need several replicas (Election
-//! Safety, Log Matching, Leader Completeness, State Machine Safety) are checked by the tests.
+//! Some apply to one state, others to a state transition. The tests check those that span replicas
+//! (Election Safety, Log Matching, Leader Completeness, State Machine Safety).
 
 use crate::ids::{Index, LogId, NodeId, Term};
 use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
 
-/// The moment before.
+/// The state at the previous check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct PreviousState {
     term: Term,
     vote: Option<NodeId>,
     commit: Index,
     applied: Index,
     last: LogId,
-    led: bool,
+    was_leader: bool,
 }
 
 impl<S: Storage> RaftCore<S> {
-    pub(crate) fn check_laws(&mut self) {
+    pub(crate) fn check_invariants(&mut self) {
         if self.stopped {
             return;
         }
@@ -37,8 +37,8 @@ impl<S: Storage> RaftCore<S> {
         assert!(log.delivered <= log.commit, "delivered index exceeds commit index");
         assert!(log.delivered <= log.durable, "delivered index exceeds durable index");
         assert!(log.commit <= log.last_index(), "commit index exceeds last index");
-        assert!(log.durable <= log.handed, "durable index exceeds submitted index");
-        assert!(log.handed <= log.last_index(), "submitted index exceeds last index");
+        assert!(log.durable <= log.submitted, "durable index exceeds submitted index");
+        assert!(log.submitted <= log.last_index(), "submitted index exceeds last index");
         assert!(log.last().term <= self.term, "last entry's term exceeds current term");
     }
 
@@ -50,9 +50,12 @@ impl<S: Storage> RaftCore<S> {
             assert!(self.vote == Some(self.config.id), "a candidate votes for itself");
         }
         if self.role == Role::PreCandidate {
-            assert!(!self.is_bound(), "campaigning while a lease may be active (thesis 6.4.1)");
+            assert!(
+                !self.is_lease_bound(),
+                "campaigning while a lease may be active (thesis 6.4.1)"
+            );
         }
-        assert!(leads || !self.quiet.sleeps, "only a leader can quiesce");
+        assert!(leads || !self.quiet.leader_quiesced, "only a leader can quiesce");
         if leads {
             assert!(!self.persist.is_hard_due(), "leader's hard state was not submitted");
             for progress in &self.lead.progress {
@@ -65,7 +68,7 @@ impl<S: Storage> RaftCore<S> {
             let start = self.lead.start;
             let opened = self.log.term_at(start) == Some(self.term);
             assert!(opened || start < self.log.base().index, "leader has no entry in its own term");
-        } else if self.is_electable() && !self.quiet.hangs {
+        } else if self.is_electable() && !self.quiet.follower_quiesced {
             assert!(self.waits_for_leader(), "leaderless voter has no election timer");
         }
     }
@@ -85,14 +88,14 @@ impl<S: Storage> RaftCore<S> {
     }
 
     fn check_change(&mut self) {
-        let before = self.watch;
+        let before = self.previous_state;
         assert!(self.term >= before.term, "term decreased");
         if self.term == before.term && before.vote.is_some() {
             assert!(self.vote == before.vote, "vote changed within a term");
         }
         assert!(self.log.commit >= before.commit, "commit index decreased");
         assert!(self.log.applied >= before.applied, "applied index decreased");
-        if before.led && self.role == Role::Leader && self.term == before.term {
+        if before.was_leader && self.role == Role::Leader && self.term == before.term {
             let last = before.last;
             let kept = self.log.term_at(last.index) == Some(last.term);
             assert!(
@@ -100,13 +103,13 @@ impl<S: Storage> RaftCore<S> {
                 "Leader Append-Only (thesis figure 3.2)"
             );
         }
-        self.watch = Watch {
+        self.previous_state = PreviousState {
             term: self.term,
             vote: self.vote,
             commit: self.log.commit,
             applied: self.log.applied,
             last: self.log.last(),
-            led: self.role == Role::Leader,
+            was_leader: self.role == Role::Leader,
         };
     }
 }

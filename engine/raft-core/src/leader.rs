@@ -1,5 +1,4 @@
-//! What a leader does: it counts, it asks whether it still leads, it steps down (thesis 3.5, 3.6.2,
-//! 6.2).
+//! The leader: commitment, heartbeats, CheckQuorum and stepping down (thesis 3.5, 3.6.2, 6.2).
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -19,25 +18,25 @@ use crate::storage::Storage;
 use crate::timer::Timer;
 use crate::transfer::Transfer;
 
-/// The state of one leadership; empty on everyone else.
+/// The leader's state for one term.
 #[derive(Clone, Debug, Default)]
 // Steady replication uses only the first 64 bytes.
 #[repr(C)]
 pub(crate) struct Leadership {
-    /// One per member, in the order of the members. The own one is not used.
+    /// One per member, in member order. The leader's own slot is unused.
     pub(crate) progress: Vec<Progress>,
-    /// The index of the entry that opened the term.
+    /// The index of the term's initial no-op entry.
     pub(crate) start: Index,
-    /// Payload proposed in this leadership and not yet committed.
+    /// Payload bytes appended in this term and not yet committed.
     pub(crate) uncommitted_bytes: usize,
     pub(crate) transfer: Option<Transfer>,
-    /// Something may have become sendable since the last poll.
+    /// There may be new messages to send since the last poll.
     pub(crate) sends_due: bool,
-    /// Heartbeats leave with the next poll.
+    /// The next poll sends heartbeats.
     pub(crate) heartbeat_due: bool,
-    /// Followers that do not know the commit index are told with the next poll.
+    /// The next poll sends the commit index to followers that lack it.
     pub(crate) notice_due: bool,
-    /// The newest round of heartbeats that an answer confirms.
+    /// The latest heartbeat round. A reply confirms the round that it echoes.
     pub(crate) round: u64,
     /// The last index when the heartbeat timer last fired.
     pub(crate) last_at_heartbeat: Index,
@@ -46,12 +45,12 @@ pub(crate) struct Leadership {
 
 const _: () = assert!(core::mem::offset_of!(Leadership, notice_due) < 64);
 
-/// The state of the leadership there is, if any. Most replicas follow, and hold nothing.
+/// The leader state, if any. Boxed because most replicas are followers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lead(Option<Box<Leadership>>);
 
-/// What everyone else sees.
-static NOBODY: Leadership = Leadership {
+/// The empty state that a [`Lead`] without a value dereferences to.
+static NOT_LEADING: Leadership = Leadership {
     progress: Vec::new(),
     start: Index(0),
     uncommitted_bytes: 0,
@@ -75,7 +74,7 @@ impl Deref for Lead {
 
     #[inline]
     fn deref(&self) -> &Leadership {
-        self.0.as_deref().unwrap_or(&NOBODY)
+        self.0.as_deref().unwrap_or(&NOT_LEADING)
     }
 }
 
@@ -86,7 +85,7 @@ impl DerefMut for Lead {
     }
 }
 
-/// Who leads has one already.
+/// Cold because a leader already has its state.
 #[cold]
 fn empty() -> Box<Leadership> {
     Box::default()
@@ -98,18 +97,18 @@ impl<S: Storage> RaftCore<S> {
         let (last, now) = (self.log.last_index(), self.timers.now());
         self.role = Role::Leader;
         self.leader = Some(self.config.id);
-        // A quorum says that nothing is missing here.
+        // Winning an election proves that this log has every committed entry.
         self.predecessor = LogId::default();
         self.timers.stop_all();
         let progress = self.members.ids().map(|_| Progress::new(last, now)).collect();
         self.lead =
             Lead::begin(Leadership { progress, start: last.next(), ..Leadership::default() });
         self.append_own(EntryKind::NoOp, Bytes::new());
-        self.watch_peers();
+        self.update_peer_timers();
     }
 
-    /// Starts to watch over the others, if there are any.
-    pub(crate) fn watch_peers(&mut self) {
+    /// Starts the heartbeat and CheckQuorum timers, or stops them if there are no peers.
+    pub(crate) fn update_peer_timers(&mut self) {
         if !self.has_peers() {
             self.timers.stop(Timer::CheckQuorum);
             self.timers.stop(Timer::Heartbeat);
@@ -125,23 +124,23 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// What this leader knows about a member.
+    /// Returns a member's progress, or `None` unless this replica is the leader.
     pub(crate) fn progress_of(&mut self, id: NodeId) -> Option<&mut Progress> {
         let position = self.members.position(id).filter(|_| self.role == Role::Leader)?;
         self.lead.progress.get_mut(position)
     }
 
-    /// Whether there is any member beside this replica.
+    /// Whether the group has a member other than this replica.
     pub(crate) fn has_peers(&self) -> bool {
         self.members.len() > usize::from(self.position.is_some())
     }
 
-    /// The largest value that a majority has reached, this replica's own being `own`.
+    /// The largest value that a quorum has reached, using `own` for this replica.
     #[inline]
-    pub(crate) fn reached(&self, own: u64, value: impl Fn(&Progress) -> u64) -> u64 {
+    pub(crate) fn quorum_value(&self, own: u64, value: impl Fn(&Progress) -> u64) -> u64 {
         let (progress, me) = (&self.lead.progress, self.position);
         let value = |p: usize| if Some(p) == me { own } else { value(&progress[p]) };
-        self.members.reached(value)
+        self.members.quorum_value(value)
     }
 
     /// Whether this is a leader that has committed an entry of its own term: only then does its
@@ -150,14 +149,13 @@ impl<S: Storage> RaftCore<S> {
         self.role == Role::Leader && self.log.commit >= self.lead.start
     }
 
-    /// Fires the timers of a leader.
-    pub(crate) fn lead_on(&mut self) {
+    pub(crate) fn fire_leader_timers(&mut self) {
         if self.timers.fire(Timer::CheckQuorum) {
             if !self.hears_quorum() {
                 return self.become_follower(self.term, None);
             }
             if self.has_hung_disk() {
-                self.nudge_successor();
+                self.prompt_successor();
                 return self.become_follower(self.term, None);
             }
         }
@@ -170,7 +168,7 @@ impl<S: Storage> RaftCore<S> {
         if self.timers.fire(Timer::Heartbeat) {
             self.lead.heartbeat_due |= !self.entries_replace_heartbeat();
             self.lead.last_at_heartbeat = self.log.last_index();
-            self.lead.progress.iter_mut().for_each(|p| p.trusted = true);
+            self.lead.progress.iter_mut().for_each(|p| p.may_suspect_loss = true);
             let interval = self.config.heartbeat_interval_ticks;
             self.timers.set(Timer::Heartbeat, self.timers.after(interval));
         }
@@ -193,26 +191,26 @@ impl<S: Storage> RaftCore<S> {
             && self.lead.progress.iter().enumerate().all(has_acknowledged)
     }
 
-    /// Whether a quorum has answered within the election timeout. A leader that is cut off must not
-    /// go on refusing clients and votes for ever (thesis 6.2).
+    /// Whether a quorum has replied within the election timeout. Re-arms the CheckQuorum timer. A
+    /// partitioned leader must not block clients and reject votes indefinitely (thesis 6.2).
     fn hears_quorum(&mut self) -> bool {
         let now = self.timers.now();
-        let heard = self.reached(now.0, |p| p.heard.0);
+        let heard = self.quorum_value(now.0, |p| p.heard.0);
         let until = heard.saturating_add(self.config.election_timeout_ticks);
         self.timers.set(Timer::CheckQuorum, Tick(until));
         until > now.0
     }
 
-    /// Whether the own disk has been silent for two election timeouts while others have committed
-    /// without it. What it has not seen stays in memory and is not applied here: another leads
-    /// better. But not if no other disk takes anything either: nobody could be elected then, and a
-    /// leader that is established can still answer reads.
+    /// Whether a local write has been pending for two election timeouts, while the followers
+    /// committed without it or the leader is not established. Entries that are not durable stay in
+    /// memory and cannot be applied, so another replica should lead. If the other disks are stalled
+    /// too, no replica could be elected, and an established leader stays to serve reads.
     fn has_hung_disk(&self) -> bool {
-        let patience = 2 * self.config.election_timeout_ticks;
+        let timeout = 2 * self.config.election_timeout_ticks;
         let since = self.persist.waiting_since();
-        let hangs =
-            since.is_some_and(|since| since.0.saturating_add(patience) <= self.timers.now().0);
-        hangs && (self.log.commit > self.log.durable || !self.is_established())
+        let is_stalled =
+            since.is_some_and(|since| since.0.saturating_add(timeout) <= self.timers.now().0);
+        is_stalled && (self.log.commit > self.log.durable || !self.is_established())
     }
 
     pub(crate) fn on_append_reply(&mut self, position: usize, m: &AppendEntriesReply) {
@@ -225,14 +223,14 @@ impl<S: Storage> RaftCore<S> {
         match m.outcome {
             AppendOutcome::Accepted { matched } => self.on_accepted(position, matched),
             AppendOutcome::Rejected { prev, hint, .. } => {
-                let resume = self.log.meets(hint);
+                let resume = self.log.resume_index(hint);
                 lead.sends_due |= progress.rejected(prev, resume);
             }
             AppendOutcome::Stale => {}
         }
     }
 
-    /// A follower has the log of this leader up to `matched`, durably.
+    /// Handles a follower's acknowledgement that its log durably matches up to `matched`.
     #[inline(always)]
     pub(crate) fn on_accepted(&mut self, position: usize, matched: Index) {
         let lead = &mut *self.lead;
@@ -247,10 +245,10 @@ impl<S: Storage> RaftCore<S> {
         let mut members = lead.progress.iter().enumerate();
         lead.sends_due |= members.any(|(position, p)| Some(position) != own && p.awaits(last));
         if lead.transfer.is_some() {
-            self.hand_over();
+            self.maybe_send_timeout_now();
         }
         if matched > self.log.commit {
-            self.count_commit();
+            self.maybe_commit();
         }
     }
 
@@ -266,27 +264,28 @@ impl<S: Storage> RaftCore<S> {
             progress.suspect_loss();
             self.lead.sends_due = true;
         } else {
-            progress.has_all();
+            progress.mark_caught_up();
         }
         self.confirm_round();
     }
 
-    /// Commits what a quorum has durably, if it is of the own term: an older entry on a quorum may
-    /// still be replaced (thesis 3.6.2). The own disk is one voice among the others.
+    /// Commits the highest index that is durable on a quorum, if its entry is of the current term:
+    /// an older entry on a quorum may still be overwritten (thesis 3.6.2). The leader's own disk
+    /// counts like any other.
     #[inline]
-    pub(crate) fn count_commit(&mut self) {
-        let index = Index(self.reached(self.log.durable.0, |p| p.matched.0));
+    pub(crate) fn maybe_commit(&mut self) {
+        let index = Index(self.quorum_value(self.log.durable.0, |p| p.matched.0));
         if index > self.log.commit && self.log.term_at(index) == Some(self.term) {
             self.commit_own(index);
         }
     }
 
-    /// Commits an entry of the own term that a quorum has.
+    /// Commits a current-term entry that is durable on a quorum.
     #[inline]
     fn commit_own(&mut self, index: Index) {
         let old = self.log.commit;
         let lead = &mut *self.lead;
-        // An entry not yet committed is not yet applied, so it is still in memory.
+        // Uncommitted entries are not applied yet, so they are still in memory.
         let freed = self.log.payload(old.next().max(lead.start), index);
         lead.uncommitted_bytes = lead.uncommitted_bytes.saturating_sub(freed);
         let is_first = old < lead.start;
@@ -295,8 +294,8 @@ impl<S: Storage> RaftCore<S> {
             self.events.push(Event::Established { term: self.term });
         }
         if !self.quiet.is_crowded && self.has_peers() {
-            // Entries carry the commit index to the followers; if none leaves, a message of its
-            // own does, no earlier than the next tick so that a busy group pays nothing for it.
+            // AppendEntries carry the commit index. If none is sent by the next tick, an empty one
+            // is, so a busy group needs no extra message.
             self.timers.set_earlier(Timer::CommitNotice, self.timers.after(1));
         }
         if is_first || self.conf.newest_index() > old {
@@ -314,12 +313,12 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Queues one heartbeat per follower: it is time, or a round of reads began.
+    /// Queues one heartbeat per follower, after the heartbeat timer or for a read round.
     #[inline(never)]
     pub(crate) fn send_heartbeats(&mut self) {
         self.lead.heartbeat_due = false;
-        if self.config.lease_ticks > 0 || self.quiet.may_sleep {
-            // Each round has its own number, so that an answer tells when its question left.
+        if self.config.lease_ticks > 0 || self.quiet.may_quiesce {
+            // Number each round, so that a reply identifies when its heartbeat was sent.
             self.lead.round += 1;
         }
         if self.config.lease_ticks > 0 {
@@ -332,11 +331,11 @@ impl<S: Storage> RaftCore<S> {
                 continue;
             }
             let progress = &mut lead.progress[position];
-            // No more than the follower has: it could not tell what it lacks (thesis 3.5).
+            // Capped at the match index: the follower's later entries may differ (thesis 3.5).
             let commit = progress.matched.min(self.log.commit);
-            progress.told_commit = progress.told_commit.max(commit);
-            if commit == self.log.last_index() && progress.told_all.0 != commit {
-                progress.told_all = (commit, lead.round);
+            progress.sent_commit = progress.sent_commit.max(commit);
+            if commit == self.log.last_index() && progress.sent_full_commit.0 != commit {
+                progress.sent_full_commit = (commit, lead.round);
             }
             let heartbeat = Heartbeat { term: self.term, commit, round: lead.round };
             self.outbox.push(to, Message::Heartbeat(heartbeat));

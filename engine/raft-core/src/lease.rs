@@ -1,5 +1,5 @@
-//! The leader's lease: for a while after a quorum has answered nobody else can lead, so reads need
-//! not ask again (thesis 6.4.1).
+//! Leader leases: for a while after a quorum replies, no other leader can be elected, so reads need
+//! no round trip (thesis 6.4.1).
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -8,17 +8,16 @@ use crate::ids::Tick;
 use crate::raft::RaftCore;
 use crate::storage::Storage;
 
-/// Rounds of heartbeats remembered at most. Older ones are forgotten: their answers are late, and
-/// the lease they would give is shorter than that of a newer round.
+/// The maximum number of unconfirmed rounds tracked. The oldest is dropped first, since its lease
+/// would expire before that of a newer round.
 const ROUNDS_MAX: usize = 64;
 
-/// What a leader knows about its lease.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lease {
-    /// Rounds sent and not yet confirmed, with the tick at which each left.
+    /// Unconfirmed heartbeat rounds, with the tick at which each was sent.
     #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
     rounds: Option<Box<VecDeque<(u64, Tick)>>>,
-    /// When the newest confirmed round left.
+    /// When the newest confirmed round was sent.
     since: Option<Tick>,
     void: bool,
 }
@@ -26,22 +25,22 @@ pub(crate) struct Lease {
 impl Lease {
     pub(crate) const NONE: Self = Self { rounds: None, since: None, void: false };
 
-    /// There will be no lease in this leadership any more.
+    /// Disables the lease for the rest of this term.
     pub(crate) fn void(&mut self) {
         self.void = true;
         self.since = None;
         self.rounds = None;
     }
 
-    /// Gives memory back that only rounds on their way need.
+    /// Frees the list of rounds if it is empty.
     pub(crate) fn shrink_to_fit(&mut self) {
         if self.rounds.as_ref().is_some_and(|rounds| rounds.is_empty()) {
             self.rounds = None;
         }
     }
 
-    /// A round of heartbeats leaves. Its time is that of the sending, never of the answer: from
-    /// then on a follower may have stopped refusing votes.
+    /// Records a heartbeat round. The lease counts from the send time, not the reply time, because
+    /// a follower's period of rejecting votes can start that early.
     pub(crate) fn sent(&mut self, round: u64, now: Tick) {
         if self.void {
             return;
@@ -53,14 +52,14 @@ impl Lease {
         rounds.push_back((round, now));
     }
 
-    /// A quorum has answered what was asked of whole nodes at this tick.
+    /// Renews the lease from a coalesced heartbeat sent at `asked` and acknowledged by a quorum.
     pub(crate) fn renew(&mut self, asked: Tick) {
         if !self.void {
             self.since = self.since.max(Some(asked));
         }
     }
 
-    /// A quorum has answered every round up to this one.
+    /// Renews the lease after a quorum has acknowledged all rounds up to `round`.
     pub(crate) fn confirmed(&mut self, round: u64) {
         let Some(rounds) = &mut self.rounds else { return };
         while let Some((_, at)) = rounds.front().filter(|(number, _)| *number <= round) {
@@ -83,10 +82,10 @@ impl<S: Storage> RaftCore<S> {
         (self.timers.now() < until).then_some(until)
     }
 
-    /// Whether a leader's lease may rest on this replica's keeping still, whatever it has learned
-    /// since about terms and leaders. One that was just started does not know whom it heard before,
-    /// and keeps still for as long as it may have promised to.
-    pub(crate) fn is_bound(&self) -> bool {
-        self.config.lease_ticks > 0 && self.timers.now() < self.quiet_until
+    /// Whether a leader's lease may depend on this replica neither voting nor campaigning,
+    /// regardless of later terms or leaders. A restarted replica does not know its last leader
+    /// contact, so it is bound for a full election timeout.
+    pub(crate) fn is_lease_bound(&self) -> bool {
+        self.config.lease_ticks > 0 && self.timers.now() < self.lease_bound_until
     }
 }

@@ -161,8 +161,8 @@ pub use crate::sync::SyncRaft;
 /// Compile-time check of the `send` feature.
 #[cfg(feature = "send")]
 const _: () = {
-    const fn goes_anywhere<T: Send + Sync>() {}
-    goes_anywhere::<(log::Log, persist::Persist)>();
-    goes_anywhere::<Message>();
-    goes_anywhere::<Ready>();
+    const fn assert_send_sync<T: Send + Sync>() {}
+    assert_send_sync::<(log::Log, persist::Persist)>();
+    assert_send_sync::<Message>();
+    assert_send_sync::<Ready>();
 };

@@ -1,7 +1,7 @@
 //! The messages between the replicas of one group, named as in the Raft thesis.
 //!
-//! A message does not say from whom or to whom: the transport knows, and the host passes the sender
-//! to [`crate::RaftCore::handle_message`].
+//! Messages contain no sender or recipient. The transport knows both, and the host passes the
+//! sender to [`crate::RaftCore::handle_message`].
 
 use alloc::boxed::Box;
 
@@ -48,7 +48,7 @@ pub struct PreVote {
 /// [`TimeoutNow`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreVoteReply {
-    /// The voter's current term: a refused candidate that is behind learns it here.
+    /// The voter's current term, which a rejected pre-candidate adopts if it is behind.
     pub term: Term,
     /// The term in the request, used to discard replies to earlier rounds.
     pub asked: Term,
@@ -109,10 +109,10 @@ pub enum AppendOutcome {
     },
     /// The follower has no entry `prev`.
     Rejected {
-        /// `prev.index` of the refused message, so that a stale refusal is recognised.
+        /// `prev.index` of the rejected message, used to detect stale rejections.
         prev: Index,
-        /// The follower's last entry at or before `prev` whose term is not above `prev.term`: the
-        /// leader goes on from there (thesis 3.5).
+        /// The follower's last entry at or before `prev` whose term is at most `prev.term`. The
+        /// leader resumes from there (thesis 3.5).
         hint: LogId,
         /// The follower's last index.
         last: Index,

@@ -1,4 +1,5 @@
-//! Persist before send: batches on their way to the disk, and what waits for them.
+//! Persist before send: tracks the batches in flight to the disk, and the output that waits on
+//! them.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -8,51 +9,50 @@ use crate::message::Message;
 use crate::ready::PersistSeq;
 use crate::state::HardState;
 
-/// How many messages wait for the disk at most. While a disk hangs the peers go on asking; answers
-/// beyond this are lost like any other message may be.
-const GATES_MAX: usize = 1024;
+/// The maximum number of messages waiting for the disk. Peers keep sending while a disk is stalled;
+/// further replies are dropped, as the network might drop them.
+const GATED_MAX: usize = 1024;
 
-/// No node, and no entry.
-const NOTHING: (NodeId, Index) = (NodeId(0), Index(0));
+const NO_ACK: (NodeId, Index) = (NodeId(0), Index(0));
 
-/// What becomes possible when the term and the vote are durable.
+/// An action that waits until the term and vote are durable.
 #[derive(Clone, Debug)]
 pub(crate) enum Gated {
-    /// A message may leave.
+    /// Send a message.
     Message(NodeId, Box<Message>),
-    /// This replica's own vote in this term counts (thesis 3.4, 3.8).
+    /// Count this replica's vote for itself in this term (thesis 3.4, 3.8).
     OwnVote(Term),
 }
 
-/// A batch handed out and not yet confirmed.
+/// A batch that was issued to the host and is not yet durable.
 #[derive(Clone, Copy, Debug)]
 struct Batch {
     seq: PersistSeq,
-    /// The last index that is durable once this batch is. Lowered when the log is truncated below
-    /// it: a later entry at the same index, even an equal one, is durable with its own batch only.
+    /// The last index that this batch makes durable. Truncation lowers it: an entry appended later
+    /// at the same index, even an identical one, is durable only with its own batch.
     last: Index,
-    /// When it was handed out.
+    /// When it was issued.
     since: Tick,
 }
 
-/// Batches in flight, and what waits for them.
+/// The batches in flight, and the output that waits on them.
 #[derive(Clone, Debug)]
 pub(crate) struct Persist {
-    /// The last batch handed out. It is in flight while `durable` is below its number.
+    /// The last batch issued. It is in flight while `durable` is below its sequence number.
     newest: Batch,
     /// The batches in flight before it, oldest first. Most replicas never have any.
     #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
     older: Option<Box<VecDeque<Batch>>>,
-    /// What waits for the term and the vote, oldest first.
+    /// The actions that wait for the term and vote to be durable, oldest first.
     #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
-    gates: Option<Box<VecDeque<Gated>>>,
-    /// Who leads, and up to where the log equals its own: it hears of what is durable of that. Zero
-    /// if it has heard everything.
-    owed: (NodeId, Index),
+    gated_queue: Option<Box<VecDeque<Gated>>>,
+    /// The leader, and the index up to which the log matches its log. Entries up to that index are
+    /// acknowledged as they become durable. [`NO_ACK`] if all have been acknowledged.
+    pending_ack: (NodeId, Index),
     durable: PersistSeq,
     /// The batch that holds the newest term and vote.
     hard: PersistSeq,
-    /// The commit index of the last hard state handed out.
+    /// The commit index of the last hard state issued.
     commit: Index,
 }
 
@@ -61,32 +61,31 @@ impl Persist {
         Self {
             newest: Batch { seq: PersistSeq(0), last: Index(0), since: Tick(0) },
             older: None,
-            gates: None,
-            owed: NOTHING,
+            gated_queue: None,
+            pending_ack: NO_ACK,
             durable: PersistSeq(0),
             hard: PersistSeq(0),
             commit: stored.commit,
         }
     }
 
-    /// The number the next batch will have.
     #[inline]
-    fn coming(&self) -> PersistSeq {
+    fn next_seq(&self) -> PersistSeq {
         PersistSeq(self.newest.seq.0 + 1)
     }
 
-    /// The newest batch handed out.
+    /// The sequence number of the last batch issued.
     pub(crate) fn issued(&self) -> PersistSeq {
         self.newest.seq
     }
 
-    /// The term or the vote changed: promises about them wait for the coming batch.
+    /// Records a change of term or vote. Messages that depend on it wait for the next batch.
     pub(crate) fn hard_changed(&mut self) {
-        self.hard = self.coming();
+        self.hard = self.next_seq();
     }
 
-    /// Whether the term or the vote changed since the last batch. The commit index alone never
-    /// counts: losing it costs nothing, and a batch of its own would cost a flush.
+    /// Whether the term or vote changed since the last batch. The commit index alone does not
+    /// count: it can be relearned, and a separate batch would cost a flush.
     #[inline]
     pub(crate) fn is_hard_due(&self) -> bool {
         self.hard > self.newest.seq
@@ -98,7 +97,7 @@ impl Persist {
         self.hard <= self.durable
     }
 
-    /// Since when the oldest batch has been on its way to the disk.
+    /// When the oldest batch in flight was issued.
     pub(crate) fn waiting_since(&self) -> Option<Tick> {
         let oldest = self.older.as_ref().and_then(|older| older.front()).unwrap_or(&self.newest);
         self.is_in_flight().then_some(oldest.since)
@@ -109,74 +108,73 @@ impl Persist {
         self.newest.seq > self.durable
     }
 
-    /// Lets something wait for the term and the vote. Messages beyond a limit are dropped.
-    pub(crate) fn close(&mut self, gated: Gated) {
-        let gates = self.gates.get_or_insert_default();
-        if gates.len() < GATES_MAX || matches!(gated, Gated::OwnVote(_)) {
-            gates.push_back(gated);
+    /// Queues an action until the term and vote are durable. Drops messages beyond [`GATED_MAX`].
+    pub(crate) fn push_gated(&mut self, gated: Gated) {
+        let gated_queue = self.gated_queue.get_or_insert_default();
+        if gated_queue.len() < GATED_MAX || matches!(gated, Gated::OwnVote(_)) {
+            gated_queue.push_back(gated);
         }
     }
 
-    /// What waited longest for the term and the vote, if they are durable.
+    /// Returns the oldest queued action, if the term and vote are durable.
     #[inline]
-    pub(crate) fn open_gate(&mut self) -> Option<Gated> {
-        if self.gates.is_some() && self.is_hard_durable() { self.open_oldest() } else { None }
+    pub(crate) fn pop_gated(&mut self) -> Option<Gated> {
+        if self.gated_queue.is_some() && self.is_hard_durable() { self.pop_oldest() } else { None }
     }
 
     #[cold]
-    fn open_oldest(&mut self) -> Option<Gated> {
-        let gated = self.gates.as_mut()?.pop_front();
+    fn pop_oldest(&mut self) -> Option<Gated> {
+        let gated = self.gated_queue.as_mut()?.pop_front();
         if gated.is_none() {
-            self.gates = None;
+            self.gated_queue = None;
         }
         gated
     }
 
-    /// The leader is to hear that the log equals its own up to `matched`, once that is durable.
+    /// Defers the acknowledgement of the entries up to `matched` until they are durable.
     #[inline]
-    pub(crate) fn owe(&mut self, leader: NodeId, matched: Index) {
-        self.owed = (leader, matched.max(self.owed.1));
+    pub(crate) fn defer_ack(&mut self, leader: NodeId, matched: Index) {
+        self.pending_ack = (leader, matched.max(self.pending_ack.1));
     }
 
-    /// What the leader may hear of a log that is durable up to `durable`, and whether that `rose`
-    /// just now. One answer stands for all messages whose entries a batch held.
+    /// Returns the acknowledgement to send, if any, for a log that is durable up to `durable`.
+    /// `advanced` says whether that index just increased. One reply covers all messages in a batch.
     #[inline]
-    pub(crate) fn pay(&mut self, durable: Index, rose: bool) -> Option<(NodeId, Index)> {
-        let (leader, matched) = self.owed;
-        if self.owed == NOTHING || !self.is_hard_durable() {
+    pub(crate) fn take_ack(&mut self, durable: Index, advanced: bool) -> Option<(NodeId, Index)> {
+        let (leader, matched) = self.pending_ack;
+        if self.pending_ack == NO_ACK || !self.is_hard_durable() {
             return None;
         }
         if matched <= durable {
-            self.owed = NOTHING;
+            self.pending_ack = NO_ACK;
             return Some((leader, matched));
         }
-        rose.then_some((leader, durable))
+        advanced.then_some((leader, durable))
     }
 
-    /// Whether no batch is on its way and nothing waits for one.
+    /// Whether no batch is in flight or due, and no output waits on one.
     pub(crate) fn is_idle(&self) -> bool {
-        let waits = self.gates.is_some() || self.owed != NOTHING;
+        let waits = self.gated_queue.is_some() || self.pending_ack != NO_ACK;
         !self.is_in_flight() && !waits && !self.is_hard_due()
     }
 
-    /// The commit index of the last hard state handed out.
+    /// The commit index of the last hard state issued.
     #[inline]
     pub(crate) fn stored_commit(&self) -> Index {
         self.commit
     }
 
-    /// Gives memory back that only work needs.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.older.take_if(|older| older.is_empty());
     }
 
-    /// Promises made in a term that is over are not kept waiting: nobody needs them.
-    pub(crate) fn drop_gates(&mut self) {
-        self.gates = None;
-        self.owed = NOTHING;
+    /// Drops all queued actions and the pending acknowledgement, as when their term has ended.
+    pub(crate) fn drop_gated(&mut self) {
+        self.gated_queue = None;
+        self.pending_ack = NO_ACK;
     }
 
-    /// The log was truncated: batches in flight no longer vouch for `from` and beyond.
+    /// Records a truncation: batches in flight no longer make `from` or later indexes durable.
     pub(crate) fn truncate(&mut self, from: Index) {
         for batch in self.older.iter_mut().flat_map(|older| &mut **older).chain([&mut self.newest])
         {
@@ -184,10 +182,10 @@ impl Persist {
         }
     }
 
-    /// Hands out a batch that ends the log at `last`. Returns its number, and the hard state if it
-    /// differs from the last one handed out.
+    /// Issues a batch that ends the log at `last`. Returns its sequence number, and the hard state
+    /// if it differs from the last one issued.
     #[inline]
-    pub(crate) fn hand_out(
+    pub(crate) fn issue(
         &mut self,
         hard: HardState,
         last: Index,
@@ -196,7 +194,7 @@ impl Persist {
         if self.is_in_flight() {
             self.keep_newest();
         }
-        self.newest = Batch { seq: self.coming(), last, since: now };
+        self.newest = Batch { seq: self.next_seq(), last, since: now };
         let changed = self.hard == self.newest.seq || hard.commit != self.commit;
         self.commit = hard.commit;
         (self.newest.seq, changed.then_some(hard))
@@ -207,7 +205,8 @@ impl Persist {
         self.older.get_or_insert_default().push_back(self.newest);
     }
 
-    /// Everything up to `seq` is durable. Returns how far the log is durable by that.
+    /// Marks all batches up to `seq` as durable. Returns the last index that they make durable, or
+    /// zero if they already were.
     #[inline]
     pub(crate) fn confirm(&mut self, seq: PersistSeq) -> Index {
         if seq <= self.durable {
@@ -233,20 +232,20 @@ impl Persist {
 
 #[cfg(test)]
 mod tests {
-    use super::{GATES_MAX, Gated, Persist};
+    use super::{GATED_MAX, Gated, Persist};
     use crate::ids::{Index, NodeId, Term, Tick};
     use crate::message::{HeartbeatReply, Message};
     use crate::ready::PersistSeq;
     use crate::state::HardState;
     use alloc::boxed::Box;
 
-    /// Hands out a batch that ends the log there.
+    /// Issues a batch that ends the log at `last`.
     fn batch(p: &mut Persist, last: u64) {
-        p.hand_out(HardState::default(), Index(last), Tick(0));
+        p.issue(HardState::default(), Index(last), Tick(0));
     }
 
     #[test]
-    fn a_batch_vouches_only_for_what_was_not_truncated_since() {
+    fn a_batch_does_not_make_truncated_entries_durable() {
         let mut p = Persist::new(HardState::default());
         batch(&mut p, 5);
         p.truncate(Index(5));
@@ -259,50 +258,50 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_hears_of_what_is_durable_and_once() {
+    fn durable_entries_are_acknowledged_once() {
         let (mut p, leader) = (Persist::new(HardState::default()), NodeId(2));
-        p.owe(leader, Index(3));
-        p.owe(leader, Index(5));
-        p.owe(leader, Index(4));
-        assert_eq!(p.pay(Index(2), false), None, "nothing new");
-        assert_eq!(p.pay(Index(3), true), Some((leader, Index(3))));
-        assert_eq!(p.pay(Index(7), true), Some((leader, Index(5))), "the rest may differ");
-        assert_eq!(p.pay(Index(7), true), None);
+        p.defer_ack(leader, Index(3));
+        p.defer_ack(leader, Index(5));
+        p.defer_ack(leader, Index(4));
+        assert_eq!(p.take_ack(Index(2), false), None, "nothing new");
+        assert_eq!(p.take_ack(Index(3), true), Some((leader, Index(3))));
+        assert_eq!(p.take_ack(Index(7), true), Some((leader, Index(5))), "the rest may differ");
+        assert_eq!(p.take_ack(Index(7), true), None);
         p.hard_changed();
-        p.owe(leader, Index(7));
-        assert_eq!(p.pay(Index(7), true), None, "the term is not durable");
+        p.defer_ack(leader, Index(7));
+        assert_eq!(p.take_ack(Index(7), true), None, "the term is not durable");
         batch(&mut p, 7);
         p.confirm(PersistSeq(1));
-        assert_eq!(p.pay(Index(7), false), Some((leader, Index(7))));
+        assert_eq!(p.take_ack(Index(7), false), Some((leader, Index(7))));
     }
 
     #[test]
-    fn a_hanging_disk_does_not_fill_the_memory() {
+    fn gated_messages_are_bounded_while_the_disk_stalls() {
         let mut p = Persist::new(HardState::default());
         p.hard_changed();
         let reply = HeartbeatReply { term: Term(1), round: 0 };
-        for _ in 0..2 * GATES_MAX {
-            p.close(Gated::Message(NodeId(2), Box::new(Message::HeartbeatReply(reply))));
+        for _ in 0..2 * GATED_MAX {
+            p.push_gated(Gated::Message(NodeId(2), Box::new(Message::HeartbeatReply(reply))));
         }
-        p.close(Gated::OwnVote(Term(1)));
+        p.push_gated(Gated::OwnVote(Term(1)));
         batch(&mut p, 0);
-        assert!(p.open_gate().is_none());
+        assert!(p.pop_gated().is_none());
         p.confirm(PersistSeq(1));
-        let opened = core::iter::from_fn(|| p.open_gate()).count();
-        assert_eq!(opened, GATES_MAX + 1, "the own vote is never lost");
+        let opened = core::iter::from_fn(|| p.pop_gated()).count();
+        assert_eq!(opened, GATED_MAX + 1, "the own vote is never lost");
     }
 
     #[test]
-    fn the_commit_index_alone_is_no_reason_for_a_batch() {
+    fn the_commit_index_alone_causes_no_batch() {
         let mut p = Persist::new(HardState::default());
         assert!(!p.is_hard_due());
         p.hard_changed();
         assert!(p.is_hard_due());
         let hard = HardState { term: Term(1), vote: None, commit: Index(0) };
-        assert_eq!(p.hand_out(hard, Index(0), Tick(0)).1, Some(hard));
+        assert_eq!(p.issue(hard, Index(0), Tick(0)).1, Some(hard));
         assert!(!p.is_hard_due());
-        assert_eq!(p.hand_out(hard, Index(1), Tick(0)).1, None);
+        assert_eq!(p.issue(hard, Index(1), Tick(0)).1, None);
         let later = HardState { commit: Index(1), ..hard };
-        assert_eq!(p.hand_out(later, Index(2), Tick(0)).1, Some(later));
+        assert_eq!(p.issue(later, Index(2), Tick(0)).1, Some(later));
     }
 }

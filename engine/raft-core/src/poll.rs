@@ -1,4 +1,4 @@
-//! What the outside takes: polls, and the short forms that do one input and one poll.
+//! Polling for output, and convenience methods that combine one input with one poll.
 
 use bytes::Bytes;
 
@@ -33,7 +33,7 @@ impl<S: Storage> RaftCore<S> {
 
     #[inline]
     fn is_persist_due(&self) -> bool {
-        let log_due = self.log.handed < self.log.last_index() || self.is_snapshot_due();
+        let log_due = self.log.submitted < self.log.last_index() || self.is_snapshot_due();
         self.persist.is_hard_due() || log_due
     }
 
@@ -71,14 +71,14 @@ impl<S: Storage> RaftCore<S> {
         self.poll_into(out);
     }
 
-    /// [`RaftCore::poll_ready`] into an output that is empty, if there is anything.
+    /// Like [`RaftCore::poll_ready`] for an empty `out`. Returns whether there was any work.
     #[inline(always)]
     pub(crate) fn take_ready(&mut self, out: &mut Ready) -> bool {
         if self.has_more_than_messages() {
             self.poll_into(out);
             return true;
         }
-        // All that follows from most batches of a follower is that it may say so.
+        // Fast path: on a follower, the only output after most batches is an acknowledgement.
         let has_messages = !self.outbox.is_empty();
         if has_messages {
             self.polled = true;
@@ -92,7 +92,7 @@ impl<S: Storage> RaftCore<S> {
     #[inline(always)]
     pub fn poll_into(&mut self, out: &mut impl ReadySink) -> bool {
         self.polled = true;
-        // Only committed entries are handed out in limited amounts.
+        // Only the delivery of committed entries is limited per poll.
         let mut has_more = false;
         if !self.stopped {
             if self.is_send_due() {
@@ -104,13 +104,13 @@ impl<S: Storage> RaftCore<S> {
                 }
                 self.send_appends(out);
             }
-            // Reading the log may stop the replica: then nothing of it may be relied on.
+            // A failed log read stops the replica, which must then deliver and persist nothing.
             if self.is_apply_due() && !self.stopped {
-                self.hand_out_committed(out);
+                self.deliver_committed(out);
                 has_more = self.is_apply_due();
             }
             if self.is_persist_due() && !self.stopped {
-                self.hand_out_batch(out);
+                self.issue_batch(out);
             }
         }
         if self.reads.has_outcome(self.log.applied) {
@@ -118,19 +118,19 @@ impl<S: Storage> RaftCore<S> {
         }
         self.outbox.flush(out);
         if !self.events.is_empty() {
-            self.hand_out_events(out);
+            self.deliver_events(out);
         }
         debug_assert_eq!(has_more && !self.stopped, self.has_ready());
         has_more && !self.stopped
     }
 
     #[cold]
-    fn hand_out_events(&mut self, out: &mut impl ReadySink) {
+    fn deliver_events(&mut self, out: &mut impl ReadySink) {
         self.events.take().into_iter().for_each(|event| out.event(event));
     }
 
     #[inline(always)]
-    fn hand_out_committed(&mut self, out: &mut impl ReadySink) {
+    fn deliver_committed(&mut self, out: &mut impl ReadySink) {
         let (from, to) = (self.log.delivered.next(), self.log.appliable());
         let bytes_max = self.config.committed_bytes_max;
         match self.log.take_committed(&self.storage, from, to, bytes_max, |part| out.apply(part)) {
@@ -146,15 +146,15 @@ impl<S: Storage> RaftCore<S> {
     }
 
     #[inline(always)]
-    fn hand_out_batch(&mut self, out: &mut impl ReadySink) {
+    fn issue_batch(&mut self, out: &mut impl ReadySink) {
         self.log.take_unpersisted(|part| out.persist(part));
-        // Never beyond what is durable already: whatever of this batch survives a crash, the stored
-        // commit index lies within the stored log.
+        // The stored commit index never exceeds the durable index, so it lies within the stored log
+        // even if only part of this batch survives a crash.
         let commit = self.commit_to_store();
         let hard = HardState { term: self.term, vote: self.vote, commit };
-        let (seq, hard_state) = self.persist.hand_out(hard, self.log.handed, self.timers.now());
+        let (seq, hard_state) = self.persist.issue(hard, self.log.submitted, self.timers.now());
         if self.is_installing() {
-            out.end_batch(hard_state, self.hand_out_snapshot(seq), Receipt(seq));
+            out.end_batch(hard_state, self.issue_snapshot(seq), Receipt(seq));
         } else {
             out.end_batch(hard_state, None, Receipt(seq));
         }

@@ -14,10 +14,10 @@ use crate::ids::{Index, LogId, NodeId, Term};
 use crate::raft::RaftCore;
 use crate::storage::Storage;
 
-/// Nobody knows whether there was a predecessor, nor until when.
+/// It is unknown whether there was a predecessor, or how far its log went.
 const UNKNOWN: LogId = LogId::end_of(Term(u64::MAX));
-/// There was none, and only the vote of this term says so.
-const FOUNDER: LogId = LogId::end_of(Term(u64::MAX - 1));
+/// There was no predecessor, and only this term's vote records that.
+const BOOTSTRAPPED: LogId = LogId::end_of(Term(u64::MAX - 1));
 
 impl<S: Storage> RaftCore<S> {
     /// Records the last log ID of an earlier replica of this group on this node. This replica then
@@ -40,8 +40,8 @@ impl<S: Storage> RaftCore<S> {
     #[must_use]
     pub fn promised(&self) -> LogId {
         match self.predecessor {
-            _ if self.stopped || self.is_doubted() => LogId::end_of(self.term),
-            FOUNDER => self.log.last(),
+            _ if self.stopped || self.is_log_maybe_lost() => LogId::end_of(self.term),
+            BOOTSTRAPPED => self.log.last(),
             predecessor => predecessor.max(self.log.last()),
         }
     }
@@ -57,8 +57,8 @@ impl<S: Storage> RaftCore<S> {
     pub fn mark_log_maybe_lost(&mut self) {
         let is_blank = self.log.last() == LogId::default() && !self.conf.newest().voters.is_empty();
         if is_blank && self.predecessor == LogId::default() {
-            let has_founded = self.vote.is_some_and(|vote| self.is_founding(vote));
-            self.predecessor = if has_founded { FOUNDER } else { UNKNOWN };
+            let has_bootstrapped = self.vote.is_some_and(|vote| self.is_bootstrap_vote(vote));
+            self.predecessor = if has_bootstrapped { BOOTSTRAPPED } else { UNKNOWN };
         }
     }
 
@@ -67,40 +67,41 @@ impl<S: Storage> RaftCore<S> {
         self.mark_log_maybe_lost();
     }
 
-    /// Whether a vote among empty logs says that the group is new. One for itself does if a quorum
-    /// was asked before.
-    fn is_founding(&self, vote: NodeId) -> bool {
+    /// Whether a vote in an election among empty logs shows that the group is new. A self-vote does
+    /// only if a quorum granted a pre-vote first.
+    fn is_bootstrap_vote(&self, vote: NodeId) -> bool {
         vote != self.config.id || self.config.pre_vote
     }
 
-    /// Whether nobody knows if this replica has a predecessor.
-    pub(crate) fn is_doubted(&self) -> bool {
+    /// Whether it is unknown if this replica has a predecessor.
+    pub(crate) fn is_log_maybe_lost(&self) -> bool {
         self.predecessor == UNKNOWN
     }
 
-    /// Whether a log that ends like this may win with the vote of this replica.
-    pub(crate) fn may_win(&self, last: LogId) -> bool {
+    /// Whether a log that ends at `last` is up to date enough for this replica's vote.
+    pub(crate) fn may_vote_for(&self, last: LogId) -> bool {
         let promised = match self.predecessor {
-            FOUNDER => true,
+            BOOTSTRAPPED => true,
             UNKNOWN => last.index == Index(0),
             predecessor => last >= predecessor,
         };
         promised && last >= self.log.last()
     }
 
-    /// This replica has voted.
+    /// Resolves an unknown predecessor if this vote shows that the group is new.
     pub(crate) fn note_vote(&mut self, vote: NodeId) {
-        if self.is_doubted() && self.is_founding(vote) {
-            self.predecessor = FOUNDER;
+        if self.is_log_maybe_lost() && self.is_bootstrap_vote(vote) {
+            self.predecessor = BOOTSTRAPPED;
         }
     }
 
-    /// The leader sends what this log does not have, from an entry of this term on.
-    pub(crate) fn learn_of_past(&mut self, first: Term) {
-        if !self.is_doubted() {
+    /// Resolves an unknown predecessor when the leader sends the first entries or a snapshot.
+    /// `first` is the term of the first entry, or of the snapshot.
+    pub(crate) fn infer_predecessor(&mut self, first: Term) {
+        if !self.is_log_maybe_lost() {
             return;
         }
-        // A group that begins with this leader has no past.
+        // If the log starts in this leader's term, there was no predecessor.
         self.predecessor = LogId::default();
         if first != self.term {
             let predecessor = Term(self.term.0.saturating_sub(1));
@@ -109,15 +110,16 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Another term begins. A log that goes as far as the predecessor's has all that this one had
-    /// helped to commit, and needs no more care than any. A founder without entries is known
-    /// by its vote, which goes now.
-    pub(crate) fn outgrow_predecessor(&mut self) {
+    /// Called on entering a new term. Lifts the voting restriction once the log is as up to date as
+    /// the predecessor's, since it then has every entry that the predecessor helped commit. With an
+    /// empty log, only the vote records a bootstrap; it is about to be cleared, so the host is
+    /// told.
+    pub(crate) fn expire_predecessor(&mut self) {
         let last = self.log.last();
-        if self.predecessor == FOUNDER && last.index == Index(0) {
+        if self.predecessor == BOOTSTRAPPED && last.index == Index(0) {
             self.events.push(Event::Succeeds { predecessor: Term(0) });
         }
-        if self.predecessor == FOUNDER || last >= self.predecessor {
+        if self.predecessor == BOOTSTRAPPED || last >= self.predecessor {
             self.predecessor = LogId::default();
         }
     }

@@ -1,4 +1,4 @@
-//! Commands into the log of a leader.
+//! Proposals: appending commands to the leader's log.
 
 use bytes::Bytes;
 
@@ -28,12 +28,12 @@ impl<S: Storage> RaftCore<S> {
     /// # Errors
     /// [`ProposeError`] if the command was not appended. It will never be applied.
     pub fn handle_proposal(&mut self, data: Bytes) -> Result<LogId, ProposeError> {
-        if let Some(error) = self.refusal().or_else(|| self.refusal_of(data.len())) {
+        if let Some(error) = self.admission_error().or_else(|| self.limit_error(data.len())) {
             return Err(error);
         }
         let id = self.append_command(data);
         #[cfg(debug_assertions)]
-        self.check_laws();
+        self.check_invariants();
         Ok(id)
     }
 
@@ -42,11 +42,11 @@ impl<S: Storage> RaftCore<S> {
     pub fn handle_proposals(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Proposals {
         let before = self.log.last_index();
         let mut refused = None;
-        if let Some(error) = self.refusal() {
+        if let Some(error) = self.admission_error() {
             refused = commands.into_iter().next().map(|data| (data, error));
         } else {
             for data in commands {
-                if let Some(error) = self.refusal_of(data.len()) {
+                if let Some(error) = self.limit_error(data.len()) {
                     refused = Some((data, error));
                     break;
                 }
@@ -54,7 +54,7 @@ impl<S: Storage> RaftCore<S> {
             }
         }
         #[cfg(debug_assertions)]
-        self.check_laws();
+        self.check_invariants();
         let taken = (self.log.last_index().0 - before.0) as usize;
         let first = (taken > 0).then(|| LogId::new(self.term, before.next()));
         Proposals { first, taken, refused }
@@ -63,13 +63,13 @@ impl<S: Storage> RaftCore<S> {
     #[inline(always)]
     fn append_command(&mut self, data: Bytes) -> LogId {
         let id = self.append_own(EntryKind::Normal, data);
-        self.proposed.note(id);
+        self.proposed.track(id);
         id
     }
 
-    /// Why no command can be taken now, if none can.
+    /// Returns the error if this replica accepts no proposals now.
     #[inline]
-    fn refusal(&self) -> Option<ProposeError> {
+    fn admission_error(&self) -> Option<ProposeError> {
         if self.role != Role::Leader {
             let error = ProposeError::NotLeader { leader: self.leader };
             return Some(if self.stopped { ProposeError::Stopped } else { error });
@@ -77,22 +77,22 @@ impl<S: Storage> RaftCore<S> {
         self.lead.transfer_to().map(|to| ProposeError::Transferring { to })
     }
 
-    /// Why this leader cannot take a command of so many bytes now, if it cannot.
+    /// Returns the error if a command of `bytes` bytes would exceed a limit.
     #[inline(always)]
-    fn refusal_of(&self, bytes: usize) -> Option<ProposeError> {
+    fn limit_error(&self, bytes: usize) -> Option<ProposeError> {
         let config = &self.config;
         if bytes > config.entry_bytes_max {
             return Some(ProposeError::TooLarge);
         }
         let uncommitted = self.lead.uncommitted_bytes;
         let full = uncommitted > 0 && uncommitted + bytes > config.uncommitted_bytes_max;
-        // A quorum of others commits without the own disk, and without the own state machine: the
-        // entries these have not seen to stay in memory.
+        // Followers can commit without the leader's disk or state machine. Entries stay in memory
+        // until both have caught up.
         let behind = self.log.held_bytes() > config.backlog_bytes_max();
         (full || behind).then_some(ProposeError::Busy)
     }
 
-    /// Appends an entry of the own term to the own log.
+    /// Appends a current-term entry to the leader's log.
     #[inline(always)]
     pub(crate) fn append_own(&mut self, kind: EntryKind, data: Bytes) -> LogId {
         let id = LogId::new(self.term, self.log.last_index().next());

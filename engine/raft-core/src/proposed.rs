@@ -1,4 +1,4 @@
-//! The fate of proposals made here: each ends as committed or as lost, never as both.
+//! Tracks the outcome of local proposals. Each has only one: committed, lost or uncertain.
 
 use alloc::boxed::Box;
 
@@ -7,8 +7,8 @@ use crate::ids::{Index, LogId, Term};
 use crate::lists::edit;
 use crate::prefetch::Prefetcher;
 
-/// Proposals of one leadership in consecutive places: what the leader itself puts in between is no
-/// proposal.
+/// Proposals of one term at consecutive indexes. An entry that the leader appends on its own is not
+/// a proposal, and ends the run.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     term: Term,
@@ -16,16 +16,16 @@ struct Run {
     last: Index,
 }
 
-/// Proposals made here whose fate is open, oldest leadership first.
+/// Local proposals whose outcome is pending, oldest term first.
 ///
-/// Truncation decides nothing: an entry overwritten here may survive elsewhere and be committed
-/// after all (thesis figure 3.7). Only a committed entry in its place proves that it is lost.
+/// Truncation does not decide an outcome: an entry overwritten here may survive elsewhere and still
+/// be committed (thesis figure 3.7). Only a conflicting committed entry proves that it is lost.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Proposed(Box<[Run]>);
 
 impl Proposed {
     #[inline]
-    pub(crate) fn note(&mut self, id: LogId) {
+    pub(crate) fn track(&mut self, id: LogId) {
         match self.0.last_mut() {
             Some(run) if run.term == id.term && run.last.next() == id.index => run.last = id.index,
             _ => self.begin(id),
@@ -49,9 +49,9 @@ impl Proposed {
         }
     }
 
-    /// The commit index rose from `old` to `new`: reports every proposal in whose place something
-    /// else was or will be committed. Terms never fall along a log, so beyond a committed entry of
-    /// a later term there is no place left for those of an earlier one.
+    /// Reports the proposals that are lost now that the commit index has advanced from `old` to
+    /// `new`. Terms never decrease in a log, so a committed entry also rules out all proposals of
+    /// earlier terms at later indexes.
     #[inline]
     pub(crate) fn committed(
         &mut self,
@@ -65,16 +65,17 @@ impl Proposed {
         if let [run] = &self.0[..] {
             let from = run.first.max(old.next());
             let is_own = newest == Some(run.term) && (from > new || term_at(from) == newest);
-            // Equal at both ends is equal throughout, and nothing is over.
+            // Fast path: all newly committed entries have the run's term, and the run is
+            // unfinished.
             if is_own && run.last > delivered {
                 return;
             }
         }
-        self.settle(old, new, delivered, term_at, lost);
+        self.resolve(old, new, delivered, term_at, lost);
     }
 
     #[cold]
-    fn settle(
+    fn resolve(
         &mut self,
         old: Index,
         new: Index,
@@ -88,7 +89,7 @@ impl Proposed {
             let from = run.first.0.max(old.0 + 1);
             let to = if over { run.last.0 } else { run.last.0.min(new.0) };
             let is_kept = |i| i <= new.0 && term_at(Index(i)) == Some(run.term);
-            // Equal at both ends is equal throughout.
+            // If the first and last proposals were committed, so were all between.
             if from > to || is_kept(from) && is_kept(to) {
                 continue;
             }
@@ -102,8 +103,8 @@ impl Proposed {
         edit(&mut self.0, |runs| runs.retain(|run| run.last > delivered && run.last >= run.first));
     }
 
-    /// Reports every proposal beyond `known` whose fate is open, and forgets it: nothing more will
-    /// be learned of it. `commit` and `term_at` are of the log.
+    /// Reports every pending proposal after `known` as uncertain, and stops tracking it. `commit`
+    /// and `term_at` describe the log.
     pub(crate) fn abandon(
         &mut self,
         known: Index,
@@ -113,7 +114,7 @@ impl Proposed {
     ) {
         for run in &mut self.0 {
             for index in (run.first.max(known.next()).0..=run.last.0).map(Index) {
-                // What was replaced was reported when that was committed.
+                // An overwritten proposal was reported as lost when its index was committed.
                 if index > commit || term_at(index) == Some(run.term) {
                     uncertain(LogId::new(run.term, index));
                 }
@@ -123,8 +124,8 @@ impl Proposed {
         edit(&mut self.0, |runs| runs.retain(|run| run.last >= run.first));
     }
 
-    /// The log gives way to a snapshot that ends at `last`: reports what became of every proposal,
-    /// as far as that can be told. `delivered`, `commit` and `term_at` are of the log before.
+    /// Reports the proposals that become lost or uncertain when a snapshot ending at `last`
+    /// replaces the log. `delivered`, `commit` and `term_at` describe the old log.
     pub(crate) fn covered(
         &mut self,
         delivered: Index,
@@ -140,7 +141,7 @@ impl Proposed {
             for index in (from..=to.0).map(Index) {
                 let id = LogId::new(run.term, index);
                 if index <= commit {
-                    // What was replaced was reported when that was committed.
+                    // An overwritten proposal was reported as lost when its index was committed.
                     if term_at(index) == Some(run.term) {
                         event(Event::Uncertain { id });
                     }
@@ -164,11 +165,11 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn lost_is_what_was_replaced_by_something_committed() {
+    fn a_proposal_is_lost_when_a_conflicting_entry_commits() {
         let id = |t, i| LogId::new(Term(t), Index(i));
         let mut proposed = Proposed::default();
         for e in [id(2, 5), id(2, 6), id(2, 7), id(4, 7), id(4, 8)] {
-            proposed.note(e);
+            proposed.track(e);
         }
         let mut lost = Vec::new();
         // 2/5 is committed, 3/6 replaced 2/6.
@@ -183,12 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_leaves_open_what_it_may_hold() {
+    fn proposals_that_a_snapshot_may_contain_are_uncertain() {
         let id = |t, i| LogId::new(Term(t), Index(i));
         let ended = |term, last| {
             let mut proposed = Proposed::default();
             for e in [id(3, 5), id(3, 6), id(3, 7), id(3, 8)] {
-                proposed.note(e);
+                proposed.track(e);
             }
             let mut events = Vec::new();
             let terms = |_| Some(Term(3));

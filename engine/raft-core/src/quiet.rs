@@ -36,7 +36,7 @@ impl<S: Storage> RaftCore<S> {
     /// Allows this replica to quiesce as a leader ([`RaftCore::try_sleep`]). Heartbeats are then
     /// numbered so that replies show which followers know the commit index.
     pub fn allow_sleep(&mut self) {
-        self.quiet.may_sleep = true;
+        self.quiet.may_quiesce = true;
     }
 
     /// Tells the replica whether its host has so many active groups that each handles one entry at
@@ -71,18 +71,18 @@ impl<S: Storage> RaftCore<S> {
     /// Quiesces this follower: stops its election timer and leaves failure detection to the host.
     /// Check [`RaftCore::can_hang`] first.
     pub fn hang(&mut self) {
-        self.quiet.hangs = true;
+        self.quiet.follower_quiesced = true;
         self.timers.stop(Timer::Election);
-        self.settle();
+        self.finish_input();
     }
 
     /// Records a coalesced heartbeat received from the leader's node at tick `at`. Call it before
     /// any other input to a quiesced follower. Does nothing on other replicas.
     pub fn handle_heard(&mut self, at: Tick) {
-        if self.quiet.hangs {
+        if self.quiet.follower_quiesced {
             self.leader_heard = self.leader_heard.max(at);
-            let quiet_until = at.0.saturating_add(self.config.election_timeout_ticks);
-            self.quiet_until = self.quiet_until.max(Tick(quiet_until));
+            let lease_bound_until = at.0.saturating_add(self.config.election_timeout_ticks);
+            self.lease_bound_until = self.lease_bound_until.max(Tick(lease_bound_until));
         }
     }
 
@@ -92,26 +92,27 @@ impl<S: Storage> RaftCore<S> {
     /// Give the followers of a failed leader different slices to avoid split votes. `(0, 1)` is the
     /// whole range.
     pub fn unhang(&mut self, (turn, of): (u64, u64)) {
-        if !core::mem::take(&mut self.quiet.hangs) || self.stopped {
+        if !core::mem::take(&mut self.quiet.follower_quiesced) || self.stopped {
             return;
         }
         if self.role != Role::Leader && !self.timers.is_set(Timer::Election) {
             self.reset_election_timer();
             if self.role == Role::Follower && self.leader.is_some() && self.is_electable() {
                 let base = self.config.election_timeout_ticks;
-                self.patience = base + (base * turn + self.rng.below(base)) / of.max(1);
-                let until = Tick(self.leader_heard.0.saturating_add(self.patience));
+                self.randomized_timeout = base + (base * turn + self.rng.below(base)) / of.max(1);
+                let until = Tick(self.leader_heard.0.saturating_add(self.randomized_timeout));
                 self.timers.set(Timer::Election, until.max(self.timers.after(1)));
             }
         }
-        self.settle();
+        self.finish_input();
     }
 
     /// Returns whether advancing the clock to `now` would start an election.
     #[must_use]
     pub fn election_due(&self, now: Tick) -> bool {
-        let until = Tick(self.leader_heard.0.saturating_add(self.patience));
-        let silent = self.leader.is_none() || until <= now || self.summoned == self.leader_heard;
+        let until = Tick(self.leader_heard.0.saturating_add(self.randomized_timeout));
+        let silent =
+            self.leader.is_none() || until <= now || self.campaign_request == self.leader_heard;
         self.role != Role::Leader && silent && self.timers.is_due(Timer::Election, now)
     }
 
@@ -139,14 +140,14 @@ impl<S: Storage> RaftCore<S> {
     #[must_use]
     pub fn has_told_all(&self, member: NodeId) -> bool {
         let position = self.members.position(member);
-        self.is_established() && position.is_some_and(|p| self.knows_all(p))
+        self.is_established() && position.is_some_and(|p| self.is_synced(p))
     }
 
-    fn knows_all(&self, position: usize) -> bool {
+    fn is_synced(&self, position: usize) -> bool {
         let last = self.log.last_index();
         self.lead.progress.get(position).is_some_and(|p| {
             let has_all = p.state == ProgressState::Replicate && p.matched == last;
-            let (told, round) = p.told_all;
+            let (told, round) = p.sent_full_commit;
             has_all && told == last && p.round >= round && self.log.commit == last
         })
     }
@@ -157,40 +158,40 @@ impl<S: Storage> RaftCore<S> {
     /// member must be quiesced and up to date, and together with the leader they must form a
     /// quorum.
     pub fn try_sleep(&mut self, reach: impl Fn(NodeId) -> Reach) -> bool {
-        if !self.quiet.may_sleep || !self.may_rest() {
+        if !self.quiet.may_quiesce || !self.can_quiesce_leader() {
             return false;
         }
         let me = self.position;
         let mut hangs = 0_u64;
         for (position, id) in self.members.ids().enumerate().filter(|(p, _)| Some(*p) != me) {
             match reach(id) {
-                Reach::Hangs if self.knows_all(position) && position < 64 => hangs |= 1 << position,
+                Reach::Hangs if self.is_synced(position) && position < 64 => hangs |= 1 << position,
                 Reach::Away => {}
                 Reach::Hangs | Reach::Awake => return false,
             }
         }
         let counts = |p: usize| u64::from(Some(p) == me || p < 64 && hangs >> p & 1 == 1);
-        if self.members.reached(counts) == 0 {
+        if self.members.quorum_value(counts) == 0 {
             return false;
         }
         self.timers.stop_all();
-        self.quiet.sleeps = true;
+        self.quiet.leader_quiesced = true;
         self.shrink_to_fit();
         true
     }
 
-    /// Whether a leader owes nobody anything.
-    fn may_rest(&self) -> bool {
+    /// Whether this leader is established, uses CheckQuorum and has no pending work.
+    fn can_quiesce_leader(&self) -> bool {
         let changing = self.conf.newest_index() > self.log.commit || self.conf.newest().is_joint();
         let busy = changing || self.lead.transfer.is_some();
-        self.is_established() && self.config.check_quorum && !busy && self.is_at_rest()
+        self.is_established() && self.config.check_quorum && !busy && self.is_idle()
     }
 
     /// Unquiesces this leader. Call it before any other input to a quiesced leader; it does nothing
     /// on other replicas. `seen` returns the last contact with each quiesced follower. With
     /// `nudge`, all followers get a heartbeat immediately.
     pub fn wake(&mut self, nudge: bool, seen: impl Fn(NodeId) -> Option<Seen>) {
-        if !core::mem::take(&mut self.quiet.sleeps) || self.role != Role::Leader {
+        if !core::mem::take(&mut self.quiet.leader_quiesced) || self.role != Role::Leader {
             return;
         }
         let now = self.timers.now();
@@ -206,38 +207,38 @@ impl<S: Storage> RaftCore<S> {
             Some(Some(seen)) => seen.asked.0,
             _ => 0,
         };
-        let asked = self.members.reached(asked);
+        let asked = self.members.quorum_value(asked);
         if asked > 0 {
             self.lead.lease.renew(Tick(asked));
         }
-        let heard = self.reached(now.0, |p| p.heard.0);
+        let heard = self.quorum_value(now.0, |p| p.heard.0);
         let until = Tick(heard.saturating_add(self.config.election_timeout_ticks));
         self.timers.set(Timer::CheckQuorum, until.max(self.timers.after(1)));
-        self.watch_peers();
-        // A snapshot for somebody who is away may have been lost meanwhile.
+        self.update_peer_timers();
+        // A snapshot sent to an unreachable follower may have timed out in the meantime.
         self.expire_snapshots();
         self.lead.heartbeat_due |= nudge;
-        self.settle();
+        self.finish_input();
     }
 
     /// Returns whether this replica is a quiesced leader.
     #[must_use]
     pub fn sleeps(&self) -> bool {
-        self.quiet.sleeps
+        self.quiet.leader_quiesced
     }
 
     /// Returns whether this replica is a quiesced follower.
     #[must_use]
     pub fn hangs(&self) -> bool {
-        self.quiet.hangs
+        self.quiet.follower_quiesced
     }
 }
 
-/// What a replica leaves to its host.
+/// The quiescence state, and the host's load hint.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Quiet {
-    pub(crate) may_sleep: bool,
-    pub(crate) sleeps: bool,
-    pub(crate) hangs: bool,
+    pub(crate) may_quiesce: bool,
+    pub(crate) leader_quiesced: bool,
+    pub(crate) follower_quiesced: bool,
     pub(crate) is_crowded: bool,
 }

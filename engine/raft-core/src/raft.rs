@@ -1,4 +1,4 @@
-//! One replica: its state, and the inputs that change it.
+//! The state of one replica, and its main inputs.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -39,7 +39,7 @@ pub struct RaftCore<S: Storage> {
     /// The role of the last [`Event::Changed`].
     pub(crate) noted_role: Role,
     pub(crate) stopped: bool,
-    /// Something was handed out: from then on the core knows what is applied.
+    /// The host has polled at least once, so it can no longer report an initial applied index.
     pub(crate) polled: bool,
     pub(crate) quiet: Quiet,
     pub(crate) term: Term,
@@ -50,7 +50,7 @@ pub struct RaftCore<S: Storage> {
     pub(crate) installing: Option<Box<Installing>>,
     pub(crate) lead: Lead,
     pub(crate) reads: Reads,
-    /// Shared with the other groups of a host that have the same.
+    /// Shared with the host's other groups that have the same settings.
     pub(crate) config: Arc<Config>,
     pub(crate) events: LazyVec<Event>,
     pub(crate) timers: Timers,
@@ -63,16 +63,15 @@ pub struct RaftCore<S: Storage> {
     pub(crate) fetching: bool,
     /// The host takes no committed entries for now.
     pub(crate) is_apply_paused: bool,
-    /// When the leader was heard last; meaningless without one.
+    /// When the leader last made contact. Meaningless without a leader.
     pub(crate) leader_heard: Tick,
-    /// Until when a leader's lease may rest on this replica, if leases are on.
-    pub(crate) quiet_until: Tick,
-    /// The most that any leader that sent entries here knew as committed, which may be more than
-    /// this log has.
+    /// Until when a leader's lease may depend on this replica, if leases are enabled.
+    pub(crate) lease_bound_until: Tick,
+    /// The highest commit index received in any AppendEntries. It may be past the end of this log.
     pub(crate) leader_commit: Index,
-    /// Those of the newest; shared as it is.
+    /// The members of the newest configuration, shared between groups like the configuration.
     pub(crate) members: Arc<Members>,
-    /// This replica's place among the members.
+    /// This replica's position in `members`.
     pub(crate) position: Option<usize>,
     pub(crate) proposed: Proposed,
     /// The configurations of the log; the newest is in force.
@@ -80,19 +79,19 @@ pub struct RaftCore<S: Storage> {
 
     // Used by elections, catch-up and configuration changes.
     pub(crate) vote: Option<NodeId>,
-    /// The host wants an election unless a leader is heard after this; the last tick of all if it
-    /// does not want one.
-    pub(crate) summoned: Tick,
-    /// For how long it may be silent: drawn anew for every wait.
-    pub(crate) patience: u64,
-    /// How the log of the replica that was here before ended, which had promised to keep it; zero
-    /// if there was none, and the last of all if nobody knows.
+    /// The value of `leader_heard` when the host scheduled an election, which is cancelled if that
+    /// value changes. `NEVER` if none is scheduled.
+    pub(crate) campaign_request: Tick,
+    /// The current election timeout, in ticks. Redrawn each time the election timer is reset.
+    pub(crate) randomized_timeout: u64,
+    /// The last log ID of the previous replica on this node, or zero if there was none. See
+    /// `predecessor.rs` for the two sentinel values.
     pub(crate) predecessor: LogId,
     pub(crate) rng: Rng,
     pub(crate) votes: Votes,
     pub(crate) storage: S,
     #[cfg(debug_assertions)]
-    pub(crate) watch: crate::invariants::Watch,
+    pub(crate) previous_state: crate::invariants::PreviousState,
 }
 
 impl<S: Storage> RaftCore<S> {
@@ -115,11 +114,11 @@ impl<S: Storage> RaftCore<S> {
     #[inline(never)]
     fn fire_timers(&mut self) {
         if self.role == Role::Leader {
-            self.lead_on();
-        } else if self.timers.fire(Timer::Election) && !self.waits_on() {
+            self.fire_leader_timers();
+        } else if self.timers.fire(Timer::Election) && !self.postpone_election() {
             self.start_election();
         }
-        self.settle();
+        self.finish_input();
     }
 
     /// Reports that the entries requested by [`Event::Fetch`] are now readable from storage. The
@@ -142,9 +141,9 @@ impl<S: Storage> RaftCore<S> {
         if self.stopped {
             return Err(StepError::Stopped);
         }
-        // The two that make up nearly all of the traffic, in the term that everybody is in.
+        // Fast paths for the two current-term messages that make up nearly all traffic.
         match message {
-            Message::AppendEntries(m) if self.goes_on(from, &m) => self.take_next(from, m),
+            Message::AppendEntries(m) if self.is_fast_append(from, &m) => self.fast_append(from, m),
             Message::AppendEntriesReply(AppendEntriesReply {
                 term,
                 outcome: AppendOutcome::Accepted { matched },
@@ -157,7 +156,7 @@ impl<S: Storage> RaftCore<S> {
             }
             message => self.step_any(from, message)?,
         }
-        self.settle();
+        self.finish_input();
         Ok(())
     }
 
@@ -177,12 +176,12 @@ impl<S: Storage> RaftCore<S> {
         if self.reads.is_full() {
             return Err(ReadError::Busy);
         }
-        self.reads.ask(id);
-        self.settle();
+        self.reads.push(id);
+        self.finish_input();
         Ok(())
     }
 
-    /// Raises the commit index and settles what became of proposals made here.
+    /// Raises the commit index and resolves the outcome of local proposals.
     #[inline(always)]
     pub(crate) fn advance_commit(&mut self, commit: Index) {
         if commit > self.log.commit {
@@ -198,11 +197,11 @@ impl<S: Storage> RaftCore<S> {
             self.note_conf_committed();
         }
         if !self.proposed.is_empty() {
-            self.settle_proposals(old, commit);
+            self.resolve_proposals(old, commit);
         }
     }
 
-    /// Who does not count in a committed configuration need not campaign for it any more.
+    /// Stops the election timer once this replica's removal or demotion is committed.
     #[cold]
     fn note_conf_committed(&mut self) {
         if !self.is_electable() {
@@ -211,7 +210,7 @@ impl<S: Storage> RaftCore<S> {
     }
 
     #[inline(never)]
-    fn settle_proposals(&mut self, old: Index, commit: Index) {
+    fn resolve_proposals(&mut self, old: Index, commit: Index) {
         let (log, events) = (&self.log, &mut self.events);
         self.proposed.committed(
             old,
@@ -227,27 +226,27 @@ impl<S: Storage> RaftCore<S> {
         if self.persist.is_hard_durable() {
             self.outbox.push(to, message);
         } else {
-            self.persist.close(Gated::Message(to, Box::new(message)));
+            self.persist.push_gated(Gated::Message(to, Box::new(message)));
         }
     }
 
-    /// Tells the leader that the log up to `matched` equals its own, once that is durable.
+    /// Acknowledges the entries up to `matched`, once they are durable.
     #[inline]
     pub(crate) fn accept(&mut self, to: NodeId, matched: Index) {
         if matched <= self.log.durable && self.persist.is_hard_durable() {
             self.send_acceptance(to, matched);
         } else {
-            self.persist.owe(to, matched);
+            self.persist.defer_ack(to, matched);
         }
     }
 
-    /// Of the current term: nothing that waits for the disk outlives its term.
+    /// Uses the current term, since a term change drops any pending acknowledgement.
     #[inline]
     pub(crate) fn send_acceptance(&mut self, to: NodeId, matched: Index) {
         self.outbox.accept(to, self.term, matched);
     }
 
-    /// Of what was proposed here and lies beyond `known` nothing more will be learned.
+    /// Reports the pending local proposals after `known` as uncertain.
     pub(crate) fn abandon_proposals(&mut self, known: Index) {
         let (log, events) = (&self.log, &mut self.events);
         let term_at = |i| log.term_at(i);
@@ -255,7 +254,7 @@ impl<S: Storage> RaftCore<S> {
         self.proposed.abandon(known, log.commit, term_at, uncertain);
     }
 
-    /// Stops for good: nothing is sent, persisted or applied from here on.
+    /// Stops the replica permanently: nothing more is sent, persisted or applied.
     #[cold]
     pub(crate) fn stop(&mut self, fault: Fault) {
         self.stopped = true;
@@ -264,7 +263,7 @@ impl<S: Storage> RaftCore<S> {
         self.leader = None;
         self.timers.stop_all();
         self.installing = None;
-        self.persist.drop_gates();
+        self.persist.drop_gated();
         self.reads.fail_all();
         self.abandon_proposals(self.log.delivered);
         self.lead = Lead::default();
@@ -280,16 +279,17 @@ impl<S: Storage> RaftCore<S> {
         self.events.push(Event::Changed { role, term, leader });
     }
 
-    /// The end of every input: say what changed, and in debug builds check the laws.
+    /// Runs after every input. Reports a change of role, term or leader, and checks the invariants
+    /// in debug builds.
     #[inline]
-    pub(crate) fn settle(&mut self) {
-        // Looked at after every input, and nearly always the same: no branch but one.
+    pub(crate) fn finish_input(&mut self) {
+        // These rarely change, so combine the comparisons into a single branch.
         let leader = self.noted_leader == self.leader.unwrap_or_default();
         let same = (self.noted_role == self.role) & (self.noted_term == self.term) & leader;
         if !same {
             self.note_change();
         }
         #[cfg(debug_assertions)]
-        self.check_laws();
+        self.check_invariants();
     }
 }

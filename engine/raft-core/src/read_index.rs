@@ -10,11 +10,11 @@ use crate::ready::{ReadId, ReadOutcome};
 use crate::sink::ReadySink;
 use crate::storage::Storage;
 
-/// How many reads wait at most: while no quorum answers, callers go on asking.
+/// The maximum number of pending reads. Callers keep adding reads while no quorum replies.
 const READS_MAX: usize = 1 << 16;
 
-/// Reads that were asked together. The number of the round is the leader's own; what the caller
-/// calls a read never travels.
+/// Reads that one heartbeat round confirms. The leader assigns the round number; the caller's read
+/// IDs are never sent.
 #[derive(Clone, Copy, Debug)]
 struct Round {
     number: u64,
@@ -22,30 +22,30 @@ struct Round {
     reads: usize,
 }
 
-/// The reads of one leader, in the order in which they were asked.
+/// A leader's pending reads, in arrival order.
 #[derive(Clone, Debug, Default)]
 struct Queues {
     /// Not yet part of a round.
     waiting: Vec<ReadId>,
     /// Rounds not yet confirmed, and their reads in the same order.
     rounds: VecDeque<Round>,
-    asked: VecDeque<ReadId>,
+    in_flight: VecDeque<ReadId>,
     /// Confirmed; each waits until its index is applied.
     confirmed: VecDeque<(Index, ReadId)>,
     failed: Vec<ReadId>,
 }
 
-/// The reads of one replica. Most replicas never see one: the lists come with the first.
+/// A replica's pending reads. Allocated on first use, since most replicas never serve a read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads(Option<Box<Queues>>);
 
 impl Reads {
-    pub(crate) fn ask(&mut self, id: ReadId) {
+    pub(crate) fn push(&mut self, id: ReadId) {
         self.0.get_or_insert_default().waiting.push(id);
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        let len = |q: &Queues| q.waiting.len() + q.asked.len() + q.confirmed.len();
+        let len = |q: &Queues| q.waiting.len() + q.in_flight.len() + q.confirmed.len();
         self.0.as_deref().is_some_and(|q| len(q) >= READS_MAX)
     }
 
@@ -60,15 +60,15 @@ impl Reads {
         self.0.as_deref().is_some_and(|q| !q.rounds.is_empty())
     }
 
-    /// Whether nothing was asked that has no outcome yet.
+    /// Whether there is no read left to report.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.as_deref().is_none_or(|q| {
-            let lists = [q.waiting.len(), q.asked.len(), q.confirmed.len(), q.failed.len()];
+            let lists = [q.waiting.len(), q.in_flight.len(), q.confirmed.len(), q.failed.len()];
             lists == [0; 4]
         })
     }
 
-    /// Whether something can be delivered when `applied` is.
+    /// Whether any read can be reported at this applied index.
     #[inline]
     pub(crate) fn has_outcome(&self, applied: Index) -> bool {
         self.0.as_deref().is_some_and(|q| {
@@ -79,29 +79,29 @@ impl Reads {
     fn start_round(&mut self, number: u64, index: Index) {
         if let Some(q) = &mut self.0 {
             q.rounds.push_back(Round { number, index, reads: q.waiting.len() });
-            q.asked.extend(q.waiting.drain(..));
+            q.in_flight.extend(q.waiting.drain(..));
         }
     }
 
-    /// A quorum has confirmed every round up to `number`.
+    /// Confirms all rounds up to `number`.
     fn confirm(&mut self, number: u64) {
         let Some(q) = &mut self.0 else { return };
         while let Some(round) = q.rounds.front().copied().filter(|r| r.number <= number) {
-            let reads = q.asked.drain(..round.reads);
+            let reads = q.in_flight.drain(..round.reads);
             q.confirmed.extend(reads.map(|id| (round.index, id)));
             q.rounds.pop_front();
         }
     }
 
-    /// Leadership is lost: what was not confirmed before never will be. What was is still good.
+    /// Fails the unconfirmed reads on loss of leadership. Confirmed reads remain valid.
     pub(crate) fn fail_unconfirmed(&mut self) {
         let Some(q) = &mut self.0 else { return };
         q.rounds.clear();
-        q.failed.extend(q.asked.drain(..));
+        q.failed.extend(q.in_flight.drain(..));
         q.failed.append(&mut q.waiting);
     }
 
-    /// The replica has stopped: nothing will be applied any more.
+    /// Fails all reads when the replica stops, since nothing more will be applied.
     pub(crate) fn fail_all(&mut self) {
         if let Some(q) = &mut self.0 {
             q.failed.extend(q.confirmed.drain(..).map(|(_, id)| id));
@@ -109,7 +109,7 @@ impl Reads {
         self.fail_unconfirmed();
     }
 
-    /// Hands out reads whose index is applied, and those that failed.
+    /// Delivers the reads whose index is applied, and those that failed.
     #[inline(never)]
     pub(crate) fn deliver(&mut self, applied: Index, sink: &mut impl ReadySink) {
         let Some(q) = &mut self.0 else { return };
@@ -120,7 +120,7 @@ impl Reads {
         q.failed.drain(..).for_each(|id| sink.read(id, ReadOutcome::Lost));
     }
 
-    /// Gives the lists back, if nothing is in them.
+    /// Frees the queues if they are empty.
     pub(crate) fn shrink_to_fit(&mut self) {
         if self.is_empty() {
             self.0 = None;
@@ -129,8 +129,8 @@ impl Reads {
 }
 
 impl<S: Storage> RaftCore<S> {
-    /// Begins one round for all reads that wait, however many. Before an entry of the own term is
-    /// committed the commit index may be behind what clients have seen: then they go on waiting.
+    /// Starts one round for all waiting reads. They keep waiting until a current-term entry is
+    /// committed, because until then the commit index may be behind what clients have seen.
     #[inline(never)]
     pub(crate) fn start_read_round(&mut self) {
         if !self.is_established() {
@@ -145,13 +145,13 @@ impl<S: Storage> RaftCore<S> {
         self.lead.heartbeat_due |= self.reads.has_rounds();
     }
 
-    /// Confirms the rounds that a quorum, this leader included, has answered: at some moment after
-    /// each began nobody else led.
+    /// Confirms the rounds that a quorum, counting this leader, has acknowledged. This proves that
+    /// there was no newer leader when each round began.
     pub(crate) fn confirm_round(&mut self) {
         if !self.reads.has_rounds() && self.config.lease_ticks == 0 {
             return;
         }
-        let number = self.reached(self.lead.round, |p| p.round);
+        let number = self.quorum_value(self.lead.round, |p| p.round);
         self.reads.confirm(number);
         self.lead.lease.confirmed(number);
     }

@@ -43,13 +43,13 @@ impl Ready {
     /// Clears all fields and keeps their allocations.
     #[inline]
     pub fn clear(&mut self) {
-        // Hosts drain what they take, and much of it is rare.
+        // Often already empty, because hosts drain the fields that they use.
         if !self.is_empty() {
             self.clear_all();
         }
     }
 
-    /// Whether there is nothing to be done.
+    /// Whether it holds no work.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         let parts = self.entries_to_persist.parts().len() | self.committed_entries.parts().len();

@@ -1,4 +1,4 @@
-//! Which entries leave for which follower (thesis 3.5, 10.2.2).
+//! Sending entries to followers (thesis 3.5, 10.2.2).
 
 use core::mem;
 
@@ -12,8 +12,8 @@ use crate::sink::ReadySink;
 use crate::storage::{Storage, StorageError};
 
 impl<S: Storage> RaftCore<S> {
-    /// Queues what every follower may be sent now. Called once per poll, so that any number of
-    /// proposals between two polls leaves as one message per follower.
+    /// Sends each follower the entries that flow control allows. Called once per poll, so that the
+    /// proposals between two polls are batched into one message per follower.
     #[inline(always)]
     pub(crate) fn send_appends(&mut self, sink: &mut impl ReadySink) {
         let lead = &mut *self.lead;
@@ -22,7 +22,7 @@ impl<S: Storage> RaftCore<S> {
         }
         let notice = mem::take(&mut lead.notice_due);
         let last = self.log.last_index();
-        let is_direct = self.log.handed < last && self.outbox.is_empty();
+        let is_direct = self.log.submitted < last && self.outbox.is_empty();
         let first = if is_direct { self.send_newest(sink) } else { 0 };
         for position in first..self.lead.progress.len() {
             // A failed read for an earlier follower stops the replica and drops all progress.
@@ -51,7 +51,7 @@ impl<S: Storage> RaftCore<S> {
                 return position;
             }
             progress.sent(Some(chunk.last.index), chunk.payload);
-            progress.told_commit = commit;
+            progress.sent_commit = commit;
             let entries = Entries::sharing(chunk);
             sink.send(to, Message::AppendEntries(AppendEntries { term, prev, commit, entries }));
         }
@@ -62,18 +62,18 @@ impl<S: Storage> RaftCore<S> {
     fn send_appends_to(&mut self, position: usize, notice: bool) {
         let progress = &mut self.lead.progress[position];
         let follows = progress.state == ProgressState::Replicate;
-        let mut wanted = mem::take(&mut progress.poke)
-            || notice && follows && progress.told_commit < self.log.commit;
-        // Who was sent a snapshot is only asked whether it is there.
-        let asked = progress.state == ProgressState::Snapshot
+        let mut wanted = mem::take(&mut progress.probe_due)
+            || notice && follows && progress.sent_commit < self.log.commit;
+        // In the Snapshot state, send only an empty append that checks whether it was installed.
+        let checks_snapshot = progress.state == ProgressState::Snapshot
             && wanted
             && self.log.term_at(progress.snapshot_last).is_some();
         loop {
             let progress = &self.lead.progress[position];
             let open = progress.may_send(&self.config) && !progress.fetching;
             let more = open && progress.next <= self.log.last_index();
-            // An empty message finds out what was lost, or carries the commit index.
-            if !more && !wanted || !open && !follows && !asked {
+            // An empty message detects lost messages, or carries the commit index.
+            if !more && !wanted || !open && !follows && !checks_snapshot {
                 return;
             }
             wanted = false;
@@ -86,17 +86,18 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Queues one AppendEntries, with entries or empty. Returns whether it could.
+    /// Queues one AppendEntries, with or without entries, or a snapshot if the entries were
+    /// compacted. Returns whether a message was queued.
     fn send_append(&mut self, position: usize, with_entries: bool) -> bool {
         let next = self.lead.progress[position].next;
         let prev = next.prev();
         if with_entries {
-            if let Some((prev, entries)) = self.same_again(prev) {
+            if let Some((prev, entries)) = self.reusable_entries(prev) {
                 self.queue_append(position, prev, entries);
                 return true;
             }
         }
-        // Without the term of the entry before there is nothing a follower could compare.
+        // The previous entry was compacted, so the follower's log cannot be checked against it.
         let Some(prev_term) = self.log.term_at(prev) else {
             return self.send_snapshot(position);
         };
@@ -109,7 +110,7 @@ impl<S: Storage> RaftCore<S> {
                     self.events.push(Event::Fetch { from: next, to: last });
                     return false;
                 }
-                // Dropped from the storage, and the core was not told.
+                // The storage was compacted, and the host has not reported it.
                 Err(StorageError::Compacted) if next <= self.log.applied => {
                     return self.send_snapshot(position);
                 }
@@ -125,10 +126,10 @@ impl<S: Storage> RaftCore<S> {
         true
     }
 
-    /// What the follower before was sent, if this one lacks the same: between two polls nothing
-    /// waits here, so it was just made.
+    /// Returns the entries just queued for the previous follower, if they also follow `prev`. No
+    /// AppendEntries stays in the outbox between polls, so that message is current.
     #[inline]
-    fn same_again(&self, prev: Index) -> Option<(LogId, Entries)> {
+    fn reusable_entries(&self, prev: Index) -> Option<(LogId, Entries)> {
         match self.outbox.last() {
             Some(Message::AppendEntries(m)) if m.prev.index == prev && !m.entries.is_empty() => {
                 Some((m.prev, m.entries.clone()))
@@ -144,7 +145,7 @@ impl<S: Storage> RaftCore<S> {
         let last = Index(prev.index.0 + entries.len() as u64);
         let with_entries = !entries.is_empty();
         progress.sent(with_entries.then_some(last), entries.payload_bytes());
-        progress.told_commit = commit;
+        progress.sent_commit = commit;
         let to = self.members.id(position);
         self.outbox.push(to, Message::AppendEntries(AppendEntries { term, prev, commit, entries }));
     }

@@ -1,13 +1,13 @@
-//! The only randomness: election timeouts, from a seed.
+//! The seeded generator for election timeouts, the only source of randomness.
 
 /// A small generator (splitmix64): equal seeds give equal sequences on every machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
 
 impl Rng {
-    /// A generator for one replica: the same seed on two nodes still gives two sequences, or
-    /// their elections would collide for ever. Where each begins is itself drawn: places a step
-    /// apart would give one sequence twice, shifted.
+    /// Creates the generator of one replica. Nodes with the same seed must get different sequences,
+    /// or their elections would keep colliding. The initial state is hashed, because states one
+    /// increment apart would give the same sequence, shifted.
     pub(crate) fn new(seed: u64, node: u64) -> Self {
         let mut rng = Self(seed ^ node.rotate_left(32));
         let place = rng.draw();
@@ -24,7 +24,7 @@ impl Rng {
 
     /// A number below `bound`, which must not be zero.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        // The high half of a product is uniform enough: the bound is tiny beside 2^64.
+        // The high half of the product is uniform enough: the bound is tiny compared with 2^64.
         ((u128::from(self.draw()) * u128::from(bound)) >> 64) as u64
     }
 }

@@ -1,4 +1,4 @@
-//! Followers whose log starts too late (thesis chapter 5): what is sent, what is installed.
+//! Sending and installing snapshots, and log compaction (thesis chapter 5).
 
 use alloc::boxed::Box;
 
@@ -14,12 +14,12 @@ use crate::state::Role;
 use crate::storage::{SnapshotMeta, Storage};
 use crate::timer::Timer;
 
-/// A snapshot on its way into this replica. Until it is durable nothing is applied, no entry is
-/// persisted, and this replica does not campaign.
+/// A snapshot being installed. Until it is durable, the replica applies nothing, persists no
+/// entries and does not campaign.
 #[derive(Clone, Debug)]
 pub(crate) struct Installing {
     pub(crate) snapshot: SnapshotMeta,
-    /// The batch that holds it, once that was handed out.
+    /// The batch that contains it, once issued.
     pub(crate) batch: Option<PersistSeq>,
 }
 
@@ -46,7 +46,7 @@ impl<S: Storage> RaftCore<S> {
                 SnapshotStatus::Failed => progress.probe(true),
             }
         }
-        self.settle();
+        self.finish_input();
     }
 
     /// Reports that recent messages to `to` were probably lost, so the leader probes before sending
@@ -55,13 +55,13 @@ impl<S: Storage> RaftCore<S> {
         if let Some(progress) = self.progress_of(to) {
             match &mut progress.state {
                 ProgressState::Replicate => progress.probe(false),
-                // It would wait for the answer to what is lost.
+                // Resend the probe, whose reply may never arrive.
                 ProgressState::Probe { sent } => *sent = false,
                 ProgressState::Snapshot => {}
             }
             self.lead.sends_due = true;
         }
-        self.settle();
+        self.finish_input();
     }
 
     /// Reports that the storage has discarded entries up to and including `through`, which must be
@@ -73,16 +73,16 @@ impl<S: Storage> RaftCore<S> {
         let base = through.min(self.log.applied);
         self.log.compact(base);
         self.conf.compact(base);
-        self.settle();
+        self.finish_input();
     }
 
-    /// Queues the newest snapshot for a follower whose next entry is gone. Returns whether there is
-    /// one that helps.
+    /// Queues the latest snapshot for a follower whose next entry was compacted. Returns whether it
+    /// was queued.
     #[cold]
     pub(crate) fn send_snapshot(&mut self, position: usize) -> bool {
         let (now, timeout) = (self.timers.now(), self.config.election_timeout_ticks);
         let progress = &mut self.lead.progress[position];
-        // A snapshot is large: nobody gets one who may be dead.
+        // Snapshots are large, so do not send one to a follower that may be down.
         if !progress.is_active(now, timeout) {
             return false;
         }
@@ -99,8 +99,8 @@ impl<S: Storage> RaftCore<S> {
         true
     }
 
-    /// Gives up on snapshots that took too long; who needs one is probed, and gets another. An
-    /// acknowledgement that comes later still counts.
+    /// Times out overdue snapshots. Their followers are probed, and get another if they still need
+    /// one. A late acknowledgement still counts.
     pub(crate) fn expire_snapshots(&mut self) {
         let now = self.timers.now();
         let mut next: Option<Tick> = None;
@@ -123,13 +123,14 @@ impl<S: Storage> RaftCore<S> {
 
     pub(crate) fn on_install_snapshot(&mut self, from: NodeId, m: InstallSnapshot) {
         let (last, commit) = (m.snapshot.last, self.log.commit);
-        // One at a time: a newer one is asked for again if it is still needed.
+        // Install one snapshot at a time. The leader resends a newer one if it is still needed.
         if !self.follow(from) || self.is_installing() && last.index > commit {
             return;
         }
         if last.index > commit {
             if self.log.term_at(last.index) == Some(last.term) {
-                // The log has it all: nothing to install, and entries beyond it stay.
+                // The log already covers the snapshot. Skip the installation and keep later
+                // entries.
                 self.advance_commit(last.index);
             } else {
                 self.install(*m.snapshot);
@@ -139,24 +140,25 @@ impl<S: Storage> RaftCore<S> {
         }
         let matched = last.index.max(commit);
         if self.is_installing() {
-            // Also after a crash between the two: the snapshot is durable, the log does not go on
-            // from it yet, and the next start would believe the log if the snapshot were damaged.
-            self.persist.owe(from, matched);
+            // Wait even if a crash interrupted the installation and the snapshot is already
+            // durable. The stored log has not been replaced yet, and the next start would use it if
+            // the snapshot were corrupt.
+            self.persist.defer_ack(from, matched);
         } else {
             self.accept(from, matched);
         }
     }
 
-    /// The log gives way to the snapshot: it becomes the empty log after it.
+    /// Replaces the log with an empty one that follows the snapshot.
     fn install(&mut self, snapshot: SnapshotMeta) {
         let last = snapshot.last.index;
-        self.learn_of_past(snapshot.last.term);
+        self.infer_predecessor(snapshot.last.term);
         let (log, events) = (&self.log, &mut self.events);
         let (delivered, commit) = (log.delivered, log.commit);
         let term_at = |i| log.term_at(i);
         self.proposed.covered(delivered, commit, snapshot.last, term_at, |e| events.push(e));
         self.log.install(snapshot.last);
-        // Batches on their way vouch for nothing beyond what both logs share.
+        // Batches in flight no longer make anything durable beyond the common prefix.
         self.persist.truncate(self.log.durable.next());
         self.conf = ConfHistory::new(last, snapshot.conf.clone());
         self.activate_conf();
@@ -164,7 +166,7 @@ impl<S: Storage> RaftCore<S> {
         self.installing = Some(Box::new(Installing { snapshot, batch: None }));
     }
 
-    /// A batch is durable: if it held the snapshot, the replica goes on from there.
+    /// Completes the installation if the batch with the snapshot is now durable.
     #[cold]
     pub(crate) fn finish_install(&mut self, durable: PersistSeq) {
         let done = |i: &mut Box<Installing>| i.batch.is_some_and(|batch| batch <= durable);
@@ -174,21 +176,21 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// The snapshot that goes into this batch, if one is due.
+    /// Assigns the pending snapshot to `batch` and returns it, unless it was already issued.
     #[cold]
-    pub(crate) fn hand_out_snapshot(&mut self, batch: PersistSeq) -> Option<SnapshotMeta> {
+    pub(crate) fn issue_snapshot(&mut self, batch: PersistSeq) -> Option<SnapshotMeta> {
         let installing = self.installing.as_mut().filter(|i| i.batch.is_none())?;
         installing.batch = Some(batch);
         Some(installing.snapshot.clone())
     }
 
-    /// Whether a snapshot is to be handed out: one that arrived, or one that a crash separated from
-    /// its log.
+    /// Whether a snapshot has yet to be issued: one just received, or one whose installation a
+    /// crash interrupted.
     pub(crate) fn is_snapshot_due(&self) -> bool {
         self.installing.as_ref().is_some_and(|i| i.batch.is_none())
     }
 
-    /// Whether entries and applying wait for a snapshot.
+    /// Whether a snapshot is being installed, which blocks appending and applying.
     pub(crate) fn is_installing(&self) -> bool {
         self.installing.is_some()
     }

@@ -1,4 +1,4 @@
-//! What a replica knows about itself: the durable part, the volatile part, and summaries of both.
+//! The durable and volatile state of a replica, and status summaries.
 
 use crate::ids::{Index, LogId, NodeId, Term};
 
@@ -8,7 +8,7 @@ use crate::ids::{Index, LogId, NodeId, Term};
 pub struct HardState {
     /// The latest term this replica has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The candidate it voted for in that term.
     pub vote: Option<NodeId>,
     /// The highest index known to be committed. May lag behind what was applied.
     pub commit: Index,

@@ -1,28 +1,28 @@
-//! The clock and the deadlines. Time moves only when the host says so.
+//! The clock and the timers. Only the host advances the time.
 
 use alloc::boxed::Box;
 
 use crate::ids::Tick;
 
-/// Everything a replica waits for, closed: a deadline that is not here does not exist.
+/// All the timers of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timer {
-    /// Without a leader until then, campaign (thesis 3.4).
+    /// Start an election unless a leader has made contact (thesis 3.4).
     Election,
     /// The leader's next heartbeat.
     Heartbeat,
-    /// The leader hears from a quorum until then, or steps down (thesis 6.2).
+    /// The leader steps down unless it has heard from a quorum (thesis 6.2).
     CheckQuorum,
-    /// Followers learn the commit index by then, if no entry carried it before.
+    /// Send the commit index to the followers that have not received it with entries.
     CommitNotice,
-    /// A snapshot on its way counts as lost by then.
+    /// A snapshot transfer times out.
     Snapshot,
-    /// Leadership is handed over until then, or kept (thesis 3.10).
+    /// A leadership transfer times out (thesis 3.10).
     Transfer,
 }
 
-/// The timers that only a leader has.
-const OF_LEADER: usize = Timer::Transfer as usize;
+/// The number of leader-only timers: all but `Election`.
+const LEADER_TIMERS: usize = Timer::Transfer as usize;
 pub(crate) const NEVER: Tick = Tick(u64::MAX);
 
 /// The clock of a replica and its deadlines.
@@ -32,13 +32,13 @@ pub(crate) struct Timers {
     /// The earliest deadline.
     next: Tick,
     election: Tick,
-    /// Comes with the first of them: most replicas follow, and wait for one thing only.
-    of_leader: Option<Box<[Tick; OF_LEADER]>>,
+    /// Allocated on first use, since most replicas are followers and need only the election timer.
+    leader_deadlines: Option<Box<[Tick; LEADER_TIMERS]>>,
 }
 
 impl Timers {
     pub(crate) const fn new(now: Tick) -> Self {
-        Self { now, next: NEVER, election: NEVER, of_leader: None }
+        Self { now, next: NEVER, election: NEVER, leader_deadlines: None }
     }
 
     pub(crate) const fn now(&self) -> Tick {
@@ -55,11 +55,11 @@ impl Timers {
         self.now = self.now.max(now);
     }
 
-    /// The deadline of a timer; never if it is not set.
+    /// The deadline of a timer, or `NEVER` if it is not set.
     fn deadline(&self, timer: Timer) -> Tick {
         match (timer as usize).checked_sub(1) {
             None => self.election,
-            Some(place) => self.of_leader.as_ref().map_or(NEVER, |all| all[place]),
+            Some(place) => self.leader_deadlines.as_ref().map_or(NEVER, |all| all[place]),
         }
     }
 
@@ -67,24 +67,26 @@ impl Timers {
         match (timer as usize).checked_sub(1) {
             None => &mut self.election,
             Some(place) => {
-                let all = self.of_leader.get_or_insert_with(|| Box::new([NEVER; OF_LEADER]));
+                let all =
+                    self.leader_deadlines.get_or_insert_with(|| Box::new([NEVER; LEADER_TIMERS]));
                 &mut all[place]
             }
         }
     }
 
     pub(crate) fn set(&mut self, timer: Timer, at: Tick) {
-        // The last tick of all is never, and would not be waited for.
+        // `NEVER` means unset, so clamp to the tick before it.
         self.replace(timer, at.min(Tick(NEVER.0 - 1)));
     }
 
     fn replace(&mut self, timer: Timer, at: Tick) {
         *self.deadline_mut(timer) = at;
-        let of_leader = self.of_leader.as_ref().and_then(|all| all.iter().copied().min());
-        self.next = self.election.min(of_leader.unwrap_or(NEVER));
+        let leader_deadlines =
+            self.leader_deadlines.as_ref().and_then(|all| all.iter().copied().min());
+        self.next = self.election.min(leader_deadlines.unwrap_or(NEVER));
     }
 
-    /// Sets the deadline unless an earlier one stands.
+    /// Sets the deadline unless an earlier one is set.
     pub(crate) fn set_earlier(&mut self, timer: Timer, at: Tick) {
         let deadline = self.deadline_mut(timer);
         *deadline = (*deadline).min(at);
@@ -101,7 +103,7 @@ impl Timers {
         *self = Self::new(self.now);
     }
 
-    /// Whether the deadline will have passed by then.
+    /// Whether the timer has expired by tick `at`.
     pub(crate) fn is_due(&self, timer: Timer, at: Tick) -> bool {
         self.deadline(timer) <= at
     }
@@ -110,7 +112,7 @@ impl Timers {
         self.deadline(timer) != NEVER
     }
 
-    /// Whether the deadline has passed; if so it is used up.
+    /// Returns whether the timer has expired, and if so stops it.
     pub(crate) fn fire(&mut self, timer: Timer) -> bool {
         let fired = self.is_due(timer, self.now);
         if fired {

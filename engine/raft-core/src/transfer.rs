@@ -1,4 +1,4 @@
-//! Handing leadership over (thesis 3.10).
+//! Leadership transfer (thesis 3.10).
 
 use crate::error::TransferError;
 use crate::event::Event;
@@ -9,12 +9,12 @@ use crate::state::Role;
 use crate::storage::Storage;
 use crate::timer::Timer;
 
-/// A handing over that is going on.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     to: NodeId,
-    /// The successor has everything and was asked to campaign.
-    asked: bool,
+    /// The target has caught up and was sent `TimeoutNow`.
+    notified: bool,
 }
 
 impl<S: Storage> RaftCore<S> {
@@ -37,13 +37,13 @@ impl<S: Storage> RaftCore<S> {
         }
         if self.lead.transfer_to() != Some(to) {
             self.abort_transfer();
-            self.lead.transfer = Some(Transfer { to, asked: false });
+            self.lead.transfer = Some(Transfer { to, notified: false });
             let timeout = self.config.election_timeout_ticks;
             self.timers.set(Timer::Transfer, self.timers.after(timeout));
             self.lead.sends_due = true;
-            self.hand_over();
+            self.maybe_send_timeout_now();
         }
-        self.settle();
+        self.finish_input();
         Ok(())
     }
 
@@ -62,22 +62,22 @@ impl<S: Storage> RaftCore<S> {
 
     /// The lease stays void: a duplicate of the request could still be accepted.
     pub(crate) fn on_transfer_declined(&mut self, from: NodeId) {
-        if self.lead.transfer.is_some_and(|transfer| transfer.asked && transfer.to == from) {
+        if self.lead.transfer.is_some_and(|transfer| transfer.notified && transfer.to == from) {
             self.abort_transfer();
         }
     }
 
-    /// Asks the successor to campaign once it has the whole log: then nobody can refuse it.
+    /// Sends `TimeoutNow` once the target has the whole log, so that no voter's log is ahead of it.
     #[cold]
-    pub(crate) fn hand_over(&mut self) {
-        let Some(Transfer { to, asked: false }) = self.lead.transfer else {
+    pub(crate) fn maybe_send_timeout_now(&mut self) {
+        let Some(Transfer { to, notified: false }) = self.lead.transfer else {
             return;
         };
         let matched = self.progress_of(to).map(|p| p.matched);
         if matched == Some(self.log.last_index()) {
-            self.lead.transfer = Some(Transfer { to, asked: true });
-            // From here on another may be elected at any time while this replica knows nothing of
-            // it: the request may be late, so the lease never comes back in this term.
+            self.lead.transfer = Some(Transfer { to, notified: true });
+            // The target may now be elected at any time without this replica's knowledge. The
+            // message can be delayed, so the lease stays void for the rest of the term.
             self.lead.lease.void();
             self.outbox.push(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
         }
@@ -90,27 +90,27 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// A successor that the newest configuration does not count cannot be elected.
-    pub(crate) fn keep_transfer_to_voters(&mut self) {
+    /// Aborts a transfer whose target is no longer a voter.
+    pub(crate) fn abort_transfer_to_non_voter(&mut self) {
         if self.lead.transfer_to().is_some_and(|to| !self.members.has_voter(to)) {
             self.abort_transfer();
         }
     }
 
-    /// The leader wants this replica to lead: no pre-vote, and no waiting. The voters are told, or
-    /// they would refuse while they hear the leader.
+    /// Campaigns immediately, without a pre-vote. The requests are marked as a transfer, or voters
+    /// would ignore them while the leader is alive.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
-        if !self.follow(from) || !self.may_campaign() || self.is_doubted() {
+        if !self.follow(from) || !self.may_campaign() || self.is_log_maybe_lost() {
             return;
         }
         self.leader = None;
         self.reset_election_timer();
-        self.ask_votes(true);
+        self.request_votes(true);
     }
 }
 
 impl crate::leader::Leadership {
-    /// To whom leadership is being handed over.
+    /// The target of the transfer in progress, if any.
     pub(crate) fn transfer_to(&self) -> Option<NodeId> {
         self.transfer.map(|t| t.to)
     }

@@ -1,4 +1,4 @@
-//! A configuration: who votes, who only listens.
+//! A group's configuration: its voters and learners.
 
 use alloc::vec::Vec;
 
@@ -125,7 +125,7 @@ impl ConfState {
     }
 }
 
-/// Ascending, each once.
+/// Sorts and deduplicates `list`.
 pub(super) fn normalize(list: &mut Vec<NodeId>) {
     list.sort_unstable();
     list.dedup();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn encoding_round_trips_and_rejects_wrong_lengths() {
         let empty = ConfState::default();
         for conf in [joint(), empty, ConfState::of_voters(nodes(&[3, 1, 2, 1]))] {
             let bytes = conf.encode();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_not_sound() {
+    fn inconsistent_configurations_are_invalid() {
         assert!(joint().is_valid());
         let bad = [
             ConfState { voters: nodes(&[2, 1]), ..joint() },

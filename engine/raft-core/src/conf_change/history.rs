@@ -1,4 +1,4 @@
-//! Which configuration was in force where in the log.
+//! The history of the configurations in the log.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -7,8 +7,8 @@ use super::ConfState;
 use crate::ids::Index;
 use crate::lists::edit;
 
-/// The configurations of the log, oldest first: the one it began with, and one per entry that
-/// changed it. Never empty. Groups of a host may share what is equal.
+/// The configurations of the log, oldest first: the initial one, then one per configuration entry.
+/// Never empty. Groups on a host may share equal configurations.
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(crate) struct ConfHistory {
@@ -26,19 +26,20 @@ impl ConfHistory {
         &self.confs[self.confs.len() - 1].1
     }
 
-    /// Takes another copy of the newest configuration, which is equal.
+    /// Replaces the newest configuration with an equal, shared copy.
     pub(crate) fn share(&mut self, conf: &Arc<ConfState>) {
         if let Some((_, newest)) = self.confs.last_mut() {
             *newest = Arc::clone(conf);
         }
     }
 
-    /// The newest configuration, to be shared.
+    /// Returns a shared handle to the newest configuration.
     pub(crate) fn shared(&self) -> Arc<ConfState> {
         Arc::clone(&self.confs[self.confs.len() - 1].1)
     }
 
-    /// The entry of the newest configuration; of the first one, where the log began.
+    /// The index of the newest configuration's entry, or of the snapshot it came from. Zero for the
+    /// initial configuration.
     #[inline]
     pub(crate) fn newest_index(&self) -> Index {
         self.newest_index
@@ -50,7 +51,7 @@ impl ConfHistory {
         after.checked_sub(1).map(|i| &*self.confs[i].1)
     }
 
-    /// The configuration in force at `index`, and every later one, each with its entry.
+    /// The configuration in force at `index` and every later one, each with its index.
     pub(crate) fn since(&self, index: Index) -> impl Iterator<Item = (Index, &ConfState)> {
         let after = self.confs.partition_point(|(i, _)| *i <= index);
         self.confs[after.saturating_sub(1)..].iter().map(|(i, conf)| (*i, &**conf))
@@ -62,17 +63,17 @@ impl ConfHistory {
         self.newest_index = index;
     }
 
-    /// The log lost `from` and everything after it. Returns whether the newest configuration went
-    /// with it.
+    /// Drops the configurations at or after `from`, except the first. Returns whether the newest
+    /// configuration changed.
     pub(crate) fn truncate(&mut self, from: Index) -> bool {
         let kept = self.confs.partition_point(|(i, _)| *i < from).max(1);
-        let fell = kept < self.confs.len();
+        let reverted = kept < self.confs.len();
         edit(&mut self.confs, |confs| confs.truncate(kept));
         self.newest_index = self.confs[kept - 1].0;
-        fell
+        reverted
     }
 
-    /// The log before `base`, and `base` itself, will not be asked about any more.
+    /// Drops the configurations that precede the one in force at `base`.
     pub(crate) fn compact(&mut self, base: Index) {
         let after = self.confs.partition_point(|(i, _)| *i <= base);
         edit(&mut self.confs, |confs| drop(confs.drain(..after.saturating_sub(1))));

@@ -1,8 +1,8 @@
-//! Who the members are, and how that changes (thesis chapter 4).
+//! Membership changes (thesis chapter 4).
 //!
-//! An entry of kind [`EntryKind::ConfChange`] holds a whole configuration, not a difference: what
-//! is in force is always the newest one in the log, committed or not, and when the entry goes the
-//! one before it is in force again. Nothing has to be applied, and nothing can be applied twice.
+//! An [`EntryKind::ConfChange`] entry holds a complete configuration, not a delta. The active
+//! configuration is always the newest one in the log, committed or not. If its entry is truncated,
+//! the previous one is active again. There is no apply step, so no change can be applied twice.
 
 mod changer;
 mod conf_state;
@@ -104,10 +104,10 @@ impl<S: Storage> RaftCore<S> {
         if index > self.log.commit {
             return Err(ConfChangeError::InProgress { index });
         }
-        let next = self.conf.newest().changed(change)?;
+        let next = self.conf.newest().apply_change(change)?;
         let id = self.append_conf(next);
-        self.proposed.note(id);
-        self.settle();
+        self.proposed.track(id);
+        self.finish_input();
         Ok(id)
     }
 
@@ -118,7 +118,7 @@ impl<S: Storage> RaftCore<S> {
         id
     }
 
-    /// The newest configuration changed: everything that is kept per member follows.
+    /// Rebuilds the per-member state after the newest configuration changed.
     pub(crate) fn activate_conf(&mut self) {
         let members = Members::new(self.conf.newest());
         if self.role == Role::Leader {
@@ -134,26 +134,26 @@ impl<S: Storage> RaftCore<S> {
         self.position = self.members.position(self.config.id);
         self.events.push(Event::ConfChanged { index: self.conf.newest_index() });
         if self.role == Role::Leader {
-            self.watch_peers();
-            self.keep_transfer_to_voters();
-            // Whoever has not answered yet may not be needed any more.
+            self.update_peer_timers();
+            self.abort_transfer_to_non_voter();
+            // Members that have not replied may no longer be needed for a quorum.
             self.confirm_round();
         } else if self.is_electable() != self.timers.is_set(Timer::Election) {
             self.reset_election_timer();
         }
     }
 
-    /// Whether this replica counts in the newest configuration.
+    /// Whether this replica is a voter in the newest configuration.
     pub(crate) fn is_voter(&self) -> bool {
         self.position.is_some_and(|p| self.members.is_voter(p))
     }
 
-    /// Whether this replica may be needed as a leader: it votes, or the entry that says it does not
-    /// may not be committed. Without the others having that entry nobody else could be elected, so
-    /// it campaigns, and does not count itself (thesis 4.2.2).
+    /// Whether this replica may become leader: it is a voter, or its removal or demotion may be
+    /// uncommitted. If the others lack that entry, none of them might be electable, so it campaigns
+    /// without counting its own vote (thesis 4.2.2).
     pub(crate) fn is_electable(&self) -> bool {
-        let mut standing = self.conf.since(self.log.commit);
-        self.is_voter() || standing.any(|(_, conf)| conf.is_voter(self.config.id))
+        let mut confs = self.conf.since(self.log.commit);
+        self.is_voter() || confs.any(|(_, conf)| conf.is_voter(self.config.id))
     }
 
     /// Returns whether this replica may be a member as of index `epoch` or later. That is so if the
@@ -162,10 +162,10 @@ impl<S: Storage> RaftCore<S> {
     /// does not count, since it may be undone.
     #[must_use]
     pub fn may_be_member_since(&self, epoch: Index) -> bool {
-        let mut standing = self.conf.since(self.log.commit).peekable();
-        let newest = standing.peek().map_or(Index(0), |(index, _)| *index);
+        let mut confs = self.conf.since(self.log.commit).peekable();
+        let newest = confs.peek().map_or(Index(0), |(index, _)| *index);
         self.is_counted_on_since(newest.max(epoch))
-            || standing.any(|(index, conf)| index >= epoch && conf.contains(self.config.id))
+            || confs.any(|(index, conf)| index >= epoch && conf.contains(self.config.id))
     }
 
     /// Returns whether a leader whose commit index was at least `committed` has sent entries to
@@ -176,8 +176,8 @@ impl<S: Storage> RaftCore<S> {
         self.leader_commit >= committed.max(Index(1))
     }
 
-    /// What every leader owes once a configuration is committed, whoever proposed it: a joint one
-    /// is left, and who is no voter any more makes room (thesis 4.2.2, 4.3).
+    /// Completes a committed change, whichever leader proposed it: leaves an auto-leave joint
+    /// configuration, or steps down if this leader is no longer a voter (thesis 4.2.2, 4.3).
     #[cold]
     pub(crate) fn finish_conf_change(&mut self) {
         if self.conf.newest_index() > self.log.commit || !self.is_established() {
@@ -186,19 +186,19 @@ impl<S: Storage> RaftCore<S> {
         let conf = self.conf.newest();
         if conf.is_joint() {
             if conf.auto_leave {
-                let left = conf.left();
+                let left = conf.leave_joint();
                 self.append_conf(left);
             }
         } else if !self.is_voter() {
-            self.nudge_successor();
-            // What is committed is still handed out here; of the rest it will not hear.
+            self.prompt_successor();
+            // Committed entries are still delivered. The outcome of later ones will stay unknown.
             self.abandon_proposals(self.log.commit);
             self.become_follower(self.term, None);
         }
     }
 
-    /// Who knows most is asked to lead at once: nobody has to wait for an election timeout.
-    pub(crate) fn nudge_successor(&mut self) {
+    /// Sends `TimeoutNow` to the most up-to-date voter, to avoid waiting for an election timeout.
+    pub(crate) fn prompt_successor(&mut self) {
         let progress = &self.lead.progress;
         let others = (0..progress.len()).filter(|p| Some(*p) != self.position);
         let voters = others.filter(|p| self.members.is_voter(*p));

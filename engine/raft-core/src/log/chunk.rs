@@ -1,4 +1,4 @@
-//! Entries that came together, and what is known of all of them without looking at any.
+//! A batch of entries with a precomputed summary.
 
 #[cfg(not(feature = "send"))]
 pub(crate) use alloc::rc::Rc as Shared;
@@ -12,7 +12,7 @@ use crate::entry::{Entry, EntryKind};
 use crate::ids::{Index, LogId};
 use crate::prefetch::Prefetcher;
 
-/// What an entry costs in memory beside its payload.
+/// The memory of an entry, excluding its payload.
 pub(super) const OVERHEAD: usize = size_of::<Entry>();
 
 /// The entries of a chunk. With many active groups most chunks have one, which is stored inline.
@@ -85,21 +85,21 @@ impl EntryList {
     }
 }
 
-/// What was proposed between two polls, or came in one message. One that is shared is never empty.
+/// The entries proposed between two polls or received in one message. Never empty once shared.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Chunk {
     pub(crate) entries: EntryList,
     pub(crate) first: LogId,
     pub(crate) last: LogId,
-    /// In bytes.
+    /// Total payload bytes.
     pub(crate) payload: usize,
     pub(crate) has_conf: bool,
-    /// Some entry does not follow the one before: the list is not a piece of any log.
-    pub(crate) broken: bool,
+    /// The indexes are not consecutive or a term decreases, so no log can contain these entries.
+    pub(crate) is_discontiguous: bool,
 }
 
 impl Chunk {
-    /// `None` without entries.
+    /// Returns `None` if `entries` is empty.
     pub(super) fn of(entries: Vec<Entry>) -> Option<Shared<Self>> {
         let follows = |pair: &[Entry]| {
             let (before, after) = (pair[0].id, pair[1].id);
@@ -110,7 +110,7 @@ impl Chunk {
             last: entries.last()?.id,
             payload: payload(&entries),
             has_conf: entries.iter().any(|e| e.kind == EntryKind::ConfChange),
-            broken: !entries.windows(2).all(follows),
+            is_discontiguous: !entries.windows(2).all(follows),
             entries: EntryList::Many(entries),
         }))
     }
@@ -123,12 +123,12 @@ impl Chunk {
             last: entry.id,
             payload: entry.data.len(),
             has_conf: entry.kind == EntryKind::ConfChange,
-            broken: false,
+            is_discontiguous: false,
             entries: EntryList::One(entry),
         })
     }
 
-    /// Adds the next entry of a log, which follows the last one.
+    /// Appends an entry, which must follow the last one.
     #[inline(always)]
     pub(super) fn push(&mut self, entry: Entry) {
         if self.entries.is_empty() {
@@ -140,7 +140,7 @@ impl Chunk {
         self.entries.push(entry);
     }
 
-    /// Becomes empty and keeps its memory.
+    /// Removes all entries and keeps the allocation.
     #[inline]
     pub(super) fn clear(&mut self) {
         self.payload = 0;
@@ -148,20 +148,20 @@ impl Chunk {
         self.entries.clear();
     }
 
-    /// What it takes in memory.
+    /// The memory of the entries, including their payload.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.payload + self.entries.len() * OVERHEAD
     }
 
-    /// Those of its entries that lie in `from..=to`.
+    /// Returns the entries in `from..=to`.
     pub(super) fn within(&self, from: Index, to: Index) -> &[Entry] {
         let place = |index: Index| index.0.saturating_sub(self.first.index.0) as usize;
         self.entries.get(place(from)..place(to.min(self.last.index).next())).unwrap_or_default()
     }
 }
 
-/// In bytes.
+/// Returns the total payload bytes.
 pub(super) fn payload(entries: &[Entry]) -> usize {
     entries.iter().map(|e| e.data.len()).sum()
 }

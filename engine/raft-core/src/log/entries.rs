@@ -8,27 +8,27 @@ use super::chunk::{Chunk, Shared};
 use crate::entry::Entry;
 use crate::ids::Index;
 
-/// Consecutive entries that can be handed around without copying them: a clone shares the memory.
-/// Made of a `Vec<Entry>`, read as a `[Entry]`.
+/// Consecutive entries that are cheap to clone, because clones share their memory. Built from a
+/// `Vec<Entry>`; dereferences to `[Entry]`.
 #[derive(Clone, Default)]
 pub struct Entries(Option<Shared<Chunk>>);
 
 impl Entries {
-    /// Holds one entry, with one allocation less than a `Vec` of it takes.
+    /// Creates a list of one entry, with one allocation fewer than converting a `Vec`.
     #[inline]
     #[must_use]
     pub fn single(entry: Entry) -> Self {
         Self(Some(Chunk::single(entry)))
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no entries.
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The payload, in bytes.
+    /// Returns the total payload bytes.
     #[inline]
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
@@ -40,7 +40,7 @@ impl Entries {
         Self(Some(Shared::clone(chunk)))
     }
 
-    /// What is known of them, if there are any.
+    /// Returns the underlying chunk, or `None` if there are no entries.
     #[inline]
     pub(crate) fn chunk(&self) -> Option<&Chunk> {
         self.0.as_deref()
@@ -107,13 +107,13 @@ impl fmt::Debug for Entries {
 pub struct EntryParts(Vec<Entries>);
 
 impl EntryParts {
-    /// The parts, none of them empty.
+    /// Returns the parts. None of them is empty.
     #[must_use]
     pub fn parts(&self) -> &[Entries] {
         &self.0
     }
 
-    /// The entries.
+    /// Iterates over the entries of all parts.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Entry> + Clone {
         self.into_iter()
     }
@@ -130,7 +130,7 @@ impl EntryParts {
         self.0.last()?.last()
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         match (self.first(), self.last()) {
@@ -139,27 +139,27 @@ impl EntryParts {
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A copy of the list; the payload stays shared.
+    /// Clones the entries into a `Vec`. The payloads stay shared.
     #[must_use]
     pub fn to_vec(&self) -> Vec<Entry> {
         self.iter().cloned().collect()
     }
 
-    /// Takes the parts out and keeps the memory of the list.
+    /// Removes and returns the parts, keeping the list's allocation.
     pub fn drain(&mut self) -> impl Iterator<Item = Entries> {
         self.0.drain(..)
     }
 
-    /// Forgets them and keeps the memory of the list.
+    /// Removes all parts, keeping the list's allocation.
     #[inline(always)]
     pub fn clear(&mut self) {
-        // Nearly always one or none, for which this is less than what `Vec::clear` sets up.
+        // There is nearly always at most one part, for which this is cheaper than `Vec::clear`.
         while self.0.pop().is_some() {}
     }
 

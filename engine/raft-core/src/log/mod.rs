@@ -1,4 +1,4 @@
-//! The log of a replica: what is in memory, what is durable, what is committed, what is applied.
+//! A replica's log: the in-memory entries, and the durable, commit and applied indexes.
 
 mod chunk;
 mod entries;
@@ -17,17 +17,18 @@ pub use entries::{Entries, EntryParts};
 use tail::Tail;
 use terms::TermRuns;
 
-/// The log. `applied <= delivered <= min(commit, durable)` and `commit, durable, handed <= last`.
+/// The log. `applied <= delivered <= min(commit, durable)` and
+/// `commit, durable, submitted <= last`.
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(crate) struct Log {
-    /// The last index handed out to be persisted.
-    pub(crate) handed: Index,
+    /// The last index passed to the host to persist.
+    pub(crate) submitted: Index,
     /// The last index known to be durable here.
     pub(crate) durable: Index,
     /// The last index known to be committed.
     pub(crate) commit: Index,
-    /// The last index handed out to be applied.
+    /// The last index passed to the host to apply.
     pub(crate) delivered: Index,
     /// The last index applied.
     pub(crate) applied: Index,
@@ -36,8 +37,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Reads what the storage has. Says also whether a crash came between a snapshot and its log:
-    /// the stored log is then another, and has to give way.
+    /// Loads the log from storage. Also returns whether a crash interrupted a snapshot
+    /// installation, in which case the stored log does not match the snapshot and is discarded.
     pub(crate) fn load<S: Storage>(storage: &S, commit: Index) -> Result<(Self, bool), BootError> {
         let mut terms = TermRuns::load(storage)?;
         let snapshot = storage.snapshot_meta().last;
@@ -62,7 +63,7 @@ impl Log {
         let log = Self {
             tail: Tail::new(last.next()),
             terms,
-            handed: last,
+            submitted: last,
             durable: last,
             commit,
             delivered: applied,
@@ -84,16 +85,16 @@ impl Log {
         self.terms.base()
     }
 
-    /// The term at an index from the base to the end, `None` elsewhere. Never asks the storage.
+    /// The term at `index`, or `None` outside `base..=last`. Never reads the storage.
     #[inline]
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         self.terms.term_at(index)
     }
 
-    /// Where this log may meet that of a follower whose last entry before a conflict is `hint`.
+    /// The highest index at which this log may match that of a follower that rejected with `hint`.
     #[cold]
-    pub(crate) fn meets(&self, hint: LogId) -> Index {
-        // Below the base nothing can be compared: there only a snapshot helps.
+    pub(crate) fn resume_index(&self, hint: LogId) -> Index {
+        // Entries below the base cannot be compared, so the follower needs a snapshot.
         let below = hint.index < self.base().index;
         if below { hint.index } else { self.last_at_or_below(hint.index, hint.term).index }
     }
@@ -103,14 +104,14 @@ impl Log {
         self.terms.last_at_or_below(index, term)
     }
 
-    /// Appends an entry that will leave in a message of at most so many bytes.
+    /// Appends an entry. Chunks are limited to `message_bytes_max`, so that each fits in a message.
     #[inline(always)]
     pub(crate) fn append(&mut self, entry: Entry, message_bytes_max: usize) {
         self.terms.push(entry.id);
         self.tail.push(entry, message_bytes_max);
     }
 
-    /// Appends entries that came together.
+    /// Appends a batch of entries without copying it.
     #[inline(always)]
     pub(crate) fn append_all(&mut self, entries: Entries) {
         if let Some(chunk) = entries.into_chunk() {
@@ -119,7 +120,7 @@ impl Log {
         }
     }
 
-    /// The entries that came last, if they are in memory, and the one before them.
+    /// Returns the ID that precedes the newest chunk, and that chunk, if it is in memory.
     #[inline(always)]
     pub(crate) fn newest(&mut self) -> Option<(LogId, &Shared<Chunk>)> {
         let chunk = self.tail.newest()?;
@@ -127,41 +128,41 @@ impl Log {
         Some((LogId::new(self.terms.term_at(prev)?, prev), chunk))
     }
 
-    /// Drops `from` and everything after it. What was durable of it no longer counts: the bytes are
-    /// on disk, but they are not this log's any more.
+    /// Drops the entries from `from` on. They no longer count as durable, although they are still
+    /// on disk.
     pub(crate) fn truncate(&mut self, from: Index) {
         assert!(from > self.commit, "a committed entry is never truncated (State Machine Safety)");
         self.terms.truncate(from);
         self.tail.truncate(from);
-        self.handed = self.handed.min(from.prev());
+        self.submitted = self.submitted.min(from.prev());
         self.durable = self.durable.min(from.prev());
     }
 
-    /// Becomes the empty log after a snapshot. What is durable of it no longer counts, beyond what
-    /// both share.
+    /// Replaces the log with an empty one that follows the snapshot ending at `last`. Only entries
+    /// that were committed before still count as durable.
     pub(crate) fn install(&mut self, last: LogId) {
         assert!(last.index > self.commit, "snapshot must be ahead of the commit index");
         self.terms = TermRuns::new(last);
         self.tail = Tail::new(last.index.next());
         self.durable = self.durable.min(self.commit);
-        self.handed = self.durable;
+        self.submitted = self.durable;
         self.commit = last.index;
     }
 
-    /// The snapshot that the log goes on from is durable.
+    /// Records that the installed snapshot is durable.
     pub(crate) fn installed(&mut self, last: Index) {
         self.durable = self.durable.max(last);
         self.delivered = self.delivered.max(last);
         self.applied = self.applied.max(last);
     }
 
-    /// Entries up to `base`, which are applied, are gone from the storage.
+    /// Records that the storage has discarded the applied entries up to `base`.
     pub(crate) fn compact(&mut self, base: Index) {
         self.terms.compact(base);
         self.tail.evict(base, 0);
     }
 
-    /// What the entries in memory take, in bytes.
+    /// The bytes that the in-memory entries use.
     pub(crate) const fn held_bytes(&self) -> usize {
         self.tail.bytes()
     }
@@ -171,7 +172,7 @@ impl Log {
         self.tail.payload(from, to)
     }
 
-    /// Entries in memory that are applied, and so durable, are dropped, beyond so many bytes.
+    /// Evicts applied (and therefore durable) entries while more than `kept` bytes are in memory.
     #[inline(always)]
     pub(crate) fn evict(&mut self, kept: usize) {
         self.tail.evict(self.applied, kept);
@@ -183,7 +184,7 @@ impl Log {
         self.tail.first() <= self.applied
     }
 
-    /// Drops all applied entries from memory, and keeps none of it for proposals.
+    /// Evicts all applied entries, without keeping their memory for reuse.
     #[inline(always)]
     pub(crate) fn discard_applied(&mut self) {
         self.tail.discard(self.applied);
@@ -205,7 +206,7 @@ impl Log {
         self.tail.prefetch_entries(cache);
     }
 
-    /// Keeps no entry in memory that is durable and applied, and no memory for the next ones.
+    /// Evicts all applied entries and frees spare capacity.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.evict(0);
         self.tail.shrink_to_fit();
@@ -217,18 +218,18 @@ impl Log {
         self.commit.min(self.durable)
     }
 
-    /// Hands out what was not handed out to be persisted yet. It is always in memory.
+    /// Passes the entries not yet submitted for persisting to `out`. They are always in memory.
     #[inline(always)]
     pub(crate) fn take_unpersisted(&mut self, out: impl FnMut(Entries)) {
         let last = self.last_index();
-        if self.handed < last && self.handed.next() >= self.tail.first() {
-            self.tail.share(self.handed.next(), last, usize::MAX, out);
+        if self.submitted < last && self.submitted.next() >= self.tail.first() {
+            self.tail.share(self.submitted.next(), last, usize::MAX, out);
         }
-        self.handed = last;
+        self.submitted = last;
     }
 
-    /// Hands out entries to apply from `from` on (to `to` at most, and at least one), as many as
-    /// fit into `bytes_max`. Returns the index of the last.
+    /// Passes entries of `from..=to` to `out` for applying: as many as fit in `bytes_max`, but at
+    /// least one. Returns the index of the last.
     ///
     /// # Errors
     /// As [`Log::read`].
@@ -250,11 +251,11 @@ impl Log {
         Ok(last)
     }
 
-    /// Entries from `from` (to `to` at most, and at least one), as many as come together and fit
-    /// into `bytes_max`: from memory, or from the storage what is no longer there.
+    /// Returns a prefix of `from..=to` that fits in `bytes_max`, but at least one entry. Reads from
+    /// memory, or from the storage if `from` was evicted.
     ///
     /// # Errors
-    /// What the storage says; `Corrupt` also when its entries are not those of this log.
+    /// The storage's error, or `Corrupt` if the entries it returns do not match this log.
     pub(crate) fn read<S: Storage>(
         &mut self,
         storage: &S,
@@ -279,8 +280,7 @@ impl Log {
         if from <= self.base().index {
             return Err(StorageError::Compacted);
         }
-        // What is durable is there to be read, and comes in one piece, though some of it may be
-        // held.
+        // Read all durable entries from the storage in one call, even if some are also in memory.
         let end = to.next().min(self.tail.first().max(self.durable.next()));
         let mut entries = Vec::new();
         storage.entries(from, end, bytes_max, &mut entries)?;

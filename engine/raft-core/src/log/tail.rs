@@ -1,4 +1,4 @@
-//! The end of the log in memory.
+//! The in-memory suffix of the log.
 
 use alloc::collections::VecDeque;
 
@@ -8,21 +8,20 @@ use crate::entry::Entry;
 use crate::ids::Index;
 use crate::prefetch::Prefetcher;
 
-/// How many entries of memory are kept for the next chunk, in a log that needs none now.
+/// The largest capacity, in entries, of an evicted chunk that is kept for reuse.
 const SPARE_ENTRIES_MAX: usize = 256;
 
-/// The newest entries, consecutive, ending at the end of the log. In chunks that are shared with
-/// messages, batches for the disk and the state machine. Only who wants a part of one gets a copy.
+/// A contiguous suffix of the log, in chunks that are shared with messages, persist batches and the
+/// state machine. A whole chunk is passed on without a copy; part of one is copied.
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(crate) struct Tail {
     /// The first index held.
     first: Index,
     older: VecDeque<Shared<Chunk>>,
-    /// The chunk after those, apart because most of what is asked for is just this one.
+    /// The chunk after `older`, stored separately because most requests are for exactly this one.
     newest: Option<Shared<Chunk>>,
-    /// The entries after that: not shared with anybody yet. Without any it is the memory of a chunk
-    /// that nobody needs any more, for the next ones.
+    /// The unshared entries after `newest`. If it has none, it is an evicted chunk kept for reuse.
     open: Option<Shared<Chunk>>,
     bytes: usize,
 }
@@ -33,18 +32,18 @@ impl Tail {
         Self { first, older: VecDeque::new(), newest: None, open: None, bytes: 0 }
     }
 
-    /// The first index held; the next index of the log when nothing is.
+    /// The first index in memory, or the log's next index if the tail is empty.
     pub(crate) const fn first(&self) -> Index {
         self.first
     }
 
-    /// What is held, in bytes, bookkeeping included.
+    /// The bytes in memory, including per-entry overhead.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Appends an entry. A chunk ends where a message would, at `bytes_max` of payload, so that it
-    /// can leave as it is.
+    /// Appends an entry. Chunks are limited to `bytes_max` payload bytes, like messages, so that
+    /// they can be sent without a copy.
     #[inline(always)]
     pub(crate) fn push(&mut self, entry: Entry, bytes_max: usize) {
         let bytes = entry.data.len();
@@ -57,14 +56,14 @@ impl Tail {
         }
     }
 
-    /// Opens a chunk in new memory.
+    /// Seals the open chunk and allocates a new one.
     #[inline(never)]
     fn begin(&mut self, entry: Entry) {
         self.seal();
         self.open = Some(Chunk::single(entry));
     }
 
-    /// Appends entries that came together.
+    /// Appends a batch of entries without copying it.
     #[inline(always)]
     pub(crate) fn push_all(&mut self, chunk: Shared<Chunk>) {
         if let Some(open) = self.open.take().filter(|open| !open.entries.is_empty()) {
@@ -74,7 +73,7 @@ impl Tail {
         self.hold(chunk);
     }
 
-    /// Whatever is open becomes a chunk that can be shared.
+    /// Closes the open chunk, so that it can be shared.
     #[inline(always)]
     pub(crate) fn seal(&mut self) {
         if let Some(chunk) = self.open.take_if(|open| !open.entries.is_empty()) {
@@ -89,7 +88,7 @@ impl Tail {
         }
     }
 
-    /// The chunk that ends the log, if it is held.
+    /// Returns the last chunk of the log, if it is in memory.
     #[inline(always)]
     pub(crate) fn newest(&mut self) -> Option<&Shared<Chunk>> {
         self.seal();
@@ -143,10 +142,10 @@ impl Tail {
         first.take_if(|chunk| chunk.last.index <= until && !chunk.entries.is_empty())
     }
 
-    /// Keeps the memory of a chunk that nobody else looks at.
+    /// Keeps an unshared chunk for reuse.
     #[inline(always)]
     fn recycle(&mut self, mut chunk: Shared<Chunk>) {
-        // To ask is cheap, to make sure is not.
+        // `strong_count` is cheaper than `get_mut`.
         if Shared::strong_count(&chunk) > 1 || self.open.is_some() {
             return;
         }
@@ -176,17 +175,18 @@ impl Tail {
         }
     }
 
-    /// Gives memory back that only the next entries need.
+    /// Frees the spare chunk and unused capacity.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.open.take_if(|open| open.entries.is_empty());
         self.older.shrink_to_fit();
     }
 
-    /// The chunk that holds just these, if it came last or last but one: most of what is asked for.
+    /// Returns the chunk that holds exactly `from..=to`, if it is one of the last two sealed ones.
+    /// This is the common case.
     #[inline(always)]
-    fn just(&self, from: Index, to: Index) -> Option<&Shared<Chunk>> {
-        let is_it = |chunk: &&Shared<Chunk>| chunk.first.index == from && chunk.last.index == to;
-        self.newest.as_ref().filter(is_it).or_else(|| self.older.back().filter(is_it))
+    fn exact_chunk(&self, from: Index, to: Index) -> Option<&Shared<Chunk>> {
+        let is_exact = |chunk: &&Shared<Chunk>| chunk.first.index == from && chunk.last.index == to;
+        self.newest.as_ref().filter(is_exact).or_else(|| self.older.back().filter(is_exact))
     }
 
     /// The chunks that hold any of `from..=to`, each with those entries.
@@ -203,8 +203,8 @@ impl Tail {
         chunks.map(move |c| (c, c.within(from, to))).take_while(|(_, piece)| !piece.is_empty())
     }
 
-    /// The entries `from..=to`, all of them held, as many as come together and fit into `bytes_max`
-    /// of payload; at least one. Small chunks are joined, at the price of a copy.
+    /// Returns a prefix of `from..=to`, which must be in memory: at most `bytes_max` payload bytes,
+    /// but at least one entry. Small chunks are merged, which costs a copy.
     pub(crate) fn read(&mut self, from: Index, to: Index, bytes_max: usize) -> Entries {
         let pieces = self.pieces(from, to);
         match pieces.clone().next() {
@@ -219,8 +219,8 @@ impl Tail {
         }
     }
 
-    /// Passes to `out` the entries `from..=to`, all of them held, as many as fit into `bytes_max`
-    /// of payload, and at least one. Returns the index of the last.
+    /// Passes entries of `from..=to`, which must be in memory, to `out`: as many as fit in
+    /// `bytes_max` payload bytes, but at least one. Returns the index of the last.
     #[inline(always)]
     pub(crate) fn share(
         &mut self,
@@ -229,7 +229,7 @@ impl Tail {
         bytes_max: usize,
         mut out: impl FnMut(Entries),
     ) -> Index {
-        match self.just(from, to) {
+        match self.exact_chunk(from, to) {
             Some(chunk) if chunk.payload <= bytes_max => {
                 out(Entries::sharing(chunk));
                 to
@@ -264,7 +264,7 @@ impl Tail {
     /// The payload of the entries `from..=to` that are held.
     #[inline(always)]
     pub(crate) fn payload(&mut self, from: Index, to: Index) -> usize {
-        match self.just(from, to) {
+        match self.exact_chunk(from, to) {
             Some(chunk) => chunk.payload,
             None => self.sum_payload(from, to),
         }
@@ -276,7 +276,7 @@ impl Tail {
     }
 }
 
-/// These entries of a chunk: itself if they are all, else a copy.
+/// Returns `piece` as [`Entries`]: shared if it is the whole chunk, otherwise copied.
 fn part(chunk: &Shared<Chunk>, piece: &[Entry]) -> Entries {
     if piece.len() == chunk.entries.len() { Entries::sharing(chunk) } else { piece.to_vec().into() }
 }

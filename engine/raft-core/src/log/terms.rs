@@ -1,4 +1,4 @@
-//! Which term every index belongs to, as runs: a log of millions of entries has few terms.
+//! The term of each index, run-length encoded: a log of millions of entries has few terms.
 
 use alloc::vec::Vec;
 
@@ -12,9 +12,9 @@ use crate::storage::{Storage, StorageError};
 #[repr(C)]
 pub(crate) struct TermRuns {
     last: Index,
-    /// A copy of the last run: nearly all questions are about it.
+    /// A copy of the last run, which nearly all lookups hit.
     newest: LogId,
-    /// Where each term starts, ascending in both; the first is the base. Never empty.
+    /// The first entry of each term, in ascending order, starting with the base. Never empty.
     runs: Vec<LogId>,
 }
 
@@ -23,7 +23,7 @@ impl TermRuns {
         Self { runs: alloc::vec![base], newest: base, last: base.index }
     }
 
-    /// Reads the runs of a stored log: a few questions per term, not one per entry.
+    /// Loads the runs from storage, with one binary search per term.
     pub(crate) fn load<S: Storage>(storage: &S) -> Result<Self, BootError> {
         let corrupt = BootError::Storage(StorageError::Corrupt);
         let last = storage.last_index();
@@ -39,7 +39,7 @@ impl TermRuns {
         let last_term = if last == base { base_term } else { term_at(last)? };
         let (mut at, mut term) = (base, base_term);
         while term != last_term {
-            // The first index beyond `at` of another term: terms never fall along the log.
+            // Find the first index after `at` with another term. Terms never decrease in a log.
             let (mut low, mut high) = (at.next(), last);
             while low < high {
                 let middle = Index(low.0 + (high.0 - low.0) / 2);
@@ -60,7 +60,6 @@ impl TermRuns {
         Ok(runs)
     }
 
-    /// Gives memory back that only new terms need.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.runs.shrink_to_fit();
     }
@@ -97,8 +96,8 @@ impl TermRuns {
         after.checked_sub(1).map(|i| self.runs[i].term)
     }
 
-    /// The last entry at or before `index` whose term is not above `term`; the base when there is
-    /// none. One such answer skips a whole term of conflicting entries (thesis 3.5).
+    /// The last entry at or before `index` whose term is at most `term`, or the base if there is
+    /// none. As a conflict hint, it skips a whole term of conflicting entries (thesis 3.5).
     pub(crate) fn last_at_or_below(&self, index: Index, term: Term) -> LogId {
         let mut end = index.min(self.last);
         for run in self.runs.iter().rev() {
@@ -113,7 +112,7 @@ impl TermRuns {
         self.base()
     }
 
-    /// Notes the next entry.
+    /// Records an appended entry.
     #[inline]
     pub(crate) fn push(&mut self, id: LogId) {
         assert!(id.index == self.last.next(), "log indexes must be contiguous");
@@ -124,19 +123,19 @@ impl TermRuns {
         self.last = id.index;
     }
 
-    /// A new term starts at this entry.
+    /// Starts a new run at `id`.
     #[cold]
     fn begin(&mut self, id: LogId) {
         self.runs.push(id);
         self.newest = id;
     }
 
-    /// Notes the next entries.
+    /// Records a chunk of appended entries.
     #[inline(always)]
     pub(crate) fn push_all(&mut self, chunk: &Chunk) {
-        // Equal at both ends is equal throughout.
-        let goes_on = LogId::new(self.newest.term, Index(self.last.0 + 1));
-        if chunk.first == goes_on && chunk.last.term == goes_on.term {
+        // If the first and last entries have the same term, so do all between.
+        let expected = LogId::new(self.newest.term, Index(self.last.0 + 1));
+        if chunk.first == expected && chunk.last.term == expected.term {
             self.last = chunk.last.index;
         } else {
             self.push_each(chunk);
@@ -148,7 +147,7 @@ impl TermRuns {
         chunk.entries.iter().for_each(|e| self.push(e.id));
     }
 
-    /// Forgets what is before `base`, which becomes the base.
+    /// Drops the runs before `base`, which becomes the new base.
     pub(crate) fn compact(&mut self, base: Index) {
         let Some(term) = self.term_at(base).filter(|_| base > self.base().index) else {
             return;
@@ -159,7 +158,7 @@ impl TermRuns {
         self.newest = self.runs[self.runs.len() - 1];
     }
 
-    /// Forgets `from` and everything after it; never the base.
+    /// Drops the indexes from `from` on. `from` must be after the base.
     pub(crate) fn truncate(&mut self, from: Index) {
         assert!(from > self.base().index, "cannot truncate the compacted prefix");
         while self.runs[self.runs.len() - 1].index >= from {

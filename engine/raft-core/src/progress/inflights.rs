@@ -1,4 +1,4 @@
-//! The AppendEntries that are on their way to one follower.
+//! The AppendEntries messages in flight to one follower.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -6,13 +6,13 @@ use alloc::collections::VecDeque;
 use crate::config::Config;
 use crate::ids::Index;
 
-/// The last index and the payload of each message in flight. Memory grows with use, not with the
-/// limit: a follower that answers each message before the next leaves costs none.
+/// The last index and payload size of each message in flight. Memory grows with use, not with the
+/// limit: nothing is allocated while at most one message is in flight.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inflights {
     /// The last index of the newest message; zero if there is none.
     newest: Index,
-    /// Its payload. A larger one counts as 4 GiB.
+    /// Its payload bytes, saturating at 4 GiB.
     newest_bytes: u32,
     /// Whether `older` holds a message, so that an empty list is not read.
     has_older: bool,
@@ -68,7 +68,7 @@ impl Inflights {
         self.has_older = true;
     }
 
-    /// Everything up to `matched` has arrived.
+    /// Removes the messages that are acknowledged up to `matched`.
     #[inline(always)]
     pub(crate) fn free_to(&mut self, matched: Index) {
         if self.newest <= matched {
@@ -82,7 +82,6 @@ impl Inflights {
         self.has_older = !older.messages.is_empty();
     }
 
-    /// Gives memory back that only messages on their way need.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.older.take_if(|_| !self.has_older);
     }

@@ -1,4 +1,4 @@
-//! What a leader knows about one other member (thesis 3.5, 5.1, 10.2.2).
+//! The leader's replication progress for one follower (thesis 3.5, 5.1, 10.2.2).
 
 mod inflights;
 
@@ -9,14 +9,14 @@ use inflights::Inflights;
 /// How entries are sent to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProgressState {
-    /// Where its log departs from ours is unknown: one message, then wait for the answer.
+    /// The last matching index is unknown: send one message, then wait for the reply.
     Probe {
-        /// A message is out.
+        /// A probe is in flight.
         sent: bool,
     },
-    /// It follows: messages leave without waiting, up to the limit in flight.
+    /// Messages are pipelined, up to the in-flight limit.
     Replicate,
-    /// What it needs was compacted: a snapshot is on its way, and nothing else until it answers.
+    /// The entries it needs were compacted. A snapshot is in flight, and no entries are sent.
     Snapshot,
 }
 
@@ -25,26 +25,27 @@ pub(crate) enum ProgressState {
 // Steady replication uses only the first 64 bytes.
 #[repr(C)]
 pub(crate) struct Progress {
-    /// The highest index known to be durable there and equal to ours.
+    /// The highest index known to be durable on the follower and to match the leader's log.
     pub(crate) matched: Index,
     /// The next index to send.
     pub(crate) next: Index,
-    /// When it last answered in this term.
+    /// When it last replied in this term.
     pub(crate) heard: Tick,
     /// The highest commit index sent to it.
-    pub(crate) told_commit: Index,
+    pub(crate) sent_commit: Index,
     inflights: Inflights,
     pub(crate) state: ProgressState,
-    /// Send something at the next poll, whatever the window says: find out what was lost.
-    pub(crate) poke: bool,
-    /// It has not been suspected of losses since the last regular heartbeat.
-    pub(crate) trusted: bool,
-    /// What it needs next is being fetched from the disk.
+    /// Send a message at the next poll even if the window is full, to detect lost messages.
+    pub(crate) probe_due: bool,
+    /// [`Progress::suspect_loss`] has not acted since the last periodic heartbeat.
+    pub(crate) may_suspect_loss: bool,
+    /// The next entries to send are being fetched from disk.
     pub(crate) fetching: bool,
-    /// The newest round of reads it has confirmed.
+    /// The latest heartbeat round that it has acknowledged.
     pub(crate) round: u64,
-    /// The last entry of a log all of which is committed, and the first heartbeat that told it so.
-    pub(crate) told_all: (Index, u64),
+    /// The last commit index sent to it that covered the whole log, and the first heartbeat round
+    /// that carried it.
+    pub(crate) sent_full_commit: (Index, u64),
     /// In [`ProgressState::Snapshot`], the last index of the snapshot.
     pub(crate) snapshot_last: Index,
     /// In [`ProgressState::Snapshot`], when the transfer times out.
@@ -54,7 +55,7 @@ pub(crate) struct Progress {
 const _: () = assert!(core::mem::offset_of!(Progress, fetching) < 64);
 
 impl Progress {
-    /// A follower of which nothing is known but that it has had time to answer since `now`.
+    /// Starts probing after index `last`. The follower counts as heard at `now`.
     pub(crate) fn new(last: Index, now: Tick) -> Self {
         Self {
             state: ProgressState::Probe { sent: false },
@@ -62,10 +63,10 @@ impl Progress {
             next: last.next(),
             heard: now,
             round: 0,
-            told_commit: Index(0),
-            told_all: (Index(0), 0),
-            poke: false,
-            trusted: true,
+            sent_commit: Index(0),
+            sent_full_commit: (Index(0), 0),
+            probe_due: false,
+            may_suspect_loss: true,
             fetching: false,
             snapshot_last: Index(0),
             snapshot_deadline: Tick(0),
@@ -77,17 +78,16 @@ impl Progress {
         &self.inflights
     }
 
-    /// Gives memory back that only messages on their way need.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.inflights.shrink_to_fit();
     }
 
-    /// Whether it was heard within so many ticks.
+    /// Whether it replied within the last `timeout` ticks.
     pub(crate) fn is_active(&self, now: Tick, timeout: u64) -> bool {
         self.heard.0.saturating_add(timeout) > now.0
     }
 
-    /// Whether an ordinary message may leave now.
+    /// Whether flow control allows sending entries now.
     #[inline]
     pub(crate) fn may_send(&self, config: &Config) -> bool {
         match self.state {
@@ -100,17 +100,17 @@ impl Progress {
     /// Whether anything of a log that ends at `last` has yet to be sent, or a probe is due.
     #[inline(always)]
     pub(crate) fn awaits(&self, last: Index) -> bool {
-        self.next <= last || self.poke
+        self.next <= last || self.probe_due
     }
 
-    /// Whether entries leave as they come, and nothing else is to be done for it.
+    /// Whether new entries can be pipelined at once, with no probe or fetch pending.
     #[inline(always)]
     pub(crate) fn keeps_up(&self, config: &Config) -> bool {
         let follows = matches!(self.state, ProgressState::Replicate);
-        follows && !self.poke && !self.fetching && !self.inflights.is_full(config)
+        follows && !self.probe_due && !self.fetching && !self.inflights.is_full(config)
     }
 
-    /// A message whose last entry is `last` (or which has none) has left, with so much payload.
+    /// Records a sent message, with its last index (`None` if it is empty) and payload size.
     #[inline]
     pub(crate) fn sent(&mut self, last: Option<Index>, bytes: usize) {
         match &mut self.state {
@@ -125,7 +125,7 @@ impl Progress {
         }
     }
 
-    /// A snapshot that ends at `last` has left.
+    /// Records a sent snapshot that ends at `last` and times out at `until`.
     pub(crate) fn sent_snapshot(&mut self, last: Index, until: Tick) {
         self.state = ProgressState::Snapshot;
         (self.snapshot_last, self.snapshot_deadline) = (last, until);
@@ -133,41 +133,42 @@ impl Progress {
         self.inflights.clear();
     }
 
-    /// The follower is to be probed from what is known to match: a snapshot was lost, or the way to
-    /// it broke. With `wait` only after it has answered a heartbeat.
+    /// Probes from the match index, after a failed snapshot or a broken connection. With `wait`,
+    /// the probe is sent only after the follower replies to a heartbeat.
     pub(crate) fn probe(&mut self, wait: bool) {
         self.state = ProgressState::Probe { sent: wait };
         self.next = self.matched.next();
-        self.poke = false;
-        self.trusted = true;
+        self.probe_due = false;
+        self.may_suspect_loss = true;
         self.inflights.clear();
     }
 
-    /// An acceptance arrived; the log goes back to `base`. Returns whether the match index rose.
+    /// Handles an acceptance. `base` returns the base of the leader's log. Returns whether the
+    /// match index advanced.
     #[inline(always)]
     pub(crate) fn accepted(&mut self, matched: Index, base: impl FnOnce() -> Index) -> bool {
-        let rose = matched > self.matched;
-        if rose {
+        let advanced = matched > self.matched;
+        if advanced {
             self.matched = matched;
             self.next = self.next.max(matched.next());
         }
         self.inflights.free_to(matched);
         if self.state != ProgressState::Replicate {
-            self.resume(matched, rose, base());
+            self.resume(matched, advanced, base());
         }
-        rose
+        advanced
     }
 
-    /// Goes on to send entries without waiting, if the acceptance says that this is the time.
+    /// Returns to [`ProgressState::Replicate`] if the acceptance ends the probe or snapshot.
     #[cold]
-    fn resume(&mut self, matched: Index, rose: bool, base: Index) {
+    fn resume(&mut self, matched: Index, advanced: bool, base: Index) {
         let over = match self.state {
-            // Over when it was answered, not when some older message was.
+            // A reply to an older message does not end the probe.
             ProgressState::Probe { .. } => {
-                matched >= self.matched && (rose || matched.next() == self.next)
+                matched >= self.matched && (advanced || matched.next() == self.next)
             }
-            // No longer needed once the log can go on from what matches, wherever the follower had
-            // it from.
+            // The snapshot is unnecessary once the log can continue from the match index, however
+            // the follower got there.
             ProgressState::Snapshot => self.matched >= base,
             ProgressState::Replicate => false,
         };
@@ -175,13 +176,13 @@ impl Progress {
             self.state = ProgressState::Replicate;
             self.next = self.matched.next();
         } else if self.state == ProgressState::Snapshot && self.matched >= self.snapshot_last {
-            // It arrived, and what comes after it is gone as well: the next one.
+            // The snapshot arrived, but the entries after it are compacted too. Send another.
             self.probe(false);
         }
     }
 
-    /// A refusal of the message after `prev` arrived; `resume` is where our log may meet the
-    /// follower's. Returns whether it was news: a stale refusal changes nothing.
+    /// Handles the rejection of the message that follows `prev`. `resume` is the highest index at
+    /// which the logs may match. Returns false, and changes nothing, if the rejection is stale.
     pub(crate) fn rejected(&mut self, prev: Index, resume: Index) -> bool {
         match self.state {
             ProgressState::Replicate => {
@@ -195,7 +196,7 @@ impl Progress {
                 if prev.next() != self.next || prev <= self.matched {
                     return false;
                 }
-                // At least one step back, never into what is known to match.
+                // Move back at least one entry, but not past the match index.
                 self.next = resume.next().min(prev).max(self.matched.next());
             }
             ProgressState::Snapshot => return false,
@@ -204,28 +205,29 @@ impl Progress {
         true
     }
 
-    /// The follower answered a heartbeat and has everything. If it was being probed, as after its
-    /// connection broke, no entry may ever come whose answer would end that.
-    pub(crate) fn has_all(&mut self) {
+    /// Ends a probe when a follower with the whole log replies to a heartbeat, as after a
+    /// reconnect. An idle group might never send an entry whose reply would end it.
+    pub(crate) fn mark_caught_up(&mut self) {
         if matches!(self.state, ProgressState::Probe { .. }) {
             self.state = ProgressState::Replicate;
             self.next = self.matched.next();
         }
     }
 
-    /// The follower answered a heartbeat while it lacks entries: whatever is out may be lost. Once
-    /// per heartbeat interval: reads send heartbeats at any rate, and a slow disk is no loss.
+    /// Handles a heartbeat reply from a follower that lacks entries: messages in flight may be
+    /// lost. Acts once per heartbeat interval, since reads trigger heartbeats at any rate and the
+    /// follower's disk may just be slow.
     pub(crate) fn suspect_loss(&mut self) {
-        if !core::mem::take(&mut self.trusted) {
+        if !core::mem::take(&mut self.may_suspect_loss) {
             return;
         }
         match &mut self.state {
             ProgressState::Probe { sent } => *sent = false,
-            ProgressState::Replicate => self.poke = true,
-            // It may be there, and the answer lost: an empty message that follows it finds out.
+            ProgressState::Replicate => self.probe_due = true,
+            // The snapshot may be installed and the reply lost. Check with an empty append.
             ProgressState::Snapshot => {
                 self.next = self.snapshot_last.next();
-                self.poke = true;
+                self.probe_due = true;
             }
         }
     }

@@ -17,7 +17,7 @@ fn replicating(matched: u64, next: u64) -> Progress {
 }
 
 #[test]
-fn a_probe_waits_for_its_answer() {
+fn a_probe_waits_for_its_reply() {
     let mut p = Progress::new(Index(5), Tick(0));
     assert!(p.may_send(&config(8)));
     p.sent(Some(Index(9)), 1);
@@ -28,7 +28,7 @@ fn a_probe_waits_for_its_answer() {
 }
 
 #[test]
-fn a_stale_refusal_of_a_probe_is_ignored() {
+fn a_stale_rejection_of_a_probe_is_ignored() {
     let mut p = Progress::new(Index(5), Tick(0));
     assert!(!p.rejected(Index(4), Index(0)));
     assert!(!p.rejected(Index(6), Index(0)));
@@ -39,7 +39,7 @@ fn a_stale_refusal_of_a_probe_is_ignored() {
 }
 
 #[test]
-fn a_refusal_always_moves_the_probe_back() {
+fn a_rejection_always_moves_the_probe_back() {
     let mut p = Progress::new(Index(5), Tick(0));
     assert!(p.rejected(Index(5), Index(77)));
     assert_eq!(p.next, Index(5));
@@ -52,7 +52,7 @@ fn a_refusal_always_moves_the_probe_back() {
 }
 
 #[test]
-fn a_refusal_at_or_below_the_match_is_stale_in_replication() {
+fn a_rejection_at_or_below_the_match_is_stale_in_replication() {
     let mut p = replicating(5, 9);
     assert!(!p.rejected(Index(5), Index(0)));
     assert_eq!((p.state, p.next), (ProgressState::Replicate, Index(9)));
@@ -98,7 +98,7 @@ fn the_window_counts_bytes() {
 }
 
 #[test]
-fn a_snapshot_ends_when_the_log_can_go_on_however_the_follower_got_there() {
+fn the_snapshot_state_ends_when_the_match_index_reaches_the_log() {
     let mut p = Progress::new(Index(5), Tick(0));
     p.sent_snapshot(Index(30), Tick(9));
     assert!(!p.may_send(&config(8)));
@@ -118,7 +118,7 @@ fn a_snapshot_ends_when_the_log_can_go_on_however_the_follower_got_there() {
 }
 
 #[test]
-fn a_snapshot_that_came_too_late_is_followed_by_the_next() {
+fn an_outdated_snapshot_is_followed_by_another() {
     let mut p = Progress::new(Index(5), Tick(0));
     p.sent_snapshot(Index(30), Tick(9));
     assert!(p.accepted(Index(30), || Index(50)), "the log begins after 50 by now");

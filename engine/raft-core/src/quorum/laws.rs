@@ -1,4 +1,4 @@
-//! The laws of quorums, on random configurations against what they mean word for word.
+//! Property tests that compare the quorum code with the definitions, on random configurations.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use crate::conf_change::{ConfChange, ConfState, ConfStep, Transition};
 use crate::ids::NodeId;
 use crate::rng::Rng;
 
-/// Nodes 1 to this, so that a set of nodes is a byte.
+/// The highest node ID, small enough for a set of nodes to fit in a byte.
 const NODES: u64 = 7;
 const RUNS: usize = 3000;
 
@@ -19,8 +19,8 @@ fn bit(id: NodeId) -> Set {
     1 << (id.0 - 1)
 }
 
-/// More than half of the voters; in a joint configuration of either list (thesis 4.3).
-fn decides(conf: &ConfState, set: Set) -> bool {
+/// Whether `set` has a majority of the voters; if joint, of both voter lists (thesis 4.3).
+fn is_quorum(conf: &ConfState, set: Set) -> bool {
     let half = |voters: &Vec<NodeId>| {
         let inside = voters.iter().filter(|id| set & bit(**id) != 0).count();
         voters.is_empty() || 2 * inside > voters.len()
@@ -33,7 +33,7 @@ fn nodes(rng: &mut Rng, among: Set) -> Vec<NodeId> {
     (1..=NODES).map(NodeId).filter(|id| drawn & bit(*id) != 0).collect()
 }
 
-/// A configuration with voters: plain or joint, with learners or without.
+/// A random configuration with at least one voter. It may be joint and may have learners.
 fn conf(rng: &mut Rng) -> ConfState {
     loop {
         let voters = nodes(rng, ALL);
@@ -50,7 +50,7 @@ fn conf(rng: &mut Rng) -> ConfState {
     }
 }
 
-/// Some change of the members that goes through a joint configuration, or the shortest way.
+/// Applies a random membership change. Returns `None` if the change is invalid.
 fn change(rng: &mut Rng, conf: &ConfState, transition: Transition) -> Option<ConfState> {
     let step = |id| match rng.below(8) {
         0 | 1 => Some(ConfStep::AddVoter(id)),
@@ -59,19 +59,19 @@ fn change(rng: &mut Rng, conf: &ConfState, transition: Transition) -> Option<Con
         _ => None,
     };
     let steps = (1..=NODES).map(NodeId).filter_map(step).collect();
-    conf.changed(&ConfChange::Steps { steps, transition }).ok()
+    conf.apply_change(&ConfChange::Steps { steps, transition }).ok()
 }
 
-/// Every set that decides in the one meets every set that decides in the other.
-fn assert_meet(one: &ConfState, other: &ConfState) {
+/// Asserts that every quorum of `one` intersects every quorum of `other`.
+fn assert_quorums_intersect(one: &ConfState, other: &ConfState) {
     for set in 0..=ALL {
-        let apart = decides(one, set) && decides(other, ALL & !set);
-        assert!(!apart, "{set:#b} decides in {one:?}, and without it {other:?} decides");
+        let disjoint = is_quorum(one, set) && is_quorum(other, ALL & !set);
+        assert!(!disjoint, "{set:#b} decides in {one:?}, and without it {other:?} decides");
     }
 }
 
 #[test]
-fn reached_is_the_largest_value_that_a_deciding_set_has() {
+fn quorum_value_matches_its_definition() {
     let mut rng = Rng::new(1, 1);
     for _ in 0..RUNS {
         let conf = conf(&mut rng);
@@ -81,14 +81,14 @@ fn reached_is_the_largest_value_that_a_deciding_set_has() {
             let has = |(id, value): (NodeId, &u64)| if *value >= v { bit(id) } else { 0 };
             members.ids().zip(&values).map(has).fold(0, |set, bit| set | bit)
         };
-        let expected = (0..6).rev().find(|v| decides(&conf, at_least(*v)));
-        let reached = members.reached(|p| values[p]);
-        assert_eq!(Some(reached), expected, "{values:?} in {conf:?}");
+        let expected = (0..6).rev().find(|v| is_quorum(&conf, at_least(*v)));
+        let quorum_value = members.quorum_value(|p| values[p]);
+        assert_eq!(Some(quorum_value), expected, "{values:?} in {conf:?}");
     }
 }
 
 #[test]
-fn an_election_is_won_when_its_grants_decide_and_lost_when_they_never_can() {
+fn an_election_is_won_with_a_quorum_and_lost_when_none_is_possible() {
     let mut rng = Rng::new(2, 1);
     let mut seen = [0; 3];
     for _ in 0..RUNS {
@@ -108,9 +108,9 @@ fn an_election_is_won_when_its_grants_decide_and_lost_when_they_never_can() {
             }
             open &= !bit(id);
         }
-        let expected = if decides(&conf, granted) {
+        let expected = if is_quorum(&conf, granted) {
             Tally::Won
-        } else if decides(&conf, granted | open) {
+        } else if is_quorum(&conf, granted | open) {
             Tally::Open
         } else {
             Tally::Lost
@@ -122,51 +122,51 @@ fn an_election_is_won_when_its_grants_decide_and_lost_when_they_never_can() {
 }
 
 #[test]
-fn learners_decide_nothing() {
+fn learners_do_not_count_towards_a_quorum() {
     let mut rng = Rng::new(3, 1);
     for _ in 0..RUNS {
         let conf = conf(&mut rng);
         let without = ConfState { learners: Vec::new(), ..conf.clone() };
         let (members, voters) = (Members::new(&conf), Members::new(&without));
         let values: Vec<u64> = (0..NODES).map(|_| rng.below(9)).collect();
-        let reached = |m: &Members| m.reached(|p| values[m.id(p).0 as usize - 1]);
-        assert_eq!(reached(&members), reached(&voters), "{values:?} in {conf:?}");
+        let quorum_value = |m: &Members| m.quorum_value(|p| values[m.id(p).0 as usize - 1]);
+        assert_eq!(quorum_value(&members), quorum_value(&voters), "{values:?} in {conf:?}");
     }
 }
 
-/// What makes two decisions of one configuration know of each other (thesis 3.4).
+/// Quorum intersection within one configuration (thesis 3.4).
 #[test]
-fn two_decisions_of_one_configuration_meet() {
+fn quorums_of_one_configuration_intersect() {
     let mut rng = Rng::new(4, 1);
     for _ in 0..RUNS / 4 {
         let conf = conf(&mut rng);
-        assert_meet(&conf, &conf);
+        assert_quorums_intersect(&conf, &conf);
     }
 }
 
-/// What makes a change safe while some servers use the old configuration and some the new one,
-/// through a joint configuration (thesis 4.3) and in one step (thesis 4.1).
+/// This keeps a change safe while some servers use the old configuration and some the new one, both
+/// with joint consensus (thesis 4.3) and for single-server changes (thesis 4.1).
 #[test]
-fn decisions_of_neighbouring_configurations_meet() {
+fn quorums_of_consecutive_configurations_intersect() {
     let mut rng = Rng::new(5, 1);
-    let (mut joint, mut plain, mut apart) = (0, 0, 0);
+    let (mut joint, mut plain, mut disjoint) = (0, 0, 0);
     for _ in 0..RUNS {
         let before = ConfState::of_voters(conf(&mut rng).voters);
         let transition = if rng.below(2) == 0 { Transition::Auto } else { Transition::JointAuto };
         let Some(next) = change(&mut rng, &before, transition) else {
             continue;
         };
-        assert_meet(&before, &next);
+        assert_quorums_intersect(&before, &next);
         if next.is_joint() {
-            let after = next.left();
-            assert_meet(&next, &after);
+            let after = next.leave_joint();
+            assert_quorums_intersect(&next, &after);
             joint += 1;
-            // Not so the two ends: that is what the joint configuration is for.
-            let meets = |set| !(decides(&before, set) && decides(&after, ALL & !set));
-            apart += usize::from(!(0..=ALL).all(meets));
+            // Quorums of the old and new configurations may be disjoint, hence the joint one.
+            let intersects = |set| !(is_quorum(&before, set) && is_quorum(&after, ALL & !set));
+            disjoint += usize::from(!(0..=ALL).all(intersects));
         } else {
             plain += 1;
         }
     }
-    assert!(joint > 500 && plain > 50 && apart > 100, "{joint} {plain} {apart}");
+    assert!(joint > 500 && plain > 50 && disjoint > 100, "{joint} {plain} {disjoint}");
 }

@@ -1,15 +1,15 @@
-//! Everyone a configuration names, each with a position.
+//! The member table of a configuration, which gives each member a position.
 
 use alloc::vec::Vec;
 
-use super::{middle, reached};
+use super::{median, quorum_value};
 use crate::conf_change::ConfState;
 use crate::ids::NodeId;
 
-/// Groups up to this size are counted without memory from the heap.
+/// Groups up to this size compute a quorum without heap allocation.
 const SMALL: usize = 8;
 
-/// One member and where it counts.
+/// A member, and whether it votes in the new (incoming) and old (outgoing) configurations.
 #[derive(Clone, Copy, Debug)]
 struct Member {
     id: NodeId,
@@ -17,14 +17,13 @@ struct Member {
     outgoing: bool,
 }
 
-/// The members of a configuration in ascending order. What is kept per member is kept in this
-/// order.
+/// The members of a configuration in ascending ID order. Per-member state uses the same order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Members {
     members: Vec<Member>,
     joint: bool,
-    /// The usual group: three who vote, and nobody else.
-    trio: bool,
+    /// The common case: exactly three voters, no learners and not joint.
+    is_three_voters: bool,
 }
 
 impl Members {
@@ -43,8 +42,8 @@ impl Members {
         };
         let members: Vec<_> = ids.into_iter().map(member).collect();
         let joint = conf.is_joint();
-        let trio = !joint && members.len() == 3 && members.iter().all(|m| m.incoming);
-        Self { members, joint, trio }
+        let is_three_voters = !joint && members.len() == 3 && members.iter().all(|m| m.incoming);
+        Self { members, joint, is_three_voters }
     }
 
     #[inline]
@@ -66,39 +65,42 @@ impl Members {
         self.members.iter().position(|m| m.id == id)
     }
 
-    /// Whether the member counts, in the old configuration or in the new one.
+    /// Whether the member is a voter in the old or the new configuration.
     pub(crate) fn is_voter(&self, position: usize) -> bool {
         let member = self.members[position];
         member.incoming || member.outgoing
     }
 
-    /// Whether the node is a member that counts.
     pub(crate) fn has_voter(&self, id: NodeId) -> bool {
         self.position(id).is_some_and(|p| self.is_voter(p))
     }
 
-    /// The largest value that a majority has reached; in a joint configuration a majority of the
-    /// old voters and one of the new. Without voters there is nothing to wait for.
+    /// The largest value that a majority has reached; if joint, majorities of both the old and the
+    /// new voters. `u64::MAX` if there are no voters.
     #[inline]
-    pub(crate) fn reached(&self, value: impl Fn(usize) -> u64) -> u64 {
-        if self.trio {
-            return middle(value(0), value(1), value(2));
+    pub(crate) fn quorum_value(&self, value: impl Fn(usize) -> u64) -> u64 {
+        if self.is_three_voters {
+            return median(value(0), value(1), value(2));
         }
-        self.both_reached(value)
+        self.general_quorum_value(value)
     }
 
     #[inline(never)]
-    fn both_reached(&self, value: impl Fn(usize) -> u64) -> u64 {
-        let new = self.half_reached(&value, |m| m.incoming);
-        if self.joint { new.min(self.half_reached(&value, |m| m.outgoing)) } else { new }
+    fn general_quorum_value(&self, value: impl Fn(usize) -> u64) -> u64 {
+        let new = self.majority_value(&value, |m| m.incoming);
+        if self.joint { new.min(self.majority_value(&value, |m| m.outgoing)) } else { new }
     }
 
     #[inline]
-    fn half_reached(&self, value: impl Fn(usize) -> u64, counts: impl Fn(&Member) -> bool) -> u64 {
+    fn majority_value(
+        &self,
+        value: impl Fn(usize) -> u64,
+        counts: impl Fn(&Member) -> bool,
+    ) -> u64 {
         let counted = self.members.iter().enumerate().filter(|(_, m)| counts(m));
         let values = counted.map(|(position, _)| value(position));
         if self.members.len() > SMALL {
-            return reached(&values.collect::<Vec<_>>());
+            return quorum_value(&values.collect::<Vec<_>>());
         }
         let mut small = [0; SMALL];
         let mut count = 0;
@@ -106,19 +108,19 @@ impl Members {
             *place = value;
             count += 1;
         }
-        reached(&small[..count])
+        quorum_value(&small[..count])
     }
 
-    /// How many voters there are, and for how many of them `is` holds, in the new and in the old
-    /// configuration.
+    /// Returns the number of voters and the number for which `is` holds, for the new and then the
+    /// old configuration.
     pub(super) fn counts(&self, is: impl Fn(usize) -> bool) -> [(usize, usize); 2] {
         let mut counts = [(0, 0); 2];
         for (position, member) in self.members.iter().enumerate() {
-            let voice = usize::from(is(position));
+            let vote = usize::from(is(position));
             for (half, counted) in [member.incoming, member.outgoing].into_iter().enumerate() {
                 if counted {
                     counts[half].0 += 1;
-                    counts[half].1 += voice;
+                    counts[half].1 += vote;
                 }
             }
         }
@@ -138,17 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn reached_is_what_a_majority_has() {
-        let reached = |values: &[u64]| {
+    fn quorum_value_is_reached_by_a_majority() {
+        let quorum_value = |values: &[u64]| {
             let voters = (1..=values.len() as u64).map(NodeId);
-            Members::new(&ConfState::of_voters(voters)).reached(|p| values[p])
+            Members::new(&ConfState::of_voters(voters)).quorum_value(|p| values[p])
         };
-        assert_eq!(reached(&[]), u64::MAX);
-        assert_eq!(reached(&[7]), 7);
-        assert_eq!(reached(&[9, 3]), 3);
-        assert_eq!(reached(&[9, 3, 5]), 5);
-        assert_eq!(reached(&[5, 5, 5]), 5);
-        assert_eq!(reached(&[9, 3, 5, 4]), 4);
+        assert_eq!(quorum_value(&[]), u64::MAX);
+        assert_eq!(quorum_value(&[7]), 7);
+        assert_eq!(quorum_value(&[9, 3]), 3);
+        assert_eq!(quorum_value(&[9, 3, 5]), 5);
+        assert_eq!(quorum_value(&[5, 5, 5]), 5);
+        assert_eq!(quorum_value(&[9, 3, 5, 4]), 4);
     }
 
     #[test]
@@ -164,10 +166,10 @@ mod tests {
         assert_eq!(members.ids().collect::<Vec<_>>(), nodes(&[1, 2, 3, 4, 5, 9]));
         // Positions: 1 2 3 4 5 9. New: 10 8 0 -> 8. Old: 10 7 1 -> 7.
         let values = [10, 8, 7, 1, 0, 99];
-        assert_eq!(members.reached(|p| values[p]), 7);
-        let plain = Members::new(&conf.left());
+        assert_eq!(members.quorum_value(|p| values[p]), 7);
+        let plain = Members::new(&conf.leave_joint());
         // 1 2 4 5 9, of which 1 2 5 vote.
         let values = [10, 8, 99, 0, 99];
-        assert_eq!(plain.reached(|p| values[p]), 8);
+        assert_eq!(plain.quorum_value(|p| values[p]), 8);
     }
 }

@@ -1,4 +1,4 @@
-//! Majorities, in one configuration or in two at a time (thesis 3.4, 3.5, 4.3).
+//! Majority quorums, in simple and joint configurations (thesis 3.4, 3.5, 4.3).
 
 #[cfg(test)]
 mod laws;
@@ -8,22 +8,22 @@ mod votes;
 pub(crate) use members::Members;
 pub(crate) use votes::{Tally, Votes};
 
-/// The smallest number of voters of which any two sets share one.
+/// The smallest size at which any two sets of voters intersect.
 const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// What two of three have reached.
+/// The largest value that two of the three have reached.
 #[inline]
-fn middle(a: u64, b: u64, c: u64) -> u64 {
+fn median(a: u64, b: u64, c: u64) -> u64 {
     a.max(b).min(a.min(b).max(c))
 }
 
-/// The largest value that a majority has reached; without voters there is nothing to wait for.
+/// The largest value that a majority has reached, or `u64::MAX` if `values` is empty.
 #[inline]
-fn reached(values: &[u64]) -> u64 {
+fn quorum_value(values: &[u64]) -> u64 {
     if let [a, b, c] = *values {
-        return middle(a, b, c);
+        return median(a, b, c);
     }
     let needed = majority(values.len());
     let is_reached = |v: &u64| values.iter().filter(|other| *other >= v).count() >= needed;

@@ -1,9 +1,9 @@
-//! The answers of an election (thesis 3.4).
+//! Vote counting (thesis 3.4).
 
 use super::{Members, majority};
 use crate::lists::LazyVec;
 
-/// How an election stands.
+/// The result of an election so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tally {
     Open,
@@ -11,7 +11,7 @@ pub(crate) enum Tally {
     Lost,
 }
 
-/// The answers of one election, by position among the members.
+/// The votes of one election, by member position.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Votes(LazyVec<Option<bool>>);
 
@@ -21,13 +21,13 @@ impl Votes {
         (0..members).for_each(|_| self.0.push(None));
     }
 
-    /// Forgets the election.
+    /// Discards the votes and frees their memory.
     pub(crate) fn shrink_to_fit(&mut self) {
         self.0 = LazyVec::default();
     }
 
-    /// Notes an answer. A grant stands; a refusal may have answered a question of an older term,
-    /// and gives way to a grant.
+    /// Records a vote. A grant is final. It overrides a rejection, which may have been the reply to
+    /// a request from an older term.
     pub(crate) fn record(&mut self, position: usize, granted: bool) {
         if let Some(vote) = self.0.get_mut(position) {
             *vote = Some(granted || *vote == Some(true));

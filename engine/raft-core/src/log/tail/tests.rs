@@ -38,7 +38,7 @@ fn share(tail: &mut Tail, from: u64, to: u64, bytes_max: usize) -> Vec<u64> {
 }
 
 #[test]
-fn every_range_is_what_was_pushed() {
+fn every_range_returns_the_pushed_entries() {
     for from in 1..=9 {
         for to in from..=9 {
             let wanted: Vec<u64> = (from..=to).collect();
@@ -68,7 +68,7 @@ fn small_chunks_are_read_together_and_limits_hold() {
 }
 
 #[test]
-fn truncation_leaves_what_is_before() {
+fn truncation_keeps_the_prefix() {
     for from in 1..=10 {
         let mut tail = tail();
         tail.truncate(Index(from));
@@ -111,7 +111,7 @@ fn the_memory_of_a_chunk_is_used_again() {
 }
 
 #[test]
-fn what_is_proposed_at_once_leaves_in_messages_without_a_copy() {
+fn batched_proposals_are_sent_without_a_copy() {
     let mut tail = Tail::new(Index(1));
     (1..=7).for_each(|index| tail.push(entry(index), 17));
     let mut held = EntryParts::default();
@@ -123,7 +123,7 @@ fn what_is_proposed_at_once_leaves_in_messages_without_a_copy() {
 }
 
 #[test]
-fn a_commit_between_two_proposals_does_not_part_them() {
+fn a_commit_between_two_proposals_does_not_split_the_chunk() {
     let mut tail = tail();
     assert_eq!(tail.payload(Index(2), Index(6)), 25);
     tail.push(entry(10), usize::MAX);
