@@ -1,12 +1,12 @@
-//! Drives a few replicas of one group by a script and prints what they do.
+//! Runs a script against a few replicas of one group and prints what they do.
 //!
 //! ```text
 //! raft-script [--bare] [--strict] [FILE]
 //! ```
 //!
-//! The commands are read from the file or from standard input, one per line. The output is the
-//! script again with the output of each command below it, so it is a script itself; with `--bare`
-//! it is the outputs alone. `help` and `--help` name the commands and the notation.
+//! Commands are read from the file or standard input, one per line. The output repeats the script
+//! with each command's output below it, so it is itself a script. `--bare` prints only the command
+//! output. `help` and `--help` list the commands and the notation.
 
 #[path = "../tests/script/mod.rs"]
 mod script;
@@ -57,14 +57,14 @@ fn parse(words: impl Iterator<Item = String>) -> Result<Options, String> {
 fn main() -> ExitCode {
     let options = match parse(std::env::args().skip(1)) {
         Ok(options) => options,
-        Err(sentence) => {
-            eprintln!("raft-script: {sentence}");
+        Err(reason) => {
+            eprintln!("raft-script: {reason}");
             return ExitCode::from(2);
         }
     };
     match run(&options) {
         Ok(refused) => ExitCode::from(u8::from(options.strict && refused > 0)),
-        // Nobody reads any more: nothing is wrong with the script.
+        // The reader closed the pipe, which is not a script error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("raft-script: {error}");
@@ -87,10 +87,10 @@ fn run(options: &Options) -> io::Result<usize> {
             Box::new(BufReader::new(file))
         }
     };
-    // A broken law is part of the output; where in the source it was found, nobody asked.
+    // A failed assertion is reported in the output, so suppress the panic message.
     std::panic::set_hook(Box::new(|_| {}));
     let mut interpreter = Interpreter::default();
-    // Between ---- and the next empty line stands what was printed at another time.
+    // The lines between ---- and the next empty line are an earlier run's output.
     let mut expected = false;
     for line in input.split(b'\n') {
         let line = line?;

@@ -1,4 +1,4 @@
-//! In steady state a leader takes nothing from the heap for an entry: lists and chunks go round.
+//! In steady state a leader allocates nothing per entry: it reuses its lists and chunks.
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -14,25 +14,25 @@ thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// The system's allocator, counting.
+/// The system allocator, with an allocation counter.
 struct Counting;
 
-// SAFETY: every call is handed on to the system's allocator as it is.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|n| n.set(n.get() + 1));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(at, layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.with(|n| n.set(n.get() + 1));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
         unsafe { System.realloc(at, layout, size) }
     }
 }
@@ -40,11 +40,11 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// An empty log whose entries nobody asks for.
+/// An empty log whose entries are never read.
 #[derive(Debug)]
-struct Nothing;
+struct EmptyStorage;
 
-impl Storage for Nothing {
+impl Storage for EmptyStorage {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
         let conf = ConfState::of_voters((1..=3).map(NodeId));
         Ok(InitialState { conf, ..InitialState::default() })
@@ -77,11 +77,11 @@ impl Storage for Nothing {
     }
 }
 
-/// A leader and its host. The followers answer what they are sent.
+/// A leader and its host. The simulated followers accept every append.
 struct Leader {
-    core: RaftCore<Nothing>,
+    core: RaftCore<EmptyStorage>,
     ready: Ready,
-    answers: Vec<(NodeId, Message)>,
+    replies: Vec<(NodeId, Message)>,
     committed: u64,
     hard_states: u64,
 }
@@ -89,9 +89,9 @@ struct Leader {
 impl Leader {
     fn elected() -> Self {
         let config = Config { pre_vote: false, ..Config::new(NodeId(1)) };
-        let core = RaftCore::new(config, Nothing).unwrap();
-        let (ready, answers) = (Ready::default(), Vec::new());
-        let mut leader = Self { core, ready, answers, committed: 0, hard_states: 0 };
+        let core = RaftCore::new(config, EmptyStorage).unwrap();
+        let (ready, replies) = (Ready::default(), Vec::new());
+        let mut leader = Self { core, ready, replies, committed: 0, hard_states: 0 };
         leader.core.handle_campaign();
         leader.turn();
         let vote = RequestVoteReply { term: Term(1), granted: true };
@@ -109,7 +109,7 @@ impl Leader {
                     let matched = m.entries.last().map_or(m.prev.index, |e| e.id.index);
                     let outcome = AppendOutcome::Accepted { matched };
                     let reply = AppendEntriesReply { term: m.term, outcome };
-                    self.answers.push((to, Message::AppendEntriesReply(reply)));
+                    self.replies.push((to, Message::AppendEntriesReply(reply)));
                 }
             }
             self.hard_states += u64::from(self.ready.hard_state.is_some());
@@ -123,8 +123,8 @@ impl Leader {
                 self.core.handle_applied(applied);
             }
         }
-        for (from, answer) in self.answers.drain(..) {
-            self.core.handle_message(from, answer).unwrap();
+        for (from, reply) in self.replies.drain(..) {
+            self.core.handle_message(from, reply).unwrap();
         }
     }
 
@@ -141,7 +141,7 @@ fn a_leader_allocates_nothing_per_entry() {
     let command = Bytes::from_static(&[7; 128]);
     for batch in [1, 8, 64] {
         let mut leader = Leader::elected();
-        // Long enough for the cache to be full and every list to have its size.
+        // Warm up until the cache is full and every list has reached its capacity.
         (0..40_960 / batch).for_each(|_| leader.propose(batch, &command));
         let (allocations, committed) = (ALLOCATIONS.with(Cell::get), leader.committed);
         (0..8_192 / batch).for_each(|_| leader.propose(batch, &command));

@@ -1,5 +1,5 @@
-//! Replays what the fuzzer kept: every file under `corpus/` is a run. What the bytes mean,
-//! `fuzz/play` knows; how to find more, `fuzz/fuzz_targets/step.rs` says.
+//! Replays the fuzzer's corpus: each file in `corpus/` is one run. `fuzz/play` interprets the
+//! bytes, and `fuzz/fuzz_targets/step.rs` explains how to find more.
 
 mod common;
 #[path = "../fuzz/play/mod.rs"]
@@ -8,7 +8,7 @@ mod play;
 use std::path::Path;
 
 #[test]
-fn the_corpus_breaks_no_law() {
+fn the_corpus_violates_no_invariant() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus");
     let mut tally = play::Tally::default();
     for file in std::fs::read_dir(folder).expect("a folder") {
@@ -30,7 +30,7 @@ fn the_corpus_breaks_no_law() {
     ]);
 }
 
-/// Names the file of a run that fails.
+/// Prints the file name of a failing run.
 struct Guard(String);
 
 impl Drop for Guard {

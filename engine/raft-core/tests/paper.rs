@@ -1,9 +1,9 @@
-//! One test per rule sentence of Diego Ongaro's thesis "Consensus: Bridging Theory and Practice"
-//! (2014), chapters 3, 4, 5, 6.2, 6.4 and 9.6, as far as they speak of what one server does.
+//! One test per rule in Diego Ongaro's thesis "Consensus: Bridging Theory and Practice" (2014),
+//! chapters 3, 4, 5, 6.2, 6.4 and 9.6, as far as the rule concerns a single server.
 //!
-//! Left to others: what is true of a group as a whole (`properties`), that majorities meet (the
-//! unit tests of `quorum`), what a host does (catching a new server up in rounds, 4.2.1; writing
-//! and moving snapshots, 5; sessions of clients, 6.3), and figures of time (3.9).
+//! Not covered here: group-wide properties (`properties`), quorum intersection (the unit tests of
+//! `quorum`), the host's tasks (catching up a new server in rounds, 4.2.1; writing and transferring
+//! snapshots, 5; client sessions, 6.3), and timing figures (3.9).
 
 mod common;
 #[path = "paper/elections.rs"]

@@ -1,4 +1,5 @@
-//! Seeded random runs of small clusters under faults; every output is checked against the laws.
+//! Seeded random runs of small clusters under faults. Every output is checked against the
+//! invariants.
 //!
 //! `RAFT_SEEDS` (how many), `RAFT_SEED` (the first) and `RAFT_STEPS` (per seed) widen the run:
 //! `RAFT_SEEDS=10000 cargo test -p raft-core --profile checked --test properties -- --nocapture`.
@@ -52,7 +53,7 @@ fn a_seed_gives_one_history() {
     }
 }
 
-/// Names the seed of a run that fails.
+/// Prints the seed of a failing run.
 struct Guard(u64);
 
 impl Drop for Guard {

@@ -1,10 +1,11 @@
 //! Scenarios: each file in `transcripts/` claims something about Raft in prose, citing Diego
 //! Ongaro's thesis "Consensus: Bridging Theory and Practice" (2014), and shows it step by step.
 //!
-//! A file is blocks separated by empty lines. A block is comments (`#`), or commands, a line `----`
-//! and what they print; `examples/raft-script.rs` runs the same commands and `--help` there
-//! explains them. After a change `RAFT_REWRITE=1 cargo test -p raft-core --test transcripts` writes
-//! the outputs anew; then every difference is to be read against the thesis.
+//! A file consists of blocks separated by empty lines. A block is either comments (`#`), or
+//! commands, a line `----` and their output. `examples/raft-script.rs` runs the same commands, and
+//! its `--help` explains them. After a change,
+//! `RAFT_REWRITE=1 cargo test -p raft-core --test transcripts` regenerates the output. Review every
+//! difference against the thesis.
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod script;
@@ -22,7 +23,7 @@ fn transcripts() -> Vec<PathBuf> {
     files
 }
 
-/// Runs a transcript. Returns it with the outputs there are, and the interpreter at its end.
+/// Runs a transcript. Returns it with the actual output, and the interpreter's final state.
 fn replay(text: &str) -> (String, Interpreter) {
     let mut interpreter = Interpreter::default();
     let mut blocks = Vec::new();
@@ -53,7 +54,7 @@ fn difference(expected: &str, actual: &str) -> String {
 }
 
 #[test]
-fn every_transcript_shows_what_happens() {
+fn every_transcript_matches_its_output() {
     let rewrite = std::env::var_os("RAFT_REWRITE").is_some();
     let files = transcripts();
     let count = files.len();
@@ -84,9 +85,9 @@ fn a_second_run_prints_the_same() {
     }
 }
 
-/// Whatever is typed, one line answers it, and no law is broken by it.
+/// Random input never causes a panic or an invariant violation.
 #[test]
-fn nonsense_is_refused_and_does_no_harm() {
+fn invalid_commands_are_rejected_and_violate_no_invariant() {
     const NAMES: &str = "add-nodes campaign compact deliver-msgs forget-leader heal log-level \
         messages partition process-append process-apply process-ready propose propose-conf-change \
         raft-log raft-state read-index report-snapshot report-unreachable restart send-snapshot \
@@ -115,7 +116,7 @@ fn nonsense_is_refused_and_does_no_harm() {
             let count = below(4);
             let said: Vec<_> = (0..count).map(|_| words[below(words.len())]).collect();
             lines.push(format!("{name} {}", said.join(" ")));
-            // Bring it about that something goes on between the nonsense.
+            // Interleave valid commands, so that the cluster makes progress.
             let node = 1 + below(4);
             lines.push(match below(8) {
                 0 => format!("campaign {node}"),
@@ -132,8 +133,8 @@ fn nonsense_is_refused_and_does_no_harm() {
         }
         for line in &lines {
             for done in interpreter.feed(line) {
-                let sound = !done.output.contains("LAW BROKEN");
-                assert!(sound, "round {round}, {}: {}", done.statement, done.output);
+                let is_valid = !done.output.contains("LAW BROKEN");
+                assert!(is_valid, "round {round}, {}: {}", done.statement, done.output);
             }
         }
         assert!(interpreter.refused() > 0);

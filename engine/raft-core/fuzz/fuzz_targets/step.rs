@@ -1,4 +1,4 @@
-//! Looks for bytes whose run, as `play` reads them, breaks a law or panics.
+//! Searches for bytes that, as interpreted by `play`, violate an invariant or cause a panic.
 //!
 //! Needs a nightly toolchain and `cargo install cargo-fuzz`; from `engine/raft-core`:
 //!
@@ -9,18 +9,18 @@
 //! cargo +nightly fuzz tmin -s none step fuzz/artifacts/step/crash-...   # the same, shorter
 //! ```
 //!
-//! Without a sanitizer (`-s none`): the core holds no unsafe code, and runs are faster by far.
-//! Its own laws are on, as in every build for fuzzing. A finding becomes a test with a name.
+//! No sanitizer is used (`-s none`): the core has no unsafe code, and runs are much faster. Its
+//! invariant checks are enabled, as in every fuzzing build. Turn each finding into a named test.
 //!
-//! What is worth keeping, the fewest runs that together reach every edge known, goes to
-//! `tests/corpus`, which every `cargo test` replays:
+//! Merge the smallest set of runs that covers every known edge into `tests/corpus`, which every
+//! `cargo test` replays:
 //!
 //! ```text
 //! cargo +nightly fuzz run -s none step tests/corpus fuzz/corpus/step -- \
 //!     -set_cover_merge=1 -use_counters=0 -max_len=1024
 //! ```
 //!
-//! When the meaning of bytes changes in `play` the runs change with it: merge anew.
+//! Merge again whenever `play` changes how it interprets the bytes.
 #![no_main]
 
 #[path = "../../tests/common/mod.rs"]

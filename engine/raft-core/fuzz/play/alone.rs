@@ -1,5 +1,5 @@
-//! One core. Its peers say what they like, its disk answers with errors, its host does all a host
-//! may do, in any order. It may refuse and it may stop; it never panics, and what it wrote boots.
+//! One core with arbitrary peer messages, storage errors and host calls, in any order. It may
+//! reject inputs or stop, but must never panic, and must restart from what it wrote.
 
 use raft_core::{
     AppendEntriesReply, AppendOutcome, Applied, Bytes, Config, HardState, Index, LogId, Message,
@@ -13,7 +13,7 @@ use super::words::NODES;
 use crate::common::disk::Disk;
 use crate::common::solo::entry;
 
-/// More polls in a row than any output may need: beyond this the core has lost its way.
+/// More consecutive polls than this indicate a livelock.
 const POLLS_MAX: usize = 10_000;
 
 struct Alone<'a> {
@@ -22,11 +22,11 @@ struct Alone<'a> {
     core: RaftCore<Disk>,
     disk: Disk,
     ready: Ready,
-    /// The numbers of the batches that are durable.
+    /// The sequence numbers of the durable batches.
     durable: Vec<PersistSeq>,
-    /// What the state machine has.
+    /// The state machine's applied index.
     machine: Index,
-    names: u64,
+    last_id: u64,
     tally: Tally,
 }
 
@@ -62,7 +62,7 @@ fn config(bytes: &mut Reader<'_>) -> Config {
     }
 }
 
-/// A disk as a past left it: a log, a configuration, maybe a snapshot.
+/// A disk with existing state: a log, a configuration and possibly a snapshot.
 fn disk(bytes: &mut Reader<'_>) -> Disk {
     let conf = match bytes.below(4) {
         0 => bytes.conf(),
@@ -74,12 +74,12 @@ fn disk(bytes: &mut Reader<'_>) -> Disk {
     let mut term = 1;
     for index in 1..=len {
         term += bytes.below(3) as u64 / 2;
-        disk.platter.borrow_mut().entries.push(entry(term, index));
+        disk.image.borrow_mut().entries.push(entry(term, index));
     }
     let commit = Index(bytes.below(len as usize + 1) as u64);
     let term = if len == 0 { 0 } else { term } + bytes.below(2) as u64;
-    disk.platter.borrow_mut().hard = HardState { term: Term(term), vote: None, commit };
-    let named = !disk.platter.borrow().conf.voters.is_empty();
+    disk.image.borrow_mut().hard = HardState { term: Term(term), vote: None, commit };
+    let named = !disk.image.borrow().conf.voters.is_empty();
     if commit.0 > 0 && named && bytes.flag() {
         let base = Index(bytes.below(commit.0 as usize + 1) as u64);
         disk.compact(commit, base);
@@ -91,7 +91,7 @@ impl<'a> Alone<'a> {
     fn new(mut bytes: Reader<'a>) -> Self {
         let (config, disk) = (config(&mut bytes), disk(&mut bytes));
         let core = RaftCore::new(config.clone(), disk.clone()).expect("boots");
-        let machine = disk.platter.borrow().snapshot.last.index;
+        let machine = disk.image.borrow().snapshot.last.index;
         Self {
             bytes,
             config,
@@ -100,7 +100,7 @@ impl<'a> Alone<'a> {
             ready: Ready::default(),
             durable: Vec::new(),
             machine,
-            names: 0,
+            last_id: 0,
             tally: Tally::default(),
         }
     }
@@ -119,10 +119,10 @@ impl<'a> Alone<'a> {
             25 => self.read(),
             26 => self.apply(),
             27 | 28 => self.elect(),
-            29 | 30 => self.answer_all(),
+            29 | 30 => self.reply_from_peers(),
             31 => self.change_members(),
             32 => self.transfer(),
-            33 => self.tell_of_loss(),
+            33 => self.report_loss(),
             34 => self.compact(),
             35 => self.core.handle_fetched(),
             36 => self.break_disk(),
@@ -148,7 +148,7 @@ impl<'a> Alone<'a> {
         self.tally.note_ready(&self.ready);
         self.disk.write(&mut self.ready);
         for (to, message) in &self.ready.messages {
-            check_promise(*to, message, &self.disk);
+            check_vote_durable(*to, message, &self.disk);
         }
         for (entry, index) in self.ready.committed_entries.iter().zip(machine.0 + 1..) {
             assert_eq!(entry.id.index, Index(index), "applied in order, each once");
@@ -170,7 +170,7 @@ impl<'a> Alone<'a> {
         }
     }
 
-    /// Receipts come twice, and late.
+    /// Reports a durable batch again, possibly out of order.
     fn receipt_again(&mut self) {
         if !self.durable.is_empty() {
             let seq = self.bytes.pick(&self.durable);
@@ -178,15 +178,15 @@ impl<'a> Alone<'a> {
         }
     }
 
-    /// The state machine takes what a durable snapshot holds.
+    /// Restores the state machine from the durable snapshot, if that is newer.
     fn restore(&mut self) {
-        self.machine = self.machine.max(self.disk.platter.borrow().snapshot.last.index);
+        self.machine = self.machine.max(self.disk.image.borrow().snapshot.last.index);
     }
 
     fn pass_time(&mut self) {
         let ticks = self.bytes.pick(&[1, 1, 2, 3, 9, 10, 20, 1000]);
         let now = self.core.now().0;
-        // A clock that is set back is no clock.
+        // A time in the past is ignored.
         self.core.handle_time(Tick(now.saturating_sub(ticks)));
         assert_eq!(self.core.now(), Tick(now));
         self.core.handle_time(Tick(now + ticks));
@@ -198,17 +198,17 @@ impl<'a> Alone<'a> {
     }
 
     fn read(&mut self) {
-        self.names += 1;
-        let _ = self.core.handle_read(ReadId(self.names));
+        self.last_id += 1;
+        let _ = self.core.handle_read(ReadId(self.last_id));
     }
 
-    /// The state machine says how far it is, maybe once more.
+    /// Reports the applied index, or a slightly older one.
     fn apply(&mut self) {
         let behind = self.bytes.below(3) as u64;
         self.core.handle_applied(Applied(Index(self.machine.0.saturating_sub(behind))));
     }
 
-    /// An election with everybody's vote.
+    /// Runs an election in which every member grants its vote.
     fn elect(&mut self) {
         self.core.handle_campaign();
         for _ in 0..2 {
@@ -233,8 +233,8 @@ impl<'a> Alone<'a> {
         }
     }
 
-    /// Members answer what they were sent: they have it all, or lack what goes before.
-    fn answer_all(&mut self) {
+    /// Each peer accepts the whole log, rejects the append, or stays silent.
+    fn reply_from_peers(&mut self) {
         if self.core.role() != Role::Leader {
             return;
         }
@@ -273,7 +273,7 @@ impl<'a> Alone<'a> {
         }
     }
 
-    fn tell_of_loss(&mut self) {
+    fn report_loss(&mut self) {
         let to = self.bytes.node();
         match self.bytes.below(3) {
             0 => self.core.handle_unreachable(to),
@@ -282,22 +282,22 @@ impl<'a> Alone<'a> {
         }
     }
 
-    /// A snapshot of what is applied; the log before it goes, and maybe the core is told.
+    /// Snapshots the applied state, compacts the log, and usually tells the core.
     fn compact(&mut self) {
         let (index, told) = (self.core.status().applied, self.bytes.below(4));
         let base = Index(index.0.saturating_sub(self.bytes.below(3) as u64));
         let known = {
-            let platter = self.disk.platter.borrow();
-            platter.id_at(index).is_some() && platter.snapshot.last.index < index
+            let image = self.disk.image.borrow();
+            image.id_at(index).is_some() && image.snapshot.last.index < index
         };
-        if !known || base < self.disk.platter.borrow().base.index {
+        if !known || base < self.disk.image.borrow().base.index {
             return;
         }
         let Some(conf) = self.core.conf_at(index).cloned() else {
             return;
         };
         self.disk.compact(index, base);
-        let stored = self.disk.platter.borrow().snapshot.conf.clone();
+        let stored = self.disk.image.borrow().snapshot.conf.clone();
         assert_eq!(stored, conf, "a snapshot carries the configuration of its index");
         self.tally.note("compacted");
         if told > 0 {
@@ -305,7 +305,7 @@ impl<'a> Alone<'a> {
         }
     }
 
-    /// From here on reads of the log answer with an error, or again do not.
+    /// Sets or clears the error that log reads return.
     fn break_disk(&mut self) {
         let fault = match self.bytes.below(12) {
             0 => Some(StorageError::Compacted),
@@ -318,7 +318,7 @@ impl<'a> Alone<'a> {
         self.disk.pending_every.set(self.bytes.below(4) as u32);
     }
 
-    /// The replica dies, with some of its writes made and one maybe torn, and comes back.
+    /// Crashes and restarts the replica. Some pending writes survive, and one may be torn.
     fn crash(&mut self) {
         let (kept, torn) = (self.bytes.below(4), self.bytes.flag());
         self.disk.crash(kept, torn);
@@ -333,7 +333,7 @@ impl<'a> Alone<'a> {
             self.core.handle_applied(Applied(self.machine));
             assert!(!self.core.is_stopped(), "what was applied is durable");
         } else {
-            self.machine = self.disk.platter.borrow().snapshot.last.index;
+            self.machine = self.disk.image.borrow().snapshot.last.index;
         }
         self.tally.note(if was { "restart of a stopped replica" } else { "restart" });
     }
@@ -346,7 +346,7 @@ impl<'a> Alone<'a> {
         }
     }
 
-    /// Without new inputs the outputs end.
+    /// Asserts that the output ends when there is no new input.
     fn settle(&mut self) {
         self.disk.fault.set(None);
         self.disk.pending_every.set(0);
@@ -363,10 +363,10 @@ impl<'a> Alone<'a> {
     }
 }
 
-/// The vote that a message speaks of is on the disk. What acknowledgements promise is looked at
-/// among honest nodes only: here a leader may have replaced, in one term, what it sent.
-fn check_promise(to: NodeId, message: &Message, disk: &Disk) {
-    let hard = disk.platter.borrow().hard;
+/// Asserts that the vote a message depends on is durable. Acknowledgements are checked only among
+/// correct nodes: here a leader may overwrite its own entries within a term.
+fn check_vote_durable(to: NodeId, message: &Message, disk: &Disk) {
+    let hard = disk.image.borrow().hard;
     match message {
         Message::RequestVoteReply(m) if m.granted => {
             let voted = hard.term > m.term || (hard.term, hard.vote) == (m.term, Some(to));

@@ -1,10 +1,9 @@
-//! Bytes as a run of inputs: what the fuzzer finds, the tests replay, with no other interpreter in
-//! between.
+//! Interprets bytes as a sequence of inputs. The fuzzer and the replay tests share this code.
 //!
-//! The first byte chooses between [`alone`], one core whose peers lie and whose disk fails, and
-//! [`together`], four honest nodes under a scheduler that means no good. The bytes that follow are
-//! settings, then inputs. Every sequence of bytes is a run, a shorter one is the beginning of it,
-//! and equal bytes are equal runs.
+//! The first byte selects [`alone`], one core with faulty peers and a failing disk, or
+//! [`together`], four correct nodes under an adversarial scheduler. The following bytes are
+//! settings, then inputs. Every byte sequence is a valid, deterministic run, and a prefix of the
+//! bytes gives a prefix of the run.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a run that cannot go on fails")]
 
 mod alone;

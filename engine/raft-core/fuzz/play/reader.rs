@@ -1,4 +1,4 @@
-//! Choices out of bytes. Beyond the end every choice is the first.
+//! Decodes choices from bytes. Past the end, every choice is the first option.
 
 use raft_core::{Index, LogId, Term};
 
@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An entry's place; `term_at` says what the log has there, which it mostly is.
+    /// A log ID near index `close`. Its term is usually the one that `term_at` returns.
     pub(super) fn log_id(
         &mut self,
         close: u64,

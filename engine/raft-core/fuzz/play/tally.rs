@@ -1,4 +1,4 @@
-//! What the runs have seen: a run that panics nowhere proves little if it went nowhere.
+//! Coverage counters: a run without a panic proves little if it reached no interesting state.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -65,7 +65,7 @@ impl Tally {
         });
     }
 
-    /// Fails unless there was some of each of these.
+    /// Asserts that each of these was counted at least once.
     #[allow(dead_code, reason = "the fuzzer looks for panics alone")]
     pub(crate) fn assert_seen(&self, names: &[&str]) {
         for name in names {

@@ -1,5 +1,5 @@
-//! Four honest nodes, of which some are members from the start. The bytes deliver, lose and repeat
-//! messages, let time pass, sync and crash; the laws of Raft hold throughout.
+//! Four correct nodes, some of them initial members. The bytes deliver, drop and duplicate
+//! messages, advance time, sync and crash. Raft's invariants must hold throughout.
 
 use raft_core::{
     Applied, Bytes, ConfState, Config, Event, HardState, Index, LogId, Message, NodeId, RaftCore,
@@ -12,12 +12,12 @@ use crate::common::disk::Disk;
 use crate::common::oracle::Oracle;
 
 const NODES: usize = 4;
-/// Messages in the network at most; the oldest are lost first.
+/// The maximum number of messages in flight. The oldest are dropped first.
 const NETWORK_MAX: usize = 64;
 
 struct Node {
     core: RaftCore<Disk>,
-    handed: HardState,
+    issued: HardState,
     machine: Vec<LogId>,
 }
 
@@ -32,7 +32,7 @@ struct Together<'a> {
     /// The state machines survive a crash.
     durable_machine: bool,
     clocks: [u64; NODES],
-    names: u64,
+    last_id: u64,
     tally: Tally,
 }
 
@@ -75,7 +75,7 @@ impl<'a> Together<'a> {
         let start = |(n, disk): (usize, &Disk)| Node {
             core: RaftCore::new(Config { id: id(n), ..config.clone() }, disk.clone())
                 .expect("boots"),
-            handed: HardState::default(),
+            issued: HardState::default(),
             machine: Vec::new(),
         };
         let nodes = disks.iter().enumerate().map(start).collect();
@@ -89,7 +89,7 @@ impl<'a> Together<'a> {
             ready: Ready::default(),
             durable_machine,
             clocks: [0; NODES],
-            names: 0,
+            last_id: 0,
             tally: Tally::default(),
         }
     }
@@ -115,12 +115,12 @@ impl<'a> Together<'a> {
             53 | 54 => self.act(n, RaftCore::handle_campaign),
             55 => self.act(n, RaftCore::handle_fetched),
             56 => self.disks[n].pending_every.set(u32::from(choice) % 3),
-            57 => self.tell_of_loss(n),
+            57 => self.report_loss(n),
             _ => self.settle(),
         }
     }
 
-    /// One input for a node; where leases are on its clock is right first.
+    /// Passes one input to a node. With leases, its clock is updated first.
     fn act(&mut self, n: usize, act: impl FnOnce(&mut RaftCore<Disk>)) {
         let core = &mut self.nodes[n].core;
         if self.config.lease_ticks > 0 {
@@ -139,14 +139,14 @@ impl<'a> Together<'a> {
         if !again {
             self.network.remove(at);
         }
-        self.hand(message);
+        self.deliver_message(message);
     }
 
-    fn hand(&mut self, (from, to, message): (usize, usize, Message)) {
+    fn deliver_message(&mut self, (from, to, message): (usize, usize, Message)) {
         self.act(to, |core| {
-            let stranger = message.is_reply() && !core.conf().contains(id(from));
+            let non_member = message.is_reply() && !core.conf().contains(id(from));
             let taken = core.handle_message(id(from), message.clone());
-            assert_eq!(taken.is_err(), stranger, "{message:?} to {:?}", core.status());
+            assert_eq!(taken.is_err(), non_member, "{message:?} to {:?}", core.status());
         });
     }
 
@@ -157,17 +157,17 @@ impl<'a> Together<'a> {
         }
     }
 
-    /// Everything that is on its way arrives, so many times.
+    /// Delivers all messages in flight, `rounds` times.
     fn run_network(&mut self, rounds: usize) {
         for _ in 0..rounds {
             for message in std::mem::take(&mut self.network) {
-                self.hand(message);
+                self.deliver_message(message);
             }
             (0..NODES).for_each(|n| self.flush(n));
         }
     }
 
-    /// A node does all it can without the others.
+    /// Completes a node's local work: polls, syncs and applies.
     fn flush(&mut self, n: usize) {
         self.poll(n);
         self.sync_count(n, usize::MAX);
@@ -175,7 +175,7 @@ impl<'a> Together<'a> {
         self.apply(n);
     }
 
-    /// A while without faults.
+    /// Runs for a while without faults.
     fn settle(&mut self) {
         for _ in 0..12 {
             self.run_network(2);
@@ -190,8 +190,8 @@ impl<'a> Together<'a> {
         }
         node.core.poll_ready(&mut self.ready);
         self.tally.note_ready(&self.ready);
-        self.oracle.polled(n, &node.core, &self.ready, node.handed, &self.disks);
-        node.handed = self.ready.hard_state.unwrap_or(node.handed);
+        self.oracle.polled(n, &node.core, &self.ready, node.issued, &self.disks);
+        node.issued = self.ready.hard_state.unwrap_or(node.issued);
         let messages = self.ready.messages.drain(..);
         self.network.extend(messages.map(|(to, m)| (n, to.0 as usize - 1, m)));
         let excess = self.network.len().saturating_sub(NETWORK_MAX);
@@ -221,7 +221,7 @@ impl<'a> Together<'a> {
     }
 
     fn restore(&mut self, n: usize) {
-        let last = self.disks[n].platter.borrow().snapshot.last.index;
+        let last = self.disks[n].image.borrow().snapshot.last.index;
         if last.0 > self.nodes[n].machine.len() as u64 {
             self.nodes[n].machine = self.oracle.prefix(last);
         }
@@ -238,7 +238,7 @@ impl<'a> Together<'a> {
     }
 
     fn tick(&mut self, n: usize, ticks: u64) {
-        // Leases need clocks that run alike.
+        // Leases need clocks that run at the same rate.
         let n_of_clock = if self.config.lease_ticks > 0 { 0 } else { n };
         self.clocks[n_of_clock] += ticks;
         let now = Tick(self.clocks[n_of_clock]);
@@ -255,8 +255,8 @@ impl<'a> Together<'a> {
     }
 
     fn read(&mut self, n: usize) {
-        self.names += 1;
-        let name = self.names;
+        self.last_id += 1;
+        let name = self.last_id;
         let mut accepted = false;
         self.act(n, |core| accepted = core.handle_read(ReadId(name)).is_ok());
         if accepted {
@@ -266,7 +266,7 @@ impl<'a> Together<'a> {
 
     fn change_members(&mut self, n: usize) {
         let change = self.bytes.conf_change(NODES);
-        // What is committed so far was committed by the members so far.
+        // Let the oracle check the commits so far against the configuration before the change.
         self.poll(n);
         self.oracle.observe(n, &self.nodes[n].core, &self.disks);
         let mut accepted = None;
@@ -286,7 +286,7 @@ impl<'a> Together<'a> {
         }
     }
 
-    fn tell_of_loss(&mut self, n: usize) {
+    fn report_loss(&mut self, n: usize) {
         let to = NodeId(1 + self.bytes.below(NODES) as u64);
         match self.bytes.below(3) {
             0 => self.act(n, |core| core.handle_unreachable(to)),
@@ -300,15 +300,15 @@ impl<'a> Together<'a> {
         let (behind, told) = (self.bytes.below(4) as u64, self.bytes.flag());
         let index = core.status().applied;
         let base = Index(index.0.saturating_sub(behind));
-        let newest = disk.platter.borrow().snapshot.last.index;
-        if index <= newest || base < disk.platter.borrow().base.index {
+        let newest = disk.image.borrow().snapshot.last.index;
+        if index <= newest || base < disk.image.borrow().base.index {
             return;
         }
         let Some(conf) = core.conf_at(index).cloned() else {
             return;
         };
         disk.compact(index, base);
-        let stored = disk.platter.borrow().snapshot.conf.clone();
+        let stored = disk.image.borrow().snapshot.conf.clone();
         assert_eq!(stored, conf, "a snapshot carries the configuration of its index");
         self.tally.note("compacted");
         if told {
@@ -324,7 +324,7 @@ impl<'a> Together<'a> {
         let now = Tick(if self.config.lease_ticks > 0 { self.clocks[0] } else { self.clocks[n] });
         let core = RaftCore::new_at(config, self.disks[n].clone(), now);
         let was = std::mem::replace(&mut self.nodes[n].core, core.expect("what it wrote boots"));
-        self.nodes[n].handed = self.disks[n].platter.borrow().hard;
+        self.nodes[n].issued = self.disks[n].image.borrow().hard;
         if !self.durable_machine {
             self.nodes[n].machine.clear();
         }

@@ -1,4 +1,4 @@
-//! Messages and configurations out of bytes, such as no correct member would send among them.
+//! Decodes messages and configurations from bytes, including some that no correct member sends.
 
 use raft_core::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Bytes, ConfChange, ConfState, ConfStep,
@@ -10,7 +10,7 @@ use raft_core::{
 use super::reader::Reader;
 use crate::common::disk::Disk;
 
-/// Nodes have numbers from 1 to this.
+/// The highest node ID.
 pub(super) const NODES: usize = 5;
 
 impl Reader<'_> {
@@ -18,8 +18,8 @@ impl Reader<'_> {
         NodeId(1 + self.below(NODES) as u64)
     }
 
-    /// A message for this core, and from whom. Mostly one that its state allows: a leader gets
-    /// answers, and a follower hears the leader it knows.
+    /// A message for this core, and its sender. It usually suits the core's state: a leader gets
+    /// replies, and a follower hears from its leader.
     pub(super) fn message(&mut self, core: &RaftCore<Disk>) -> (NodeId, Message) {
         let (any, likely) = (self.below(NODES + 2) as u64, self.byte() < 200);
         let leader = core.leader().filter(|_| likely && core.role() == Role::Follower);
@@ -99,7 +99,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Entries after `prev`, mostly such as could be.
+    /// Entries after `prev`, usually valid ones.
     fn entries(&mut self, prev: LogId, end: Term) -> Vec<Entry> {
         let count = self.below(5);
         let mut last = prev;
@@ -123,8 +123,8 @@ impl Reader<'_> {
             150..180 => (EntryKind::NoOp, Bytes::new()),
             180..250 => {
                 let conf = self.conf();
-                let sound = conf.is_valid();
-                (EntryKind::ConfChange, if sound { conf.encode() } else { Bytes::new() })
+                let valid = conf.is_valid();
+                (EntryKind::ConfChange, if valid { conf.encode() } else { Bytes::new() })
             }
             _ => {
                 let bytes: Vec<u8> = (0..self.below(48)).map(|_| self.byte()).collect();
@@ -133,26 +133,26 @@ impl Reader<'_> {
         }
     }
 
-    /// A configuration: plain, joint, with learners, and now and then one that cannot be.
+    /// A configuration that may be joint or have learners, and is occasionally invalid.
     pub(super) fn conf(&mut self) -> ConfState {
         let nodes = |mask: u8| (0..NODES as u64).filter(move |n| mask >> n & 1 == 1);
         let list = |mask| nodes(mask).map(|n| NodeId(n + 1)).collect::<Vec<_>>();
         let kind = self.byte();
         let (voters, others) = (self.byte(), self.byte());
         let outgoing = if kind % 3 == 0 { self.byte() } else { 0 };
-        let sound = kind < 240;
-        let taken = if sound { voters | outgoing } else { 0 };
-        let next = if sound { others & outgoing & !voters } else { others >> 3 };
+        let valid = kind < 240;
+        let taken = if valid { voters | outgoing } else { 0 };
+        let next = if valid { others & outgoing & !voters } else { others >> 3 };
         ConfState {
             voters: list(voters),
             voters_outgoing: list(outgoing),
             learners: list(others & !taken),
             learners_next: list(next),
-            auto_leave: kind % 2 == 0 && (outgoing & 31 != 0 || !sound),
+            auto_leave: kind % 2 == 0 && (outgoing & 31 != 0 || !valid),
         }
     }
 
-    /// A change of the members among the first `nodes` nodes.
+    /// A membership change among the first `nodes` nodes.
     pub(super) fn conf_change(&mut self, nodes: usize) -> ConfChange {
         let transition =
             self.pick(&[Transition::Auto, Transition::JointAuto, Transition::JointExplicit]);

@@ -1,12 +1,12 @@
-//! What people and hosts do to a group while it runs: members come and go, leaders are asked to
-//! hand over, logs are compacted, losses are reported.
+//! Operator and host actions on a running group: membership changes, leadership transfers,
+//! compaction and loss reports.
 
 use raft_core::{ConfChange, ConfStep, Index, Message, NodeId, SnapshotStatus, Transition};
 
 use super::cluster::Cluster;
 
 impl Cluster {
-    /// Maybe does one such thing to a node.
+    /// Performs each of these actions with some probability.
     pub(super) fn administer(&mut self, n: usize) {
         if self.random.permille(self.changes) {
             self.change_members();
@@ -27,7 +27,7 @@ impl Cluster {
         let Some(leader) = self.leader() else {
             return;
         };
-        // What is committed so far was committed by the members so far.
+        // Let the oracle check the commits so far against the configuration before the change.
         self.poll(leader);
         if let Some(core) = &self.nodes[leader].core {
             self.oracle.observe(leader, core, &self.disks);
@@ -82,13 +82,13 @@ impl Cluster {
         self.transfers += u64::from(accepted);
     }
 
-    /// Takes a snapshot somewhere below what is applied, and drops the log up to somewhere below
-    /// that. The core is not always told at once.
+    /// Snapshots at a random applied index, and compacts the log to a random index at or below it.
+    /// The core is not always told.
     fn compact(&mut self, n: usize) {
         let Some(core) = &self.nodes[n].core else {
             return;
         };
-        let newest = self.disks[n].platter.borrow().snapshot.last.index.0;
+        let newest = self.disks[n].image.borrow().snapshot.last.index.0;
         let applied = core.status().applied.0;
         if applied <= newest {
             return;
@@ -97,18 +97,18 @@ impl Cluster {
         let Some(conf) = core.conf_at(index).cloned() else {
             return;
         };
-        let base = self.disks[n].platter.borrow().base.index.0;
+        let base = self.disks[n].image.borrow().base.index.0;
         let base = Index(base + self.random.below((index.0 - base) as usize + 1) as u64);
         self.disks[n].compact(index, base);
-        let taken = self.disks[n].platter.borrow().snapshot.conf.clone();
+        let taken = self.disks[n].image.borrow().snapshot.conf.clone();
         assert_eq!(conf, taken, "a snapshot carries the configuration of its index");
         if self.random.permille(700) {
             self.input(n, |core| core.handle_compacted(base));
         }
     }
 
-    /// A host may notice that something did not arrive.
-    pub(super) fn tell_of_loss(&mut self, from: usize, to: usize, message: &Message) {
+    /// Sometimes reports a lost message to its sender.
+    pub(super) fn report_loss(&mut self, from: usize, to: usize, message: &Message) {
         let to = NodeId(to as u64 + 1);
         if matches!(message, Message::InstallSnapshot(_)) {
             let status = match self.random.below(3) {

@@ -1,4 +1,4 @@
-//! One to seven replicas, a network and a scheduler that means no good.
+//! A cluster of one to seven replicas, with a network and an adversarial scheduler.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
@@ -11,13 +11,13 @@ use raft_core::{
 use super::disk::Disk;
 use super::oracle::Oracle;
 use super::random::Random;
-use super::weather::Weather;
+use super::weather::Faults;
 
 pub(super) struct Node {
     pub(super) core: Option<RaftCore<Disk>>,
     pub(super) config: Config,
-    handed: HardState,
-    /// The state machine: what was applied. Survives a crash if `durable_machine`.
+    issued: HardState,
+    /// The state machine: the applied entries. Survives a crash if `durable_machine`.
     pub(super) machine: Vec<LogId>,
     pub(super) clock: u64,
     /// The core waits for entries from the disk.
@@ -30,27 +30,27 @@ pub(crate) struct Cluster {
     pub(super) nodes: Vec<Node>,
     pub(super) disks: Vec<Disk>,
     pub(super) network: Vec<(usize, usize, Message)>,
-    /// Copies that arrive long after everybody has forgotten them.
+    /// Duplicates that are delivered much later.
     late: Vec<(usize, usize, Message)>,
-    pub(super) weather: Weather,
+    pub(super) faults: Faults,
     pub(super) oracle: Oracle,
     pub(super) ready: Ready,
-    names: u64,
+    last_id: u64,
     durable_machine: bool,
-    /// The one clock of all nodes, where leases need one.
+    /// The clock that all nodes share if leases are enabled.
     pub(super) common_clock: Option<u64>,
     /// How often the members change, and how often logs are compacted, per thousand steps.
     pub(super) changes: usize,
     pub(super) compactions: usize,
-    /// How bad the network is, in drops and duplicates per thousand messages.
+    /// Network faults, in drops and duplicates per thousand messages.
     pub(super) drops: usize,
     duplicates: usize,
     crashes: usize,
-    /// How often somebody campaigns without need, and how often time passes.
+    /// How often a node campaigns spontaneously, and how often time passes, per thousand steps.
     campaigns: usize,
     ticks: usize,
     trace: Option<DefaultHasher>,
-    /// Inputs handed to the cores.
+    /// Inputs passed to the cores.
     pub(crate) inputs: u64,
     /// Proposals accepted.
     pub(crate) proposals: u64,
@@ -60,12 +60,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster as the seed wants it: size, limits and weather.
+    /// Creates a cluster whose size, limits and fault rates depend on the seed.
     pub(crate) fn new(seed: u64, traced: bool) -> Self {
         let mut random = Random::new(seed);
         let size = [3, 3, 3, 5, 5, 7, 6, 4, 2, 1][random.below(10)];
         let changes = if size > 2 { [0, 2, 10, 40][random.below(4)] } else { 0 };
-        // Who is not among the first voters waits, empty, to be told of the group.
+        // Nodes other than the initial voters start empty and wait to be added.
         let first = if changes > 0 { 1 + random.below(size) } else { size } as u64;
         let disks: Vec<Disk> = (1..=size as u64)
             .map(|n| {
@@ -78,7 +78,7 @@ impl Cluster {
             election_timeout_ticks: 10,
             heartbeat_interval_ticks: 1 + random.below(3) as u64,
             pre_vote: random.permille(700),
-            // Without it removed nodes disturb the others for ever (thesis 4.2.3).
+            // Without it, removed nodes disrupt the others indefinitely (thesis 4.2.3).
             check_quorum: leases || changes > 0 || random.permille(800),
             lease_ticks: if leases { 1 + random.below(9) as u64 } else { 0 },
             snapshot_timeout_ticks: 5 + random.below(40) as u64,
@@ -96,7 +96,7 @@ impl Cluster {
         let nodes = (1..=size as u64).map(|id| Node {
             core: None,
             config: Config { id: NodeId(id), ..config.clone() },
-            handed: HardState::default(),
+            issued: HardState::default(),
             machine: Vec::new(),
             clock: 0,
             fetching: false,
@@ -106,10 +106,10 @@ impl Cluster {
             disks,
             network: Vec::new(),
             late: Vec::new(),
-            weather: Weather::new(size),
+            faults: Faults::new(size),
             oracle: Oracle::default(),
             ready: Ready::default(),
-            names: 0,
+            last_id: 0,
             durable_machine: random.permille(300),
             common_clock: leases.then_some(0),
             changes,
@@ -131,9 +131,9 @@ impl Cluster {
         cluster
     }
 
-    /// One action.
+    /// Performs one random step.
     pub(crate) fn step(&mut self) {
-        self.change_weather();
+        self.update_faults();
         let node = self.random.below(self.nodes.len());
         if self.random.permille(self.crashes) {
             return self.crash(node);
@@ -144,7 +144,7 @@ impl Cluster {
             }
             return;
         }
-        let campaigns = if self.weather.starved { 40 } else { self.campaigns };
+        let campaigns = if self.faults.starved { 40 } else { self.campaigns };
         if self.random.permille(campaigns) {
             self.campaign(node);
         } else if self.random.permille(self.ticks) {
@@ -172,7 +172,7 @@ impl Cluster {
         let node = &mut self.nodes[n];
         let disk = self.disks[n].clone();
         let mut core = RaftCore::new_at(node.config.clone(), disk, now).expect("boots");
-        node.handed = self.disks[n].platter.borrow().hard;
+        node.issued = self.disks[n].image.borrow().hard;
         node.clock = now.0;
         node.fetching = false;
         if !self.durable_machine {
@@ -187,9 +187,9 @@ impl Cluster {
         self.poll(n);
     }
 
-    /// The state machine takes what a durable snapshot holds, if that is more than it has.
+    /// Restores the state machine from the durable snapshot, if that is newer.
     fn restore(&mut self, n: usize) {
-        let last = self.disks[n].platter.borrow().snapshot.last.index;
+        let last = self.disks[n].image.borrow().snapshot.last.index;
         if last.0 > self.nodes[n].machine.len() as u64 {
             self.nodes[n].machine = self.oracle.prefix(last);
         }
@@ -208,7 +208,7 @@ impl Cluster {
         // In a third of the seeds, the hosts are crowded for most of the time.
         let is_crowded = self.nodes[n].config.seed % 3 == 0 && self.inputs % 400 < 300;
         if let Some(core) = &mut self.nodes[n].core {
-            // Where leases are on a host sets the clock before anything else.
+            // With leases, the host updates the clock before any other input.
             now.into_iter().for_each(|now| core.handle_time(Tick(now)));
             core.set_crowded(is_crowded);
             act(core);
@@ -226,11 +226,11 @@ impl Cluster {
 
     fn pass_time(&mut self, n: usize, ticks: u64) {
         if let Some(clock) = &mut self.common_clock {
-            // All clocks run alike; what a node does about it comes with its next input.
+            // All nodes share the clock. Each sees the new time with its next input.
             *clock += u64::from(self.random.permille(400)) * ticks;
             return self.input(n, |_| {});
         }
-        if self.weather.frozen[n] {
+        if self.faults.frozen[n] {
             return;
         }
         self.nodes[n].clock += ticks;
@@ -254,11 +254,11 @@ impl Cluster {
         } else {
             self.network.remove(at)
         };
-        if self.weather.cut[from][to] || self.random.permille(self.drops) {
-            return self.tell_of_loss(from, to, &message);
+        if self.faults.cut[from][to] || self.random.permille(self.drops) {
+            return self.report_loss(from, to, &message);
         }
         let entries = matches!(message, Message::AppendEntries(_));
-        if self.weather.starved && entries && self.random.permille(850) {
+        if self.faults.starved && entries && self.random.permille(850) {
             return;
         }
         self.deliver(from, to, message);
@@ -270,14 +270,14 @@ impl Cluster {
     pub(super) fn deliver(&mut self, from: usize, to: usize, message: Message) {
         let sender = self.nodes[from].config.id;
         self.input(to, |core| {
-            let stranger = message.is_reply() && !core.conf().contains(sender);
+            let non_member = message.is_reply() && !core.conf().contains(sender);
             let taken = core.handle_message(sender, message.clone());
-            let expected = if stranger { Err(StepError::UnknownPeer(sender)) } else { Ok(()) };
+            let expected = if non_member { Err(StepError::UnknownPeer(sender)) } else { Ok(()) };
             assert_eq!(taken, expected, "{message:?} to {:?}", core.status());
         });
     }
 
-    /// A message nobody would send must change nothing.
+    /// A reply from a non-member, or a message from the node itself, must change nothing.
     fn wrong_message(&mut self, n: usize) {
         let Some((_, _, message)) = self.network.last().cloned() else {
             return;
@@ -294,7 +294,7 @@ impl Cluster {
 
     fn sync(&mut self, n: usize) {
         let writes = self.disks[n].writes();
-        if writes == 0 || self.weather.stuck[n] {
+        if writes == 0 || self.faults.stalled[n] {
             return;
         }
         let count = 1 + self.random.below(writes);
@@ -320,9 +320,9 @@ impl Cluster {
     }
 
     fn propose(&mut self, n: usize) {
-        self.names += 1;
+        self.last_id += 1;
         let size = [1, 10, 30][self.random.below(3)];
-        let data = Bytes::from(format!("{:0size$}", self.names));
+        let data = Bytes::from(format!("{:0size$}", self.last_id));
         let count = [1, 1, 1, 3][self.random.below(4)];
         let mut accepted = Vec::new();
         self.input(n, |core| {
@@ -334,8 +334,8 @@ impl Cluster {
             }
             if let Some((_, error)) = proposals.refused {
                 let behind = core.commit() < core.status().last.index;
-                let handing_over = matches!(error, ProposeError::Transferring { .. });
-                assert!(core.role() != Role::Leader || behind || handing_over, "{error}");
+                let transferring = matches!(error, ProposeError::Transferring { .. });
+                assert!(core.role() != Role::Leader || behind || transferring, "{error}");
             }
         });
         for id in accepted {
@@ -345,8 +345,8 @@ impl Cluster {
     }
 
     fn read(&mut self, n: usize) {
-        self.names += 1;
-        let name = self.names;
+        self.last_id += 1;
+        let name = self.last_id;
         let mut accepted = false;
         self.input(n, |core| accepted = core.handle_read(ReadId(name)).is_ok());
         if accepted {
@@ -365,14 +365,14 @@ impl Cluster {
         while self.handle_ready(n) {}
     }
 
-    /// Does what the last poll asked for. Returns whether another followed from it.
+    /// Processes the last poll's output. Returns whether `handle_done` produced more.
     fn handle_ready(&mut self, n: usize) -> bool {
         let core = self.nodes[n].core.as_ref().expect("it runs");
-        self.oracle.polled(n, core, &self.ready, self.nodes[n].handed, &self.disks);
+        self.oracle.polled(n, core, &self.ready, self.nodes[n].issued, &self.disks);
         if let Some(trace) = &mut self.trace {
             format!("{n} {:?}", self.ready).hash(trace);
         }
-        let handed = self.ready.hard_state.unwrap_or(self.nodes[n].handed);
+        let issued = self.ready.hard_state.unwrap_or(self.nodes[n].issued);
         self.disks[n].write(&mut self.ready);
         self.oracle.observe(n, core, &self.disks);
         for (to, message) in self.ready.messages.drain(..) {
@@ -384,12 +384,12 @@ impl Cluster {
         }
         let node = &mut self.nodes[n];
         node.fetching |= self.ready.events.iter().any(|e| matches!(e, Event::Fetch { .. }));
-        node.handed = handed;
+        node.issued = issued;
         let applied = Index(node.machine.len() as u64);
         self.oracle.applied(applied, &self.ready.committed_entries, &self.disks[n]);
         node.machine.extend(self.ready.committed_entries.iter().map(|e| e.id));
         self.oracle.check_applied(&node.machine);
-        // Applying takes its time: often nobody says how far it is until the next poll.
+        // Applying is asynchronous: the applied index is often reported only later.
         if self.random.permille(300) {
             let mut ready = std::mem::take(&mut self.ready);
             let mut more = false;
@@ -411,7 +411,7 @@ impl Cluster {
         self.nodes[n].core.is_some()
     }
 
-    /// A node that takes itself for the leader.
+    /// A node that believes it is the leader.
     pub(super) fn leader(&self) -> Option<usize> {
         let leads = |n: &Node| n.core.as_ref().is_some_and(|c| c.role() == Role::Leader);
         self.nodes.iter().position(leads)
@@ -422,12 +422,12 @@ impl Cluster {
         cores.map(|c| (c.status(), c.conf().clone())).collect()
     }
 
-    /// A number for everything that came out, if the run is traced.
+    /// A hash of all output, if the run is traced.
     pub(crate) fn trace(&self) -> u64 {
         self.trace.as_ref().map_or(0, Hasher::finish)
     }
 
-    /// What happened, counted.
+    /// The counters of the run.
     pub(crate) fn counts(&self) -> [(&'static str, u64); 15] {
         let oracle = &self.oracle;
         [

@@ -1,4 +1,4 @@
-//! The durable side of one replica.
+//! The simulated disk of one replica.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -9,20 +9,20 @@ use raft_core::{
     SnapshotMeta, Storage, StorageError, Term,
 };
 
-/// What a crash does not take.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Platter {
+pub(crate) struct DiskImage {
     pub(crate) hard: HardState,
     /// The log after `base`.
     pub(crate) entries: Vec<Entry>,
     /// The entry before the first.
     pub(crate) base: LogId,
     pub(crate) snapshot: SnapshotMeta,
-    /// What the group began with.
+    /// The group's initial configuration.
     pub(crate) conf: ConfState,
 }
 
-impl Platter {
+impl DiskImage {
     fn apply(&mut self, write: &Write) {
         self.hard = write.hard.unwrap_or(self.hard);
         if let Some(snapshot) = &write.snapshot {
@@ -44,7 +44,7 @@ impl Platter {
         self.entries.last().map_or(self.base, |e| e.id)
     }
 
-    /// The identity at an index that is in the log, the base included.
+    /// The log ID at an index, including the base.
     pub(crate) fn id_at(&self, index: Index) -> Option<LogId> {
         let offset = index.0.checked_sub(self.base.index.0)?;
         match offset.checked_sub(1) {
@@ -79,15 +79,15 @@ struct Write {
 /// A disk with a queue of writes. Cloning shares it: one clone is the core's storage.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
-    pub(crate) platter: Rc<RefCell<Platter>>,
+    pub(crate) image: Rc<RefCell<DiskImage>>,
     writes: Rc<RefCell<VecDeque<Write>>>,
-    /// Every so many reads of entries the answer is that they must be fetched first; 0 is never.
+    /// Every nth read of entries returns `Pending`; 0 means never.
     pub(crate) pending_every: Rc<Cell<u32>>,
     /// Reads of entries so far.
     pub(crate) reads: Rc<Cell<u32>>,
-    /// What every read of entries answers, if set.
+    /// If set, every read of entries returns this error.
     pub(crate) fault: Rc<Cell<Option<StorageError>>>,
-    /// Reads at or below this answer that it was compacted, though the core was not told.
+    /// Reads at or below this index return `Compacted`, although the core was not told.
     pub(crate) compacted: Rc<Cell<u64>>,
 }
 
@@ -98,11 +98,11 @@ impl Disk {
 
     pub(crate) fn with_conf(conf: ConfState) -> Self {
         let disk = Self::default();
-        disk.platter.borrow_mut().conf = conf;
+        disk.image.borrow_mut().conf = conf;
         disk
     }
 
-    /// Takes the part of an output that is to be persisted.
+    /// Queues the persist batch of `ready`, if it has one.
     pub(crate) fn write(&self, ready: &mut Ready) {
         if let Some(receipt) = ready.receipt.take() {
             let entries = ready.entries_to_persist.to_vec();
@@ -124,55 +124,55 @@ impl Disk {
             let Some(write) = self.writes.borrow_mut().pop_front() else {
                 break;
             };
-            self.platter.borrow_mut().apply(&write);
+            self.image.borrow_mut().apply(&write);
             newest = Some(write.receipt);
         }
         newest
     }
 
-    /// Power is lost: the oldest `kept` writes made it, nobody was told. With `torn` a snapshot in
-    /// the next one made it as well, and the rest of that write did not.
+    /// Simulates a power loss. The oldest `kept` writes survive, unacknowledged. With `torn`, so
+    /// does the snapshot in the next write, but not the rest of that write.
     pub(crate) fn crash(&self, kept: usize, torn: bool) {
         let _ = self.sync(kept);
         let next = self.writes.borrow_mut().pop_front();
         if let Some(snapshot) = next.and_then(|write| write.snapshot).filter(|_| torn) {
-            self.platter.borrow_mut().snapshot = snapshot;
+            self.image.borrow_mut().snapshot = snapshot;
         }
         self.writes.borrow_mut().clear();
     }
 
-    /// Everything as the running replica sees it: synced and not yet synced.
-    pub(crate) fn view(&self) -> Platter {
-        let mut view = self.platter.borrow().clone();
+    /// The state as the running replica sees it, including unsynced writes.
+    pub(crate) fn view(&self) -> DiskImage {
+        let mut view = self.image.borrow().clone();
         self.writes.borrow().iter().for_each(|write| view.apply(write));
         view
     }
 
     /// Takes a snapshot that ends at `index`, which is durable, and drops the log up to `base`.
     pub(crate) fn compact(&self, index: Index, base: Index) {
-        let mut platter = self.platter.borrow_mut();
-        let last = platter.id_at(index).expect("a snapshot ends in the log");
-        let conf = platter.conf_at(index);
-        platter.snapshot = SnapshotMeta { last, conf };
-        if let Some(base) = platter.id_at(base.min(index)) {
-            let dropped = base.index.0 - platter.base.index.0;
-            platter.entries.drain(..dropped as usize);
-            platter.base = base;
+        let mut image = self.image.borrow_mut();
+        let last = image.id_at(index).expect("a snapshot ends in the log");
+        let conf = image.conf_at(index);
+        image.snapshot = SnapshotMeta { last, conf };
+        if let Some(base) = image.id_at(base.min(index)) {
+            let dropped = base.index.0 - image.base.index.0;
+            image.entries.drain(..dropped as usize);
+            image.base = base;
         }
     }
 
     /// Whether the entry is durable here, or part of the snapshot.
     pub(crate) fn holds(&self, id: LogId) -> bool {
-        let platter = self.platter.borrow();
-        let covered = id == platter.snapshot.last || id.index < platter.snapshot.last.index;
-        covered || platter.id_at(id.index) == Some(id)
+        let image = self.image.borrow();
+        let covered = id == image.snapshot.last || id.index < image.snapshot.last.index;
+        covered || image.id_at(id.index) == Some(id)
     }
 }
 
 impl Storage for Disk {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let platter = self.platter.borrow();
-        Ok(InitialState { hard: platter.hard, conf: platter.conf.clone() })
+        let image = self.image.borrow();
+        Ok(InitialState { hard: image.hard, conf: image.conf.clone() })
     }
 
     fn entries(
@@ -190,15 +190,15 @@ impl Storage for Disk {
         if every > 0 && self.reads.get() % every == 0 {
             return Err(StorageError::Pending);
         }
-        let platter = self.platter.borrow();
-        let base = platter.base.index.0;
+        let image = self.image.borrow();
+        let base = image.base.index.0;
         if from.0 <= base.max(self.compacted.get()) {
             return Err(StorageError::Compacted);
         }
         let range = (from.0 - base) as usize - 1..(to.0 - base) as usize - 1;
         let mut bytes = 0;
         for (i, entry) in
-            platter.entries.get(range).ok_or(StorageError::Unavailable)?.iter().enumerate()
+            image.entries.get(range).ok_or(StorageError::Unavailable)?.iter().enumerate()
         {
             bytes += entry.data.len();
             if i > 0 && bytes > bytes_max {
@@ -210,26 +210,26 @@ impl Storage for Disk {
     }
 
     fn conf_entries(&self, from: Index, out: &mut Vec<Entry>) -> Result<(), StorageError> {
-        let platter = self.platter.borrow();
-        let confs = platter.entries.iter().filter(|e| e.kind == EntryKind::ConfChange);
+        let image = self.image.borrow();
+        let confs = image.entries.iter().filter(|e| e.kind == EntryKind::ConfChange);
         out.extend(confs.filter(|e| e.id.index >= from).cloned());
         Ok(())
     }
 
     fn term_at(&self, index: Index) -> Result<Term, StorageError> {
-        let id = self.platter.borrow().id_at(index);
+        let id = self.image.borrow().id_at(index);
         id.map(|id| id.term).ok_or(StorageError::Unavailable)
     }
 
     fn first_index(&self) -> Index {
-        self.platter.borrow().base.index.next()
+        self.image.borrow().base.index.next()
     }
 
     fn last_index(&self) -> Index {
-        self.platter.borrow().last().index
+        self.image.borrow().last().index
     }
 
     fn snapshot_meta(&self) -> SnapshotMeta {
-        self.platter.borrow().snapshot.clone()
+        self.image.borrow().snapshot.clone()
     }
 }

@@ -1,14 +1,14 @@
-//! What must come true once the faults end.
+//! Liveness: the cluster must converge once the faults end.
 
 use raft_core::{ConfState, NodeId, Tick};
 
 use super::cluster::Cluster;
 
 impl Cluster {
-    /// The weather clears: within a bounded time there is one leader, everything that was committed
-    /// or accepted is settled, and all members are equal.
+    /// Ends all faults and asserts that, within a bounded time, there is one leader, all proposals
+    /// and reads are resolved, and all members are identical.
     pub(crate) fn recover(&mut self) {
-        self.weather.clear();
+        self.faults.clear();
         self.drops = 0;
         for n in 0..self.nodes.len() {
             if self.nodes[n].core.is_none() {

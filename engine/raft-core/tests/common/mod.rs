@@ -1,4 +1,4 @@
-//! A disk that loses what was not synced, and a cluster in memory with a dishonest network.
+//! A disk that loses unsynced writes, and an in-memory cluster with a faulty network.
 #![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
@@ -13,7 +13,7 @@ pub(crate) mod weather;
 
 use raft_core::{Index, LogId, Term};
 
-/// An entry's identity, short.
+/// Shorthand for a [`LogId`].
 pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), Index(index))
 }

@@ -1,4 +1,4 @@
-//! What must be true of a cluster, checked after every output of every replica.
+//! Cluster invariants, checked after every output of every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use raft_core::{
     RaftCore, ReadOutcome, Ready, Role, Term,
 };
 
-use super::disk::{Disk, Platter};
+use super::disk::{Disk, DiskImage};
 
 /// The history of a run.
 #[derive(Default)]
@@ -15,16 +15,16 @@ pub(crate) struct Oracle {
     leaders: BTreeMap<Term, usize>,
     /// Every entry ever seen, with its predecessor and its content (Log Matching, by induction).
     entries: BTreeMap<LogId, (LogId, Entry)>,
-    /// The committed log, and the term of the replica that knew first.
+    /// The committed log, with the term of the replica that first saw each entry committed.
     committed: Vec<(LogId, Term)>,
     lost: BTreeSet<LogId>,
-    /// Proposals accepted by a node that has not died since, without an outcome.
+    /// Pending proposals of nodes that have not crashed since accepting them.
     proposals: BTreeSet<(usize, LogId)>,
     pub(crate) uncertain: u64,
     pub(crate) conf_changes: u64,
     pub(crate) snapshots: u64,
     pub(crate) transfers_aborted: u64,
-    /// Reads asked and not yet answered: node, and what their index must reach.
+    /// Pending reads: the node, and the minimum read index.
     reads: BTreeMap<u64, (usize, Index)>,
     pub(crate) reads_ready: u64,
     pub(crate) reads_leased: u64,
@@ -37,7 +37,7 @@ impl Oracle {
         Index(self.committed.len() as u64)
     }
 
-    /// The committed log up to an index: what a snapshot that ends there holds.
+    /// The committed log up to `last`: the contents of a snapshot that ends there.
     pub(crate) fn prefix(&self, last: Index) -> Vec<LogId> {
         self.committed[..last.0 as usize].iter().map(|(id, _)| *id).collect()
     }
@@ -62,7 +62,7 @@ impl Oracle {
         self.reads.insert(read, (node, self.committed()));
     }
 
-    /// A node died; nobody answers its reads.
+    /// Forgets the pending reads and proposals of a crashed node.
     pub(crate) fn crashed(&mut self, node: usize) {
         self.reads.retain(|_, (n, _)| *n != node);
         self.proposals.retain(|(n, _)| *n != node);
@@ -72,16 +72,16 @@ impl Oracle {
         self.reads.len()
     }
 
-    /// Looks at one poll of `node`: `handed` is the hard state before it.
+    /// Checks one poll of `node`. `issued` is the last hard state that it output before.
     pub(crate) fn polled(
         &mut self,
         node: usize,
         core: &RaftCore<Disk>,
         ready: &Ready,
-        handed: HardState,
+        issued: HardState,
         disks: &[Disk],
     ) {
-        check_batch(ready, handed);
+        check_batch(ready, issued);
         for (to, message) in &ready.messages {
             check_durable(*to, message, core.config().id, &disks[node]);
         }
@@ -123,7 +123,7 @@ impl Oracle {
         }
     }
 
-    /// Looks at a node after its poll was written.
+    /// Checks a node after its poll's output was written.
     pub(crate) fn observe(&mut self, node: usize, core: &RaftCore<Disk>, disks: &[Disk]) {
         let view = disks[node].view();
         self.check_matching(&view);
@@ -155,7 +155,7 @@ impl Oracle {
         self.committed.push((id, term));
     }
 
-    fn check_matching(&mut self, view: &Platter) {
+    fn check_matching(&mut self, view: &DiskImage) {
         let mut prev = view.base;
         for entry in &view.entries {
             assert_eq!(entry.id.index, prev.index.next(), "a log has no holes");
@@ -166,7 +166,7 @@ impl Oracle {
         }
     }
 
-    fn check_leader(&mut self, node: usize, term: Term, view: &Platter) {
+    fn check_leader(&mut self, node: usize, term: Term, view: &DiskImage) {
         let known = self.leaders.get(&term).copied();
         if let Some(known) = known {
             return assert_eq!(known, node, "Election Safety in term {term}");
@@ -180,7 +180,7 @@ impl Oracle {
         }
     }
 
-    /// Looks at what a node hands to its state machine; `applied` is what it had.
+    /// Checks the entries that a node delivers. `applied` is its applied index before them.
     pub(crate) fn applied(&self, applied: Index, entries: &EntryParts, disk: &Disk) {
         let mut next = applied;
         for entry in entries.iter() {
@@ -198,19 +198,19 @@ impl Oracle {
     }
 }
 
-/// A batch has a reason, and the commit index alone is none.
-fn check_batch(ready: &Ready, handed: HardState) {
+/// A batch is issued exactly if there is something to persist other than the commit index.
+fn check_batch(ready: &Ready, issued: HardState) {
     let hard = ready.hard_state;
-    let due = hard.is_some_and(|h| (h.term, h.vote) != (handed.term, handed.vote));
+    let due = hard.is_some_and(|h| (h.term, h.vote) != (issued.term, issued.vote));
     let due = due || !ready.entries_to_persist.is_empty() || ready.snapshot.is_some();
     assert_eq!(due, ready.receipt.is_some(), "a batch for a reason");
     assert!(hard.is_none() || due, "no batch for the commit index alone");
 }
 
-/// Persist before send: what a message promises is on the sender's disk.
+/// Persist before send: the state that a message depends on is on the sender's disk.
 fn check_durable(to: NodeId, message: &Message, me: NodeId, disk: &Disk) {
-    let hard = disk.platter.borrow().hard;
-    let last = disk.platter.borrow().last().index;
+    let hard = disk.image.borrow().hard;
+    let last = disk.image.borrow().last().index;
     match message {
         Message::RequestVote(m) => {
             assert!(hard.term > m.term || (hard.term, hard.vote) == (m.term, Some(me)));

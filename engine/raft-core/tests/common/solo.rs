@@ -1,4 +1,4 @@
-//! One replica under test; the test plays everyone else.
+//! One replica under test. The test acts as all its peers.
 
 use raft_core::{
     AppendEntries, AppendEntriesReply, AppendOutcome, Applied, Bytes, ConfChange, ConfState,
@@ -13,7 +13,7 @@ use super::id;
 /// Election timeout in the tests, in ticks.
 pub(crate) const TIMEOUT: u64 = 10;
 
-/// Node 1 of a group, on its disk. Outputs pile up in `sent`, `applied`, `reads` and `events`.
+/// Node 1 of a group, with its disk. Outputs accumulate in `sent`, `applied`, `reads` and `events`.
 pub(crate) struct Solo {
     pub(crate) core: RaftCore<Disk>,
     pub(crate) disk: Disk,
@@ -21,9 +21,9 @@ pub(crate) struct Solo {
     pub(crate) applied: Vec<Entry>,
     pub(crate) reads: Vec<(u64, ReadOutcome)>,
     pub(crate) events: Vec<Event>,
-    /// Hard states handed out.
+    /// The hard states that were output.
     pub(crate) hard: Vec<HardState>,
-    /// Persist at once, as most tests want it.
+    /// Persist immediately, as most tests need.
     pub(crate) auto_sync: bool,
     /// Apply at once.
     pub(crate) auto_apply: bool,
@@ -49,13 +49,13 @@ pub(crate) fn conf_entry(term: u64, index: u64, conf: &ConfState) -> Entry {
     Entry { id: id(term, index), kind: EntryKind::ConfChange, data: conf.encode() }
 }
 
-/// A plain configuration of these voters and learners.
+/// A non-joint configuration of these voters and learners.
 pub(crate) fn members(voters: &[u64], learners: &[u64]) -> ConfState {
     let nodes = |list: &[u64]| list.iter().copied().map(NodeId).collect::<Vec<_>>();
     ConfState { learners: nodes(learners), ..ConfState::of_voters(nodes(voters)) }
 }
 
-/// The joint configuration on the way from the one to the other.
+/// The joint configuration between `from` and `to`.
 pub(crate) fn joint(from: &[u64], to: &[u64]) -> ConfState {
     ConfState { voters_outgoing: members(from, &[]).voters, ..members(to, &[]) }
 }
@@ -63,14 +63,14 @@ pub(crate) fn joint(from: &[u64], to: &[u64]) -> ConfState {
 /// A disk that holds entries of these terms from index 1, in the term of the last one.
 pub(crate) fn disk_with(voters: &[u64], terms: &[u64], commit: u64) -> Disk {
     let disk = Disk::new(voters);
-    let mut platter = disk.platter.borrow_mut();
-    platter.entries = (1..).zip(terms).map(|(i, t)| entry(*t, i)).collect();
-    platter.hard = HardState {
+    let mut image = disk.image.borrow_mut();
+    image.entries = (1..).zip(terms).map(|(i, t)| entry(*t, i)).collect();
+    image.hard = HardState {
         term: Term(terms.last().copied().unwrap_or(0)),
         vote: None,
         commit: Index(commit),
     };
-    drop(platter);
+    drop(image);
     disk
 }
 
@@ -95,7 +95,7 @@ impl Solo {
         }
     }
 
-    /// A leader of the term after the stored one, its opening entry durable here only.
+    /// A leader of the term after the stored one. Its no-op entry is durable only locally.
     pub(crate) fn leader_on(config: Config, disk: Disk) -> Self {
         let mut solo = Self::on(config, disk);
         solo.elect();
@@ -106,7 +106,7 @@ impl Solo {
         Self::leader_on(config(), Disk::new(voters))
     }
 
-    /// Campaigns, with the votes of as many others as it takes.
+    /// Campaigns, and grants as many votes as it needs.
     pub(crate) fn elect(&mut self) {
         self.core.handle_campaign();
         self.turn();
@@ -129,13 +129,13 @@ impl Solo {
         assert_eq!(self.core.role(), Role::Leader);
     }
 
-    /// Who votes, in the new configuration or in the old one.
+    /// The voters of the new and the old configuration.
     fn voters(&self) -> Vec<NodeId> {
         let conf = self.core.conf();
         [&conf.voters[..], &conf.voters_outgoing[..]].concat()
     }
 
-    /// Polls, persists and applies until nothing more comes.
+    /// Polls, persists and applies until there is no more output.
     pub(crate) fn turn(&mut self) {
         loop {
             while self.core.has_ready() {
@@ -179,14 +179,14 @@ impl Solo {
         self.core.handle_persisted(receipt);
     }
 
-    /// The replica dies with what is not synced, and comes back.
+    /// Crashes the replica, losing unsynced writes, and restarts it.
     pub(crate) fn restart(self) -> Self {
         self.disk.crash(0, false);
         let config = self.core.config().clone();
         Self::on(config, self.disk)
     }
 
-    /// Messages sent since the last look.
+    /// Returns the messages sent since the last call.
     pub(crate) fn take(&mut self) -> Vec<(u64, Message)> {
         std::mem::take(&mut self.sent)
     }
@@ -219,20 +219,20 @@ impl Solo {
         self.turn();
     }
 
-    /// Changes the members; the entry is durable here only.
+    /// Proposes a membership change. The entry is durable only locally.
     pub(crate) fn change(&mut self, change: &ConfChange) -> LogId {
         let id = self.core.handle_conf_change(change).unwrap();
         self.turn();
         id
     }
 
-    /// Begins to hand leadership over.
+    /// Starts a leadership transfer.
     pub(crate) fn transfer(&mut self, to: u64) {
         self.core.handle_transfer(NodeId(to)).unwrap();
         self.turn();
     }
 
-    /// Takes a snapshot that ends at `index`, drops the log up to there, and says so.
+    /// Takes a snapshot at `index`, compacts the log up to it, and tells the core.
     pub(crate) fn compact(&mut self, index: u64) {
         self.disk.compact(Index(index), Index(index));
         self.core.handle_compacted(Index(index));
@@ -258,7 +258,7 @@ pub(crate) fn append(term: u64, prev: LogId, commit: u64, entries: &[(u64, u64)]
     append_entries(term, prev, commit, entries)
 }
 
-/// As [`append`], of whole entries.
+/// Like [`append`], with complete entries.
 pub(crate) fn append_entries(term: u64, prev: LogId, commit: u64, entries: Vec<Entry>) -> Message {
     let (term, commit) = (Term(term), Index(commit));
     Message::AppendEntries(AppendEntries { term, prev, commit, entries: entries.into() })
@@ -300,7 +300,7 @@ pub(crate) fn ask_vote(term: u64, last: LogId) -> Message {
     Message::RequestVote(RequestVote { term: Term(term), last, transfer: false })
 }
 
-/// A vote asked for because the leader wants it so.
+/// A vote request for a leadership transfer.
 pub(crate) fn ask_transfer_vote(term: u64, last: LogId) -> Message {
     Message::RequestVote(RequestVote { term: Term(term), last, transfer: true })
 }

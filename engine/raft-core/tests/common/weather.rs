@@ -1,85 +1,84 @@
-//! Faults that last: partitions of every shape, clocks that stand still, disks that hang, power
-//! cuts.
+//! Persistent faults: partitions, frozen clocks, stalled disks and power loss.
 
 use super::cluster::Cluster;
 
-/// What is wrong at the moment, and for how many steps more.
-pub(crate) struct Weather {
-    /// `cut[from][to]`: nothing arrives.
+/// The active faults and their remaining duration in steps.
+pub(crate) struct Faults {
+    /// `cut[from][to]`: the link drops all messages.
     pub(super) cut: Vec<Vec<bool>>,
-    /// Nodes whose clock stands still.
+    /// Nodes whose clock is frozen.
     pub(super) frozen: Vec<bool>,
-    /// Nodes whose disk completes nothing.
-    pub(super) stuck: Vec<bool>,
-    /// Entries are lost and votes are not: leaders change and little is replicated.
+    /// Nodes whose disk completes no writes.
+    pub(super) stalled: Vec<bool>,
+    /// Most appends are dropped but votes are not, so leaders change and little is replicated.
     pub(super) starved: bool,
-    lasts: usize,
+    steps_left: usize,
 }
 
-impl Weather {
+impl Faults {
     pub(super) fn new(size: usize) -> Self {
         let cut = vec![vec![false; size]; size];
-        let (frozen, stuck) = (vec![false; size], vec![false; size]);
-        Self { cut, frozen, stuck, starved: false, lasts: 100 }
+        let (frozen, stalled) = (vec![false; size], vec![false; size]);
+        Self { cut, frozen, stalled, starved: false, steps_left: 100 }
     }
 
     pub(super) fn clear(&mut self) {
         self.cut.iter_mut().flatten().for_each(|cut| *cut = false);
         self.frozen.fill(false);
-        self.stuck.fill(false);
+        self.stalled.fill(false);
         self.starved = false;
     }
 }
 
 impl Cluster {
-    /// Lets the present weather last, or draws the next. Most trouble is for the leader.
-    pub(super) fn change_weather(&mut self) {
-        if self.weather.lasts > 0 {
-            self.weather.lasts -= 1;
+    /// Counts down the active faults, or draws the next. Most faults target the leader.
+    pub(super) fn update_faults(&mut self) {
+        if self.faults.steps_left > 0 {
+            self.faults.steps_left -= 1;
             return;
         }
-        self.weather.lasts = 10 + self.random.below(200);
+        self.faults.steps_left = 10 + self.random.below(200);
         if self.random.permille(700) {
-            self.weather.clear();
+            self.faults.clear();
         }
         let any = self.random.below(self.size());
         let victim = self.leader().filter(|_| self.random.permille(600)).unwrap_or(any);
         match self.random.below(12) {
-            0..2 => self.weather.clear(),
+            0..2 => self.faults.clear(),
             2..4 => {
                 self.cut_off(victim, true, true);
-                self.weather.frozen[victim] = self.random.permille(500);
+                self.faults.frozen[victim] = self.random.permille(500);
             }
             4 => self.cut_off(victim, true, false),
             5 => self.cut_off(victim, false, true),
             6 => self.split(),
-            7 => self.weather.stuck[victim] = true,
+            7 => self.faults.stalled[victim] = true,
             8 => self.cut_power(),
-            9..11 => self.weather.starved = true,
+            9..11 => self.faults.starved = true,
             _ => {
                 let (a, b) = (victim, self.random.below(self.size()));
-                (self.weather.cut[a][b], self.weather.cut[b][a]) = (true, true);
+                (self.faults.cut[a][b], self.faults.cut[b][a]) = (true, true);
             }
         }
     }
 
-    fn cut_off(&mut self, node: usize, hears_nobody: bool, is_not_heard: bool) {
+    fn cut_off(&mut self, node: usize, inbound: bool, outbound: bool) {
         for other in 0..self.size() {
-            self.weather.cut[other][node] |= hears_nobody;
-            self.weather.cut[node][other] |= is_not_heard;
+            self.faults.cut[other][node] |= inbound;
+            self.faults.cut[node][other] |= outbound;
         }
     }
 
     fn split(&mut self) {
         let side: Vec<bool> = (0..self.size()).map(|_| self.random.permille(500)).collect();
-        for (from, row) in self.weather.cut.iter_mut().enumerate() {
+        for (from, row) in self.faults.cut.iter_mut().enumerate() {
             for (to, cut) in row.iter_mut().enumerate() {
                 *cut |= side[from] != side[to];
             }
         }
     }
 
-    /// Every node dies at once, each with what its disk had, and comes back.
+    /// Crashes all nodes at once and restarts them from their disks.
     fn cut_power(&mut self) {
         for n in 0..self.size() {
             self.crash(n);

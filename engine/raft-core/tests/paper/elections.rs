@@ -15,7 +15,7 @@ fn pre_voting() -> Config {
     Config { pre_vote: true, ..config() }
 }
 
-/// 3.3: whoever hears of a newer term takes it over, and a candidate or leader follows again.
+/// 3.3: a server adopts any newer term, and a candidate or leader reverts to follower.
 #[test]
 fn a_larger_term_is_adopted_by_every_role() {
     let mut follower = Solo::new(&[1, 2, 3]);
@@ -37,7 +37,7 @@ fn a_larger_term_is_adopted_by_every_role() {
     );
 }
 
-/// 3.3: what comes from an older term is answered with the newer one, and has no other effect.
+/// 3.3: a request from an older term gets a reply with the current term, and has no other effect.
 #[test]
 fn a_request_of_a_stale_term_is_answered_and_changes_nothing() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -52,14 +52,14 @@ fn a_request_of_a_stale_term_is_answered_and_changes_nothing() {
     assert_eq!(s.core.status(), before);
 }
 
-/// 3.4: whatever term is on its disk, a server that starts follows, and knows no leader yet.
+/// 3.4: a server starts as a follower with no known leader, whatever its stored term.
 #[test]
 fn a_replica_begins_as_a_follower() {
     let s = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 2], 0));
     assert_eq!((s.core.role(), s.core.leader(), s.term()), (Role::Follower, None, 2));
 }
 
-/// 3.4: a follower does not campaign while its leader is heard in time, and does once it is silent.
+/// 3.4: a follower campaigns only once its leader's heartbeats stop.
 #[test]
 fn heartbeats_keep_a_follower_a_follower() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -72,8 +72,7 @@ fn heartbeats_keep_a_follower_a_follower() {
     assert_eq!(s.core.role(), Role::Candidate);
 }
 
-/// 3.4: when its timeout passes a follower enters the next term, gives itself its vote, and asks
-/// all others for theirs.
+/// 3.4: on timeout, a follower increments its term, votes for itself and requests all other votes.
 #[test]
 fn an_election_asks_everyone_in_a_new_term() {
     let mut s = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 2], 0));
@@ -81,12 +80,12 @@ fn an_election_asks_everyone_in_a_new_term() {
     assert_eq!((s.core.role(), s.term()), (Role::Candidate, 3));
     let ask = ask_vote(3, id(2, 2));
     assert_eq!(s.take(), [(2, ask.clone()), (3, ask)]);
-    let hard = s.disk.platter.borrow().hard;
+    let hard = s.disk.image.borrow().hard;
     assert_eq!((hard.term, hard.vote), (Term(3), Some(NodeId(1))));
 }
 
-/// 3.4: more than half of all voters elect, the candidate among them. An answer that comes twice
-/// counts once; who is refused by too many gives up.
+/// 3.4: a majority of the voters, including the candidate, elects it. A duplicate vote counts once.
+/// A candidate that can no longer win gives up.
 #[test]
 fn a_majority_elects() {
     for (voters, needed) in [(2, 1), (3, 1), (4, 2), (5, 2)] {
@@ -111,8 +110,8 @@ fn a_majority_elects() {
     assert_eq!(s.core.role(), Role::Follower);
 }
 
-/// 3.4: the vote of a term stays with whoever asked first, though a better log asks later and
-/// though the voter restarts. Who got it gets it again.
+/// 3.4: a term's vote goes to the first candidate, even if one with a better log asks later or the
+/// voter restarts. A repeated request from that candidate is granted again.
 #[test]
 fn one_vote_per_term_even_across_a_restart() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -126,8 +125,7 @@ fn one_vote_per_term_even_across_a_restart() {
     assert_eq!(s.take(), [(3, vote(1, false)), (2, vote(1, true))]);
 }
 
-/// 3.4: a candidate that hears of a leader of its own term has lost, and follows it; an append of
-/// an older term does not stop it.
+/// 3.4: a candidate follows a leader of its own term, but not one of an older term.
 #[test]
 fn a_candidate_yields_to_a_leader_of_its_term_only() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -143,9 +141,9 @@ fn a_candidate_yields_to_a_leader_of_its_term_only() {
     assert_eq!(s.core.role(), Role::Follower, "a vote that comes too late elects nobody");
 }
 
-/// 3.4: an election may have no winner: at its next timeout the candidate tries the next term.
+/// 3.4: if an election has no winner, the candidate retries in the next term after its timeout.
 #[test]
-fn a_candidate_without_an_answer_starts_again() {
+fn a_candidate_without_replies_retries() {
     let mut s = Solo::new(&[1, 2, 3]);
     s.ticks(2 * TIMEOUT);
     s.take();
@@ -154,7 +152,7 @@ fn a_candidate_without_an_answer_starts_again() {
     assert!(s.take().contains(&(2, ask_vote(2, id(0, 0)))));
 }
 
-/// 3.4: timeouts are random, lest servers campaign together: every tick of the range is drawn.
+/// 3.4: timeouts are randomized to avoid split votes. Every value in the range occurs.
 #[test]
 fn timeouts_are_drawn_from_the_whole_range() {
     let mut seen = BTreeSet::new();
@@ -165,8 +163,8 @@ fn timeouts_are_drawn_from_the_whole_range() {
     assert_eq!(seen, (TIMEOUT..2 * TIMEOUT).collect());
 }
 
-/// 3.6.1: a log that is behind the voter's gets neither vote nor pre-vote: the last terms decide,
-/// and the lengths where these are equal.
+/// 3.6.1: a log that is behind the voter's gets no vote or pre-vote. Logs are compared by last
+/// term, then by length.
 #[test]
 fn a_vote_compares_terms_then_lengths() {
     let cases = [
@@ -187,9 +185,9 @@ fn a_vote_compares_terms_then_lengths() {
     }
 }
 
-/// 3.8: the answer to a candidate waits until the disk has the term and the vote.
+/// 3.8: the reply to a candidate waits until the term and vote are durable.
 #[test]
-fn a_vote_leaves_only_when_durable() {
+fn a_vote_is_sent_only_when_durable() {
     let mut s = Solo::new(&[1, 2, 3]);
     s.auto_sync = false;
     s.step(2, ask_vote(3, id(0, 0)));
@@ -200,10 +198,10 @@ fn a_vote_leaves_only_when_durable() {
     assert_eq!(s.hard, [HardState { term: Term(3), vote: Some(NodeId(2)), commit: Index(0) }]);
 }
 
-/// 4.2.3: who leads or has just heard a leader ignores a candidate and its term, and a pre-vote
-/// gets a no; a follower votes once the shortest timeout is over.
+/// 4.2.3: a leader, or a follower with a live leader, ignores vote requests and their term, and
+/// rejects pre-votes. A follower votes again after the minimum election timeout.
 #[test]
-fn a_leader_that_is_heard_is_not_deposed() {
+fn a_live_leader_is_not_deposed() {
     let mut s = Solo::new(&[1, 2, 3]);
     s.step(2, heartbeat(1, 0, 0));
     s.ticks(TIMEOUT - 1);
@@ -222,8 +220,8 @@ fn a_leader_that_is_heard_is_not_deposed() {
     assert_eq!((leader.core.role(), leader.term()), (Role::Leader, 1));
 }
 
-/// 6.2: a leader that is not answered by a majority for an election timeout becomes a follower, in
-/// the same term; as long as it is answered it stays.
+/// 6.2: a leader that gets no replies from a majority for an election timeout becomes a follower in
+/// the same term. It stays leader as long as it gets them.
 #[test]
 fn a_leader_that_hears_no_quorum_steps_down() {
     let mut s = Solo::leader(&[1, 2, 3, 4, 5]);
@@ -244,10 +242,10 @@ fn a_leader_that_hears_no_quorum_steps_down() {
     assert_eq!(s.core.role(), Role::Follower);
 }
 
-/// 9.6: with pre-votes a server asks in its old term, as often as it takes, and enters the next one
-/// when a majority has answered this very question with yes.
+/// 9.6: a pre-candidate keeps its term however often it retries, and increments it only when a
+/// majority grants the pre-vote for that next term.
 #[test]
-fn no_term_is_spent_without_a_majority_of_pre_votes() {
+fn the_term_is_not_incremented_without_a_majority_of_pre_votes() {
     let mut s = Solo::on(pre_voting(), Disk::new(&[1, 2, 3]));
     for _ in 0..5 {
         s.ticks(2 * TIMEOUT);
@@ -262,9 +260,9 @@ fn no_term_is_spent_without_a_majority_of_pre_votes() {
     assert_eq!(s.take(), [(2, ask_vote(1, id(0, 0))), (3, ask_vote(1, id(0, 0)))]);
 }
 
-/// 9.6: a pre-vote disturbs nobody, and a refusal teaches the term.
+/// 9.6: a pre-vote does not change the voter's state, and a rejection carries the current term.
 #[test]
-fn pre_votes_change_nothing_at_the_voter_and_teach_the_asker() {
+fn pre_votes_do_not_change_the_voter_and_rejections_carry_the_term() {
     let mut voter = Solo::on(pre_voting(), disk_with(&[1, 2, 3], &[5], 0));
     voter.step(2, ask_pre_vote(3, id(2, 9)));
     assert_eq!(voter.take(), [(2, pre_vote(5, 3, false))]);
@@ -280,7 +278,7 @@ fn pre_votes_change_nothing_at_the_voter_and_teach_the_asker() {
     assert_eq!((asker.core.role(), asker.term()), (Role::Follower, 5));
 }
 
-/// 9.6: a replica that is ahead in terms must not be stuck under a leader of an older term.
+/// 9.6: a replica with a higher term than the leader's must be able to rejoin.
 #[test]
 fn a_replica_ahead_in_terms_brings_the_leader_to_its_term() {
     let mut stuck = Solo::on(pre_voting(), disk_with(&[1, 2, 3], &[7], 0));
@@ -291,9 +289,9 @@ fn a_replica_ahead_in_terms_brings_the_leader_to_its_term() {
     assert_eq!((leader.core.role(), leader.term()), (Role::Follower, 7));
 }
 
-/// 3.4 and 6.4: who has won sends an empty entry of the new term to the others at once.
+/// 3.4 and 6.4: a new leader immediately sends a no-op entry of its term.
 #[test]
-fn a_new_leader_opens_its_term_at_once() {
+fn a_new_leader_sends_a_no_op_at_once() {
     let mut s = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1], 0));
     s.elect();
     let sent: Vec<Message> = s.take_for(3);

@@ -1,4 +1,4 @@
-//! Chapter 4.3: arbitrary changes of the members, through a joint configuration.
+//! Chapter 4.3: arbitrary membership changes with joint consensus.
 
 use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, EntryKind, Event, Index, Message, NodeId,
@@ -37,7 +37,7 @@ fn entering(transition: Transition) -> Solo {
     s
 }
 
-/// A leader of {1, 2, 3} and {1, 4, 5} in term 1, established, that leaves when it is told.
+/// An established term 1 leader in the explicit joint configuration of {1, 2, 3} and {1, 4, 5}.
 fn leading() -> Solo {
     let mut s = entering(Transition::JointExplicit);
     s.step(2, accepted(1, 2));
@@ -47,9 +47,9 @@ fn leading() -> Solo {
     s
 }
 
-/// 4.3: the old servers and the new ones alike are sent every entry.
+/// 4.3: entries are replicated to both the old and the new servers.
 #[test]
-fn everybody_of_both_configurations_gets_the_log() {
+fn members_of_both_configurations_get_the_log() {
     let mut s = entering(Transition::Auto);
     assert_eq!(s.core.conf(), &auto(&[1, 2, 3], &[1, 4, 5]), "more than one voter at a time");
     let sent = s.take();
@@ -75,8 +75,8 @@ fn agreement_needs_both_majorities() {
     assert_eq!(s.core.commit(), Index(2));
 }
 
-/// 4.3: a server that knows the joint configuration, committed or not, is elected by both
-/// majorities only.
+/// 4.3: a server with the joint configuration, committed or not, needs both majorities to be
+/// elected.
 #[test]
 fn an_election_needs_both_majorities() {
     let candidate = || {
@@ -106,7 +106,7 @@ fn an_election_needs_both_majorities() {
     assert_eq!(f.core.role(), Role::Follower, "lost in one is lost");
 }
 
-/// 4.3 and 6.4: that it still leads a leader hears from both majorities.
+/// 4.3 and 6.4: confirming leadership for a read needs both majorities.
 #[test]
 fn a_read_needs_both_majorities() {
     let mut s = leading();
@@ -118,9 +118,9 @@ fn a_read_needs_both_majorities() {
     assert_eq!(s.reads, [(1, ReadOutcome::Ready { index: Index(2) })]);
 }
 
-/// 4.3 and 6.2: one that hears only one of the two steps down.
+/// 4.3 and 6.2: a leader that hears from only one of the two majorities steps down.
 #[test]
-fn a_leader_that_hears_one_half_steps_down() {
+fn a_leader_with_only_one_majority_steps_down() {
     let mut s = leading();
     for _ in 0..2 * TIMEOUT {
         s.ticks(1);
@@ -133,8 +133,8 @@ fn a_leader_that_hears_one_half_steps_down() {
     panic!("the new servers alone keep no leader");
 }
 
-/// 4.3: once the joint configuration is committed the leader writes the new one, which again is in
-/// force at once: its majority alone commits it.
+/// 4.3: once the joint configuration is committed, the leader appends the new one. That takes
+/// effect immediately too, so its majority alone commits it.
 #[test]
 fn the_joint_configuration_is_left_when_it_is_committed() {
     let mut s = entering(Transition::Auto);
@@ -148,14 +148,13 @@ fn the_joint_configuration_is_left_when_it_is_committed() {
     assert_eq!(kinds, [EntryKind::NoOp, EntryKind::ConfChange, EntryKind::ConfChange]);
 }
 
-/// 4.3: an old server may lead meanwhile, and so may a new one; whoever does brings the change to
-/// its end.
+/// 4.3: a server from either configuration may become leader, and then completes the change.
 #[test]
 fn a_later_leader_leaves_the_joint_configuration() {
     let disk = Disk::new(&[1, 2, 3]);
     let conf = auto(&[1, 2, 3], &[1, 4, 5]);
-    disk.platter.borrow_mut().entries = vec![entry(1, 1), conf_entry(1, 2, &conf)];
-    disk.platter.borrow_mut().hard.term = raft_core::Term(1);
+    disk.image.borrow_mut().entries = vec![entry(1, 1), conf_entry(1, 2, &conf)];
+    disk.image.borrow_mut().hard.term = raft_core::Term(1);
     let mut s = Solo::leader_on(config(), disk);
     assert_eq!(s.last(), id(2, 3));
     s.step(2, accepted(2, 3));
@@ -164,8 +163,8 @@ fn a_later_leader_leaves_the_joint_configuration() {
     assert_eq!((s.core.conf(), s.core.conf_index()), (&members(&[1, 4, 5], &[]), Index(4)));
 }
 
-/// 4.3: a leader that is not in the new configuration steps down when that is committed, and counts
-/// only where it is.
+/// 4.3: a leader that is not in the new configuration steps down once that is committed. Until then
+/// it counts only towards the old majority.
 #[test]
 fn a_leader_of_the_old_servers_steps_down_at_the_end() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -185,10 +184,9 @@ fn a_leader_of_the_old_servers_steps_down_at_the_end() {
     assert!(asked.iter().any(|(to, m)| [3, 4].contains(to) && *m == timeout_now(1)), "{asked:?}");
 }
 
-/// 4.3 and 3.10: a successor that votes in the old configuration alone is none any more when the
-/// joint one is left.
+/// 4.3 and 3.10: leaving the joint configuration aborts a transfer to an outgoing voter.
 #[test]
-fn a_successor_that_goes_is_none() {
+fn a_transfer_to_an_outgoing_voter_is_aborted() {
     let mut s = entering(Transition::Auto);
     s.transfer(2);
     s.step(3, accepted(1, 2));
@@ -197,8 +195,8 @@ fn a_successor_that_goes_is_none() {
     assert!(s.events.contains(&Event::TransferAborted { to: NodeId(2) }));
 }
 
-/// 4.3: until it is left no other change begins; leaving is a change of its own where the caller
-/// wants it so.
+/// 4.3: no other change can start in a joint configuration. An explicit one is left only on
+/// request.
 #[test]
 fn an_explicit_joint_configuration_stays_until_it_is_left() {
     let mut s = entering(Transition::JointExplicit);
@@ -217,7 +215,7 @@ fn an_explicit_joint_configuration_stays_until_it_is_left() {
     assert_eq!(again, Err(ConfChangeError::NotJoint));
 }
 
-/// 4.3: who votes in the old configuration and is a learner of the new one votes until the end.
+/// 4.3: a voter that is being demoted keeps its vote until the joint configuration is left.
 #[test]
 fn a_voter_becomes_a_learner_when_the_joint_configuration_is_left() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -232,9 +230,9 @@ fn a_voter_becomes_a_learner_when_the_joint_configuration_is_left() {
     assert_eq!(s.core.conf(), &members(&[1, 2, 4], &[3]));
 }
 
-/// 4.3: nobody is removed from what it already holds: members keep what is known about them.
+/// 4.3: members that remain keep their replication progress.
 #[test]
-fn members_that_stay_are_not_probed_anew() {
+fn remaining_members_are_not_probed_again() {
     let mut s = entering(Transition::JointExplicit);
     let matched = |s: &Solo, n| s.core.peers().find(|p| p.id == NodeId(n)).map(|p| p.matched);
     assert_eq!([2, 3, 4].map(|n| matched(&s, n)), [Some(Index(1)), Some(Index(1)), Some(Index(0))]);

@@ -17,8 +17,8 @@ fn leased() -> Config {
     Config { lease_ticks: LEASE, ..config() }
 }
 
-/// A replica that has been up for so long that it owes nobody to keep still.
-fn awake(disk: Disk) -> Solo {
+/// A replica that has run long enough not to be bound by a lease from before its start.
+fn past_lease_guard(disk: Disk) -> Solo {
     let mut s = Solo::on(leased(), disk);
     s.core.handle_campaign_at(Tick(2 * TIMEOUT));
     s.ticks(TIMEOUT);
@@ -26,9 +26,9 @@ fn awake(disk: Disk) -> Solo {
     s
 }
 
-/// A leader of three that is established.
+/// An established leader of three voters.
 fn leading() -> Solo {
-    let mut s = awake(Disk::new(&[1, 2, 3]));
+    let mut s = past_lease_guard(Disk::new(&[1, 2, 3]));
     s.elect();
     s.step(2, accepted(1, 1));
     s.step(3, accepted(1, 1));
@@ -36,8 +36,8 @@ fn leading() -> Solo {
     s
 }
 
-/// Lets a heartbeat leave; returns when, and the number of its round.
-fn heartbeat_leaves(s: &mut Solo) -> (u64, u64) {
+/// Ticks until a heartbeat is sent. Returns the tick and the round number.
+fn next_heartbeat(s: &mut Solo) -> (u64, u64) {
     for _ in 0..TIMEOUT {
         s.ticks(1);
         for message in s.take_for(2) {
@@ -49,10 +49,10 @@ fn heartbeat_leaves(s: &mut Solo) -> (u64, u64) {
     panic!("a leader sends heartbeats");
 }
 
-/// A lease from the heartbeat that left at the returned time.
+/// A leader with a lease, and the tick from which the lease counts.
 fn with_lease() -> (Solo, u64) {
     let mut s = leading();
-    let (at, round) = heartbeat_leaves(&mut s);
+    let (at, round) = next_heartbeat(&mut s);
     s.step(2, heartbeat_reply(1, round));
     assert_eq!(s.core.lease_until(), Some(Tick(at + LEASE)));
     (s, at)
@@ -62,8 +62,8 @@ fn ready(index: u64) -> ReadOutcome {
     ReadOutcome::Ready { index: Index(index) }
 }
 
-/// 6.4.1: once a round of heartbeats is acknowledged by a majority, the leader may assume for about
-/// an election timeout that nobody else leads, and answers reads without asking.
+/// 6.4.1: once a majority acknowledges a heartbeat round, the leader may assume for about an
+/// election timeout that there is no other leader, and serves reads without a round trip.
 #[test]
 fn a_lease_answers_reads_at_once() {
     let (mut s, _) = with_lease();
@@ -72,12 +72,12 @@ fn a_lease_answers_reads_at_once() {
     assert_eq!((s.take(), &s.reads[..]), (vec![], &[(1, ready(1))][..]));
 }
 
-/// 6.4.1: the lease begins when the heartbeat was sent, not when the answer came: the follower may
-/// have stopped keeping still that long after it.
+/// 6.4.1: the lease starts when the heartbeat is sent, not when the reply arrives, because the
+/// follower's period of rejecting votes can start that early.
 #[test]
-fn a_lease_counts_from_the_sending() {
+fn a_lease_counts_from_the_send_time() {
     let mut s = leading();
-    let (at, round) = heartbeat_leaves(&mut s);
+    let (at, round) = next_heartbeat(&mut s);
     s.ticks(5);
     s.step(3, heartbeat_reply(1, round));
     assert_eq!(s.core.lease_until(), Some(Tick(at + LEASE)));
@@ -85,28 +85,28 @@ fn a_lease_counts_from_the_sending() {
     assert_eq!(s.core.lease_until(), None, "over at that tick");
 }
 
-/// 6.4.1: the answer to an older round does not prolong what a newer one gave, and one that comes
-/// too late gives nothing.
+/// 6.4.1: a reply to an older round does not extend the lease of a newer one, and a reply that
+/// arrives too late gives no lease.
 #[test]
-fn late_answers_give_what_is_left() {
+fn late_replies_do_not_extend_the_lease() {
     let mut s = leading();
-    let (_, first) = heartbeat_leaves(&mut s);
-    let (second_at, second) = heartbeat_leaves(&mut s);
+    let (_, first) = next_heartbeat(&mut s);
+    let (second_at, second) = next_heartbeat(&mut s);
     s.step(2, heartbeat_reply(1, second));
     s.step(3, heartbeat_reply(1, first));
     s.step(3, heartbeat_reply(1, second));
     assert_eq!(s.core.lease_until(), Some(Tick(second_at + LEASE)));
 
     let mut s = leading();
-    let (at, round) = heartbeat_leaves(&mut s);
+    let (at, round) = next_heartbeat(&mut s);
     s.core.handle_time(Tick(at + LEASE));
     s.step(2, heartbeat_reply(1, round));
     assert_eq!(s.core.lease_until(), None);
 }
 
-/// 6.4.1: when it is over the leader asks as without one (6.4).
+/// 6.4.1: after the lease expires, reads need a heartbeat round again (6.4).
 #[test]
-fn after_the_lease_a_read_asks_again() {
+fn a_read_needs_a_round_after_the_lease_expires() {
     let (mut s, at) = with_lease();
     s.core.handle_time(Tick(at + LEASE));
     s.turn();
@@ -119,41 +119,41 @@ fn after_the_lease_a_read_asks_again() {
     assert_eq!(s.reads, [(1, ready(1))]);
 }
 
-/// 6.4.1: a leader that slept is told the time first, and then has no lease.
+/// 6.4.1: a leader that was paused gets the current time first, and then has no lease.
 #[test]
 fn a_pause_ends_the_lease() {
     let (mut s, at) = with_lease();
     s.core.handle_time(Tick(at + 1000));
-    s.read_refused_or_open();
+    s.assert_read_not_served();
     assert_eq!((s.core.lease_until(), s.core.role()), (None, Role::Follower));
 }
 
 impl Solo {
-    /// Asks for a read that must not be answered now.
-    fn read_refused_or_open(&mut self) {
+    /// Starts a read and asserts that it is not served yet.
+    fn assert_read_not_served(&mut self) {
         let _ = self.core.handle_read(raft_core::ReadId(99));
         self.turn();
         assert_eq!(self.reads, []);
     }
 }
 
-/// 6.4: no lease and no read before an entry of the own term is committed.
+/// 6.4: there is no lease and no read until a current-term entry is committed.
 #[test]
 fn no_lease_before_the_term_is_established() {
-    let mut s = awake(Disk::new(&[1, 2, 3]));
+    let mut s = past_lease_guard(Disk::new(&[1, 2, 3]));
     s.elect();
-    let (_, round) = heartbeat_leaves(&mut s);
+    let (_, round) = next_heartbeat(&mut s);
     s.step(2, heartbeat_reply(1, round));
     assert_eq!(s.core.lease_until(), None);
-    s.read_refused_or_open();
+    s.assert_read_not_served();
     s.step(2, accepted(1, 1));
     assert!(s.core.lease_until().is_some());
     s.turn();
     assert_eq!(s.reads, [(99, ready(1))]);
 }
 
-/// 6.4.1: leases trust clocks, so whoever does not ask for them has none; and a lease must be
-/// shorter than the time for which the others keep still.
+/// 6.4.1: leases depend on clocks, so they are off by default. A lease must be shorter than the
+/// period in which followers reject votes.
 #[test]
 fn leases_are_off_unless_asked_for_and_shorter_than_the_timeout() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -170,17 +170,17 @@ fn leases_are_off_unless_asked_for_and_shorter_than_the_timeout() {
     }
 }
 
-/// 6.4.1 and 4.2.3: for an election timeout after a heartbeat a follower votes for nobody, neither
-/// when it learns of a new term nor on its own account: the lease rests on that.
+/// 6.4.1 and 4.2.3: for an election timeout after a heartbeat, a follower neither votes nor
+/// campaigns, even if it learns of a new term. The lease depends on that.
 #[test]
-fn a_follower_keeps_still() {
-    let mut f = awake(disk_with(&[1, 2, 3], &[1], 1));
+fn a_lease_bound_follower_neither_votes_nor_campaigns() {
+    let mut f = past_lease_guard(disk_with(&[1, 2, 3], &[1], 1));
     f.step(2, heartbeat(1, 1, 0));
     f.take();
     f.step(3, ask_vote(2, id(1, 1)));
     f.step(3, ask_pre_vote(2, id(1, 1)));
     assert_eq!((f.take(), f.term()), (vec![(3, pre_vote(1, 2, false))], 1));
-    // The term comes by another way; the follower knows no leader of it, and is still bound.
+    // It learns the term from another message and knows no leader in it, but is still bound.
     f.step(3, stale(5));
     f.step(3, ask_vote(5, id(1, 1)));
     assert_eq!(f.take(), [(3, vote(5, false))]);
@@ -197,10 +197,10 @@ fn a_follower_keeps_still() {
     assert_eq!(f.take(), [(3, vote(9, true))]);
 }
 
-/// 6.4.1: one that was just started does not know whom it heard before it died, and keeps still for
-/// as long as it may have promised to.
+/// 6.4.1: a restarted follower does not know its last leader contact, so it is bound for a full
+/// election timeout.
 #[test]
-fn a_restarted_follower_keeps_still() {
+fn a_restarted_follower_is_lease_bound() {
     let mut f = Solo::on(leased(), disk_with(&[1, 2, 3], &[1], 1));
     f.step(3, ask_vote(2, id(1, 1)));
     f.step(3, ask_pre_vote(2, id(1, 1)));
@@ -213,16 +213,16 @@ fn a_restarted_follower_keeps_still() {
     assert_eq!(f.take(), [(3, vote(2, true))]);
 }
 
-/// 6.4.1: one that leads keeps still as well: its own voice is one of the majority.
+/// 6.4.1: the leader withholds its vote too, since it is part of the lease's majority.
 #[test]
-fn a_leader_with_a_lease_helps_nobody() {
+fn a_leader_with_a_lease_grants_no_vote() {
     let (mut s, _) = with_lease();
     s.take();
     s.step(3, ask_vote(7, id(9, 9)));
     assert_eq!((s.take(), s.term(), s.core.role()), (vec![], 1, Role::Leader));
 }
 
-/// 6.4.1: who is deposed has no lease.
+/// 6.4.1: a deposed leader has no lease.
 #[test]
 fn the_lease_ends_with_the_leadership() {
     let (mut s, _) = with_lease();
@@ -231,36 +231,36 @@ fn the_lease_ends_with_the_leadership() {
     assert!(s.core.handle_read(raft_core::ReadId(1)).is_err());
 }
 
-/// 6.4.1 with 3.10: a successor is elected without waiting, so the lease ends before it is asked,
-/// and does not come back in this term: the request may be late. Reads ask instead.
+/// 6.4.1 with 3.10: a transfer target is elected without waiting, so the lease ends before
+/// `TimeoutNow` is sent. That message may be delayed, so reads use heartbeat rounds for the rest of
+/// the term.
 #[test]
-fn handing_over_ends_the_lease_for_good() {
+fn a_transfer_voids_the_lease_for_the_term() {
     let (mut s, _) = with_lease();
     s.core.handle_transfer(NodeId(2)).unwrap();
     assert_eq!(s.core.lease_until(), None, "before the request has left");
     s.turn();
     assert!(s.take_for(2).contains(&timeout_now(1)));
     for _ in 0..TIMEOUT {
-        let (_, round) = heartbeat_leaves(&mut s);
+        let (_, round) = next_heartbeat(&mut s);
         s.step(3, heartbeat_reply(1, round));
         assert_eq!(s.core.lease_until(), None);
     }
     assert_eq!(s.core.status().transfer, None);
-    let (_, round) = heartbeat_leaves(&mut s);
+    let (_, round) = next_heartbeat(&mut s);
     s.step(2, heartbeat_reply(1, round));
     s.step(3, heartbeat_reply(1, round));
     assert_eq!(s.core.lease_until(), None, "given up, and still without");
     s.read(1);
     assert_eq!(s.reads, []);
-    let (_, round) = heartbeat_leaves(&mut s);
+    let (_, round) = next_heartbeat(&mut s);
     s.step(3, heartbeat_reply(1, round));
     assert_eq!(s.reads, [(1, ready(1))]);
 }
 
-/// 6.4.1 with 3.10: a successor whose log still lacks something is not asked yet: so far nobody can
-/// be elected early.
+/// 6.4.1 with 3.10: a lagging target gets no `TimeoutNow` yet, so no early election is possible.
 #[test]
-fn the_lease_lasts_until_the_successor_is_asked() {
+fn the_lease_lasts_until_timeout_now_is_sent() {
     let (mut s, at) = with_lease();
     s.propose("a");
     s.transfer(2);
@@ -269,8 +269,8 @@ fn the_lease_lasts_until_the_successor_is_asked() {
     assert_eq!(s.core.lease_until(), None);
 }
 
-/// 6.4.1 with 3.10: a voter that keeps still votes for a successor that the leader itself has
-/// asked, since that leader's lease is void.
+/// 6.4.1 with 3.10: a voter bound by a lease votes for a transfer target, since the leader has
+/// voided that lease.
 #[test]
 fn a_bound_voter_votes_for_the_successor() {
     let mut f = Solo::on(leased(), disk_with(&[1, 2, 3], &[1], 1));
@@ -280,7 +280,7 @@ fn a_bound_voter_votes_for_the_successor() {
     assert_eq!(f.take(), [(3, vote(2, true))]);
 }
 
-/// 6.4.1 with 4.3: between two configurations the lease rests on both majorities.
+/// 6.4.1 with 4.3: in a joint configuration, the lease needs both majorities.
 #[test]
 fn a_joint_lease_needs_both_majorities() {
     let mut s = leading();
@@ -289,7 +289,7 @@ fn a_joint_lease_needs_both_majorities() {
     s.change(&ConfChange::Steps { steps, transition: Transition::JointExplicit });
     s.step(2, accepted(1, 2));
     s.step(4, accepted(1, 2));
-    let (at, round) = heartbeat_leaves(&mut s);
+    let (at, round) = next_heartbeat(&mut s);
     s.step(2, heartbeat_reply(1, round));
     s.step(3, heartbeat_reply(1, round));
     assert_eq!(s.core.lease_until(), None, "the new ones may elect another");

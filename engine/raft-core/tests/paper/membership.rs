@@ -1,4 +1,4 @@
-//! Chapter 4.1, 4.2: members come and go one at a time. (4.3 is in `joint`.)
+//! Chapter 4.1, 4.2: single-server membership changes. (4.3 is in `joint`.)
 
 use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Event, Index, LogId, Message, NodeId,
@@ -12,7 +12,7 @@ use crate::common::solo::{
     config, disk_with, entry, heartbeat, heartbeat_reply, members, pre_vote, timeout_now, vote,
 };
 
-/// A leader of term 1 whose opening entry is committed, with nothing on its way.
+/// A leader of term 1 whose no-op entry is committed, with no messages in flight.
 fn established(conf: ConfState) -> Solo {
     let mut s = Solo::leader_on(config(), Disk::with_conf(conf));
     let others: Vec<_> = s.core.peers().map(|p| p.id.0).collect();
@@ -36,16 +36,16 @@ fn remove(node: u64) -> ConfChange {
     one(ConfStep::Remove(NodeId(node)))
 }
 
-/// A follower of node 2 in term 1 with the configuration {1, 2, 3} and, uncommitted, this one.
-fn told(conf: &ConfState) -> Solo {
+/// A follower of node 2 in term 1, with the configuration {1, 2, 3} and then `conf`, uncommitted.
+fn follower_with_conf(conf: &ConfState) -> Solo {
     let mut f = Solo::new(&[1, 2, 3]);
     f.step(2, append_entries(1, id(0, 0), 1, vec![entry(1, 1), conf_entry(1, 2, conf)]));
     f.take();
     f
 }
 
-/// 4.1: a server uses the newest configuration in its log from the moment it is there, whether it
-/// is committed or not. On the leader: the new server is sent the entry, and counts for it.
+/// 4.1: a server uses the newest configuration in its log, committed or not. The leader sends the
+/// entry to the new server, which counts towards committing it.
 #[test]
 fn a_leader_uses_the_new_configuration_at_once() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -59,10 +59,10 @@ fn a_leader_uses_the_new_configuration_at_once() {
     assert_eq!(s.core.commit(), Index(2), "the new server counts for the entry that adds it");
 }
 
-/// 4.1: the same on a follower, which knows nothing of the commit of that entry.
+/// 4.1: so does a follower, without knowing whether the entry is committed.
 #[test]
 fn a_follower_uses_the_new_configuration_at_once() {
-    let mut f = told(&members(&[1, 2, 3, 4], &[]));
+    let mut f = follower_with_conf(&members(&[1, 2, 3, 4], &[]));
     assert_eq!((f.core.commit(), f.core.conf()), (Index(1), &members(&[1, 2, 3, 4], &[])));
     f.ticks(2 * TIMEOUT);
     let asked: Vec<_> = f.take().into_iter().map(|(to, _)| to).collect();
@@ -73,8 +73,8 @@ fn a_follower_uses_the_new_configuration_at_once() {
     assert_eq!(f.core.role(), Role::Leader);
 }
 
-/// 4.1: a leader does not begin a change while the one before is not committed: two changes on
-/// their way may have majorities that do not meet.
+/// 4.1: a leader starts no change until the previous one is committed. Two concurrent changes could
+/// have disjoint majorities.
 #[test]
 fn one_change_at_a_time() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -88,8 +88,8 @@ fn one_change_at_a_time() {
     assert_eq!(s.change(&add(5)), id(1, 3));
 }
 
-/// 4.1, with the correction that was published later: nor before an entry of its own term is
-/// committed, or a change of a former leader might come to light beside its own.
+/// 4.1, with the correction published later: a leader starts no change until it has committed an
+/// entry in its term. Otherwise a previous leader's change could take effect alongside its own.
 #[test]
 fn no_change_before_the_term_is_established() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -98,11 +98,11 @@ fn no_change_before_the_term_is_established() {
     assert_eq!(s.change(&add(4)), id(1, 2));
 }
 
-/// 4.1: an uncommitted change may be taken back by another leader: a server whose log loses the
-/// entry falls back to the configuration before it.
+/// 4.1: another leader may overwrite an uncommitted change. A server whose log loses the entry
+/// reverts to the previous configuration.
 #[test]
-fn a_server_falls_back_when_the_entry_goes() {
-    let mut f = told(&members(&[1, 2, 3, 4], &[]));
+fn truncation_restores_the_previous_configuration() {
+    let mut f = follower_with_conf(&members(&[1, 2, 3, 4], &[]));
     f.events.clear();
     f.step(3, append(2, id(1, 1), 1, &[(2, 2)]));
     assert_eq!(f.core.conf(), &members(&[1, 2, 3], &[]));
@@ -112,7 +112,7 @@ fn a_server_falls_back_when_the_entry_goes() {
     assert_eq!(f.core.role(), Role::Leader, "two of three elect it again");
 }
 
-/// 4.1: the former leader falls back as well, and what it had proposed is lost.
+/// 4.1: the deposed leader reverts too, and its change is reported as lost.
 #[test]
 fn a_deposed_leader_falls_back() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -123,8 +123,8 @@ fn a_deposed_leader_falls_back() {
     assert!(s.events.contains(&Event::Lost { id: lost }));
 }
 
-/// 4.1: a server takes entries of a leader that is not in its configuration: a server that is to
-/// join has none, and learns it that way.
+/// 4.1: a server accepts entries from a leader outside its configuration. That is how a joining
+/// server, which has no configuration, learns it.
 #[test]
 fn a_server_without_a_configuration_follows_and_learns_it() {
     let mut f = Solo::on(config(), Disk::with_conf(ConfState::default()));
@@ -146,10 +146,10 @@ fn a_server_votes_for_a_candidate_it_does_not_know() {
     assert_eq!(f.take(), [(7, pre_vote(0, 1, true)), (7, vote(1, true))]);
 }
 
-/// A server that was removed and comes back with nothing has forgotten entries that it had helped
-/// to commit. A candidate that has not heard of the removal may lack them.
+/// A server that was removed and rejoins empty has lost entries that it helped commit. A candidate
+/// that does not know of the removal may lack them.
 #[test]
-fn who_comes_back_elects_nobody_who_may_lack_what_it_forgot() {
+fn a_rejoined_server_rejects_logs_behind_its_predecessor() {
     let mut f = Solo::new(&[1, 2, 3]);
     f.core.set_predecessor(LogId::end_of(Term(4)));
     f.step(2, ask_pre_vote(6, id(4, 9)));
@@ -160,7 +160,7 @@ fn who_comes_back_elects_nobody_who_may_lack_what_it_forgot() {
     f.core.handle_campaign();
     assert_eq!((f.core.role(), f.take()), (Role::Follower, vec![]), "nor itself");
 
-    // If it is known how the other log ended, it votes as that one would have.
+    // If the predecessor's last log ID is known, it votes as the predecessor would have.
     let mut f = Solo::new(&[1, 2, 3]);
     f.core.set_predecessor(id(4, 9));
     f.step(2, ask_vote(6, id(4, 8)));
@@ -168,8 +168,8 @@ fn who_comes_back_elects_nobody_who_may_lack_what_it_forgot() {
     assert_eq!(f.take(), [(2, vote(6, false)), (3, vote(7, true))]);
 }
 
-/// 4.2.1: a server may be added as a non-voting member: it gets the log and counts for nothing,
-/// neither in commitment nor in elections nor in the leader's question whether it is heard.
+/// 4.2.1: a learner receives the log, but does not count towards commitment, elections or
+/// CheckQuorum.
 #[test]
 fn a_learner_gets_the_log_and_does_not_count() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -190,8 +190,8 @@ fn a_learner_gets_the_log_and_does_not_count() {
     panic!("a learner's answers keep no leader");
 }
 
-/// 4.2.1: a candidate does not ask learners, and a learner does not campaign. It does vote when it
-/// is asked: it may have been promoted, in a configuration it has not seen yet.
+/// 4.2.1: a candidate requests no votes from learners, and a learner does not campaign. It does
+/// vote on request, since a configuration that it has not seen may have promoted it.
 #[test]
 fn a_learner_is_no_candidate_and_votes_when_asked() {
     let mut s = Solo::on(config(), Disk::with_conf(members(&[1, 2], &[3])));
@@ -212,7 +212,7 @@ fn a_learner_is_no_candidate_and_votes_when_asked() {
     assert_eq!(learner.take(), [(3, vote(2, true))]);
 }
 
-/// 4.2.1: once it has caught up the learner is made a full member, like any other change.
+/// 4.2.1: a learner that has caught up is promoted by an ordinary change.
 #[test]
 fn a_learner_is_promoted() {
     let mut s = established(members(&[1, 2, 3], &[4]));
@@ -224,8 +224,8 @@ fn a_learner_is_promoted() {
     assert!(s.core.peers().all(|p| p.voter));
 }
 
-/// 4.2.2: a leader that is removed goes on until the entry that removes it is committed; it does
-/// not count itself meanwhile; then it steps down, and asks another to take over (3.10).
+/// 4.2.2: a removed leader keeps leading, without counting itself, until its removal is committed.
+/// It then steps down and sends `TimeoutNow` to a successor (3.10).
 #[test]
 fn a_removed_leader_leads_until_that_is_committed_and_does_not_count_itself() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -246,7 +246,7 @@ fn a_removed_leader_leads_until_that_is_committed_and_does_not_count_itself() {
     assert_eq!(s.core.next_deadline(), None, "it has no part in elections any more");
 }
 
-/// 4.2.2: a leader that is made a learner makes room in the same way.
+/// 4.2.2: a leader that is demoted to learner steps down in the same way.
 #[test]
 fn a_demoted_leader_steps_down() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -257,11 +257,11 @@ fn a_demoted_leader_steps_down() {
     assert_eq!((s.core.role(), s.core.conf()), (Role::Follower, &members(&[2, 3], &[1])));
 }
 
-/// 4.2.2: a server that is not in its newest configuration still campaigns while that is not
-/// committed, since it may be the only one that can be elected. It does not count itself.
+/// 4.2.2: a server still campaigns while its removal is uncommitted, since it may be the only one
+/// that can be elected. It does not count its own vote.
 #[test]
 fn a_removed_server_campaigns_until_that_is_committed() {
-    let mut f = told(&members(&[2, 3], &[]));
+    let mut f = follower_with_conf(&members(&[2, 3], &[]));
     f.ticks(2 * TIMEOUT);
     assert_eq!(f.core.role(), Role::Candidate);
     f.step(2, vote(2, true));
@@ -274,10 +274,10 @@ fn a_removed_server_campaigns_until_that_is_committed() {
     assert_eq!((f.core.role(), f.core.commit()), (Role::Follower, Index(3)), "then it goes");
 }
 
-/// 4.2.2: once it knows that to be committed it campaigns no more.
+/// 4.2.2: it stops campaigning once it knows that its removal is committed.
 #[test]
 fn a_server_that_knows_it_is_removed_is_silent() {
-    let mut f = told(&members(&[2, 3], &[]));
+    let mut f = follower_with_conf(&members(&[2, 3], &[]));
     f.step(2, heartbeat(1, 2, 0));
     assert_eq!(f.core.next_deadline(), None, "from then on, not from its next campaign");
     f.take();
@@ -287,26 +287,26 @@ fn a_server_that_knows_it_is_removed_is_silent() {
     assert_eq!((f.take(), f.term(), f.core.next_deadline()), (vec![], 1, None));
 }
 
-/// 4.2.1: a server that catches up knows an old configuration, and a leader that counts on it.
+/// 4.2.1: a lagging server has an old configuration, but is a member if a leader replicates to it.
 #[test]
-fn a_server_that_is_behind_is_a_member_to_who_sends_it_entries() {
-    let mut f = told(&members(&[2, 3], &[]));
+fn a_lagging_server_is_a_member_if_a_leader_replicates_to_it() {
+    let mut f = follower_with_conf(&members(&[2, 3], &[]));
     f.step(2, heartbeat(1, 2, 0));
     assert!(!f.core.may_be_member_since(Index(1)));
-    // What comes after its last entry the leader has yet to find out.
+    // The leader is still probing for the end of this log.
     f.step(2, append_entries(1, id(1, 9), 8, vec![]));
     assert!(f.core.may_be_member_since(Index(8)) && !f.core.may_be_member_since(Index(9)));
-    // The entry that adds it is not there yet: it comes after what was committed then.
+    // The entry that adds it has not arrived: it comes after the leader's commit index.
     let rest = (3..=8).map(|index| entry(1, index)).collect();
     f.step(2, append_entries(1, id(1, 2), 8, rest));
     assert_eq!(f.core.commit(), Index(8));
     assert!(f.core.may_be_member_since(Index(8)) && !f.core.may_be_member_since(Index(9)));
-    // The next leader does not know yet what is committed.
+    // The next leader's commit index is still behind.
     f.step(3, append_entries(2, id(1, 8), 2, vec![]));
     assert!(f.core.may_be_member_since(Index(8)));
 }
 
-/// 4.2.2: the last voter cannot go.
+/// 4.2.2: the last voter cannot be removed.
 #[test]
 fn the_last_voter_stays() {
     let mut s = established(members(&[1], &[2]));
@@ -314,8 +314,8 @@ fn the_last_voter_stays() {
     assert_eq!(s.core.role(), Role::Leader);
 }
 
-/// 4.2.3: a removed server that was not told does not disturb the others, though its log may be as
-/// good as theirs: while they hear a leader they do not look at its requests.
+/// 4.2.3: a server that is unaware of its removal does not disrupt the others, even with an
+/// up-to-date log. They ignore its vote requests while their leader is alive.
 #[test]
 fn a_removed_server_does_not_disturb() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -326,12 +326,12 @@ fn a_removed_server_does_not_disturb() {
     s.step(3, ask_vote(9, id(9, 9)));
     assert_eq!((s.take(), s.term(), s.core.role()), (vec![], 1, Role::Leader));
 
-    let mut f = told(&members(&[1, 2], &[]));
+    let mut f = follower_with_conf(&members(&[1, 2], &[]));
     f.step(3, ask_vote(9, id(9, 9)));
     assert_eq!((f.take(), f.term(), f.core.leader()), (vec![], 1, Some(NodeId(2))));
 }
 
-/// 4.1 and 6.4: what was waiting for a server that goes no longer waits.
+/// 4.1 and 6.4: a pending read stops waiting for a removed server.
 #[test]
 fn a_read_does_not_wait_for_a_server_that_left() {
     let mut s = established(members(&[1, 2, 3, 4], &[]));
@@ -342,7 +342,7 @@ fn a_read_does_not_wait_for_a_server_that_left() {
     assert_eq!(s.reads, [(1, ReadOutcome::Ready { index: Index(1) })], "two of three");
 }
 
-/// 4.2.2: a removed server gets nothing more, not even by way of an answer to it.
+/// 4.2.2: a removed server is sent nothing more, even in response to its replies.
 #[test]
 fn a_removed_server_gets_nothing_more() {
     let mut s = established(members(&[1, 2, 3], &[]));
@@ -357,8 +357,8 @@ fn a_removed_server_gets_nothing_more() {
     assert!(s.core.peers().all(|p| p.id == NodeId(2)));
 }
 
-/// 4.1: who comes is found where the log ends for it, not where it ends here: the entry that adds
-/// it is at first too far ahead.
+/// 4.1: the leader probes for the end of a new server's log, since the entry that adds the server
+/// is too far ahead of it.
 #[test]
 fn a_new_server_is_probed_and_gets_the_whole_log() {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 1, 1, 1], 5);

@@ -18,8 +18,7 @@ fn established() -> Solo {
     s
 }
 
-/// 6.4: before it has committed in its own term a leader may not know all that is committed: a read
-/// that comes so early waits.
+/// 6.4: until it commits in its own term, a leader's commit index may be behind, so reads wait.
 #[test]
 fn reads_wait_for_the_first_commit_of_the_term() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1, 1], 2));
@@ -33,8 +32,8 @@ fn reads_wait_for_the_first_commit_of_the_term() {
     assert_eq!(s.reads, [(7, ready(3))]);
 }
 
-/// 6.4: a read is confirmed by heartbeats that left after it came, once a majority has answered;
-/// answers to older ones say nothing about it.
+/// 6.4: a read is confirmed when a majority acknowledges a heartbeat sent after the read arrived.
+/// Replies to older heartbeats do not count.
 #[test]
 fn a_read_needs_a_round_that_began_after_it() {
     let mut s = established();
@@ -51,7 +50,7 @@ fn a_read_needs_a_round_that_began_after_it() {
     assert_eq!(s.reads[1], (2, ready(1)));
 }
 
-/// 6.4: reads that come together cost one round, and are answered in the order they came in.
+/// 6.4: concurrent reads share one round, and are served in arrival order.
 #[test]
 fn reads_share_a_round() {
     let mut s = established();
@@ -80,8 +79,7 @@ fn a_read_waits_for_the_state_machine() {
     assert_eq!(s.reads, [(1, ready(2))]);
 }
 
-/// 6.4: a leader that was replaced answers no read, neither when it learns of it nor when it is cut
-/// off: what waits is told that it is lost.
+/// 6.4: a leader that is deposed or partitioned serves no reads. Pending ones are reported as lost.
 #[test]
 fn reads_fail_when_leadership_is_lost() {
     let mut deposed = established();
@@ -98,8 +96,7 @@ fn reads_fail_when_leadership_is_lost() {
     );
 }
 
-/// A round that was confirmed before the leadership ended is good: the index only has to be
-/// applied.
+/// A read that was confirmed before leadership was lost is served once its index is applied.
 #[test]
 fn a_confirmed_read_outlives_the_leadership() {
     let mut s = established();
@@ -128,7 +125,7 @@ fn a_lost_round_is_repeated() {
 }
 
 #[test]
-fn others_refuse_reads_and_name_the_leader() {
+fn non_leaders_reject_reads_and_name_the_leader() {
     let mut f = Solo::new(&[1, 2, 3]);
     let refused = |leader| Err(ReadError::NotLeader { leader });
     assert_eq!(f.core.handle_read(ReadId(1)), refused(None));
@@ -136,18 +133,18 @@ fn others_refuse_reads_and_name_the_leader() {
     assert_eq!(f.core.handle_read(ReadId(1)), refused(Some(NodeId(3))));
 }
 
-/// A follower answers a heartbeat of a term that is over with a round that confirms nothing: the
-/// asker may lead the newer term by the time the answer arrives.
+/// A follower replies to a stale-term heartbeat with round zero, which confirms nothing. The sender
+/// may lead the newer term by the time the reply arrives.
 #[test]
-fn an_answer_across_terms_confirms_nothing() {
+fn a_reply_to_a_stale_heartbeat_confirms_nothing() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[9], 0));
     f.step(2, heartbeat(4, 0, 17));
     assert_eq!(f.take(), [(2, heartbeat_reply(9, 0))]);
 }
 
-/// An answer of a former term is no answer to a round of this one, whatever its number.
+/// A reply from an earlier term confirms no round of the current term, whatever its round number.
 #[test]
-fn an_answer_of_a_former_term_confirms_nothing() {
+fn a_reply_from_an_earlier_term_confirms_nothing() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1], 0));
     s.step(2, accepted(2, 2));
     s.read(1);

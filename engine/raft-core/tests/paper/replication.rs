@@ -7,7 +7,7 @@ use crate::common::solo::{
     Solo, accepted, append, appends, config, disk_with, entry, heartbeat, rejected,
 };
 
-/// 3.5: what is proposed is put at the end of the log, and sent to all followers at the same time.
+/// 3.5: a proposal is appended to the log and sent to all followers in parallel.
 #[test]
 fn a_proposal_goes_to_every_follower() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -22,8 +22,8 @@ fn a_proposal_goes_to_every_follower() {
     }
 }
 
-/// 3.5: an entry of the leader's term is committed when more than half of the voters have it, the
-/// leader among them; each is counted once.
+/// 3.5: a current-term entry is committed when a majority of the voters, including the leader, have
+/// it. Each voter counts once.
 #[test]
 fn a_majority_commits() {
     let mut s = Solo::leader(&[1, 2, 3, 4, 5]);
@@ -40,7 +40,7 @@ fn a_majority_commits() {
     assert_eq!(applied, [id(1, 1), id(1, 2)]);
 }
 
-/// 3.5: all that lies before a committed entry is committed with it, whoever led when it was made.
+/// 3.5: committing an entry commits all preceding entries, including those of earlier leaders.
 #[test]
 fn committing_an_entry_commits_those_before_it() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1, 2, 2], 0));
@@ -48,7 +48,7 @@ fn committing_an_entry_commits_those_before_it() {
     assert_eq!((s.core.commit(), s.applied.len()), (Index(4), 4));
 }
 
-/// 3.5: followers are told the commit index with appends and heartbeats, and apply what it covers.
+/// 3.5: appends and heartbeats carry the commit index, and followers apply up to it.
 #[test]
 fn followers_learn_the_commit_index() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -68,20 +68,20 @@ fn followers_learn_the_commit_index() {
     assert_eq!(f.applied, [entry(1, 1), entry(1, 2)]);
 }
 
-/// Figure 3.1, AppendEntries 5: commit no further than the append itself reaches: what lies beyond
-/// has not been compared.
+/// Figure 3.1, AppendEntries 5: a follower commits no further than the end of the append, since its
+/// later entries have not been checked.
 #[test]
-fn a_follower_commits_only_what_was_compared() {
+fn a_follower_commits_only_matched_entries() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1, 1], 0));
     f.step(2, append(2, id(1, 2), 4, &[]));
     assert_eq!(f.take(), [(2, accepted(2, 2))]);
     assert_eq!(f.core.commit(), Index(2));
 }
 
-/// 3.5: an append is refused when the entry before it is missing or of another term; the answer
-/// says where the logs may meet.
+/// 3.5: an append is rejected if the preceding entry is missing or has another term. The reply has
+/// a hint of where the logs may match.
 #[test]
-fn a_follower_refuses_what_does_not_follow() {
+fn a_follower_rejects_an_append_without_the_previous_entry() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2], 0));
     f.step(2, append(5, id(4, 6), 0, &[(5, 7)]));
     assert_eq!(f.take(), [(2, rejected(5, 6, id(2, 3), 3))]);
@@ -90,8 +90,8 @@ fn a_follower_refuses_what_does_not_follow() {
     assert_eq!(f.last(), id(2, 3));
 }
 
-/// 3.5: from the first difference on a follower's log gives way to the leader's; what lies before
-/// it stays.
+/// 3.5: the leader's entries overwrite a follower's log from the first conflict on. Earlier entries
+/// are kept.
 #[test]
 fn a_conflict_is_replaced_from_the_first_difference_on() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2, 2, 2], 1));
@@ -102,13 +102,13 @@ fn a_conflict_is_replaced_from_the_first_difference_on() {
     assert_eq!(ids, [id(1, 1), id(1, 2), id(3, 3), id(3, 4)]);
 }
 
-/// 3.5: a refusal names a term, and both sides skip whole terms: at most one probe per term,
-/// whoever has more terms.
+/// 3.5: a rejection includes a term, and both sides skip whole terms. It takes at most one probe
+/// per term, whichever log has more terms.
 #[test]
 fn a_leader_finds_the_point_of_agreement_in_few_probes() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1, 1, 4, 4, 5, 5, 6, 6, 6], 0));
     assert_eq!(appends(&s.take_for(2))[0].0, id(6, 9));
-    // The follower has 1 1 1 2 2 2 3 3 3 3 3: its answer skips its term 3.
+    // The follower has terms 1 1 1 2 2 2 3 3 3 3 3, and its hint is in term 3.
     s.step(2, rejected(7, 9, id(3, 9), 11));
     assert_eq!(appends(&s.take_for(2)), [(id(1, 2), 0, id(7, 10))], "ours skips 4, 5 and 6");
     s.step(2, accepted(7, 10));
@@ -116,8 +116,8 @@ fn a_leader_finds_the_point_of_agreement_in_few_probes() {
     assert_eq!(appends(&s.take_for(2)), [(id(7, 10), 10, id(7, 11))]);
 }
 
-/// 3.5, 3.8: what may be lost is sent again, so an append may come twice or late: it takes nothing
-/// away, and is answered like the first time.
+/// 3.5, 3.8: appends are retried, so they may arrive twice or late. A repeated append truncates
+/// nothing, and gets the same reply.
 #[test]
 fn repeated_and_reordered_appends_change_nothing() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -134,8 +134,8 @@ fn repeated_and_reordered_appends_change_nothing() {
     assert_eq!(f.applied.len(), 2);
 }
 
-/// 3.6.2, figure 3.7: that a majority has an entry of an older term does not commit it; an entry of
-/// the leader's own term after it does.
+/// 3.6.2, figure 3.7: an entry of an older term is not committed by being on a majority, only by
+/// the commit of a later current-term entry.
 #[test]
 fn an_old_entry_on_a_majority_is_not_committed_by_counting() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3, 4, 5], &[1, 2], 1));
@@ -148,8 +148,8 @@ fn an_old_entry_on_a_majority_is_not_committed_by_counting() {
     assert_eq!(s.core.commit(), Index(3));
 }
 
-/// Figure 3.2, Leader Append-Only: a leader keeps all its log holds; an append to it in its own
-/// term can only come of a second leader, and is a fault.
+/// Figure 3.2, Leader Append-Only: a leader never overwrites its log. An append in its own term can
+/// only come from a second leader, and is a fault.
 #[test]
 fn a_second_leader_of_one_term_stops_the_replica() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -179,9 +179,9 @@ fn a_proposal_is_lost_when_another_entry_is_committed_in_its_place() {
     assert_eq!(lost(&s), [b], "the first was committed after all");
 }
 
-/// 3.8: a follower acknowledges what its disk has, and no more; a heartbeat is answered meanwhile.
+/// 3.8: a follower acknowledges only durable entries, and replies to heartbeats in the meantime.
 #[test]
-fn an_acknowledgement_leaves_only_when_durable() {
+fn an_acknowledgement_is_sent_only_when_durable() {
     let mut f = Solo::new(&[1, 2, 3]);
     f.auto_sync = false;
     f.step(2, append(1, id(0, 0), 0, &[(1, 1)]));
@@ -197,8 +197,8 @@ fn an_acknowledgement_leaves_only_when_durable() {
     assert_eq!(f.take(), [(2, accepted(1, 2))]);
 }
 
-/// 10.2.1: entries leave while the leader's disk still writes them; it counts like any other, when
-/// it is done.
+/// 10.2.1: the leader sends entries in parallel with its own write, and counts itself once that
+/// completes.
 #[test]
 fn the_leader_sends_before_its_own_disk_is_done() {
     let mut s = Solo::leader(&[1, 2, 3]);

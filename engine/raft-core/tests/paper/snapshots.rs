@@ -1,5 +1,5 @@
-//! Chapter 5: compacted logs, and followers that are too far behind. What is in a snapshot is the
-//! host's concern; the core knows what it stands for.
+//! Chapter 5: log compaction, and followers that are too far behind. The host manages a snapshot's
+//! data; the core knows only its metadata.
 
 use raft_core::{ConfChange, ConfStep, Config, Index, Message, NodeId, Role, SnapshotStatus, Tick};
 
@@ -10,7 +10,7 @@ use crate::common::solo::{
     disk_with, entry, heartbeat, heartbeat_reply, members, rejected, snapshot, stale, vote,
 };
 
-/// A leader of term 2 whose log begins after index 3; nothing is known of its followers.
+/// A leader of term 2 whose log is compacted through index 3, still probing its followers.
 fn compacted_leader(config: Config) -> Solo {
     let disk = disk_with(&[1, 2, 3], &[1; 5], 5);
     disk.compact(Index(3), Index(3));
@@ -19,7 +19,7 @@ fn compacted_leader(config: Config) -> Solo {
     s
 }
 
-/// The follower 2 has nothing: the leader finds out and sends the snapshot.
+/// Follower 2 reports an empty log, so that the leader sends it the snapshot.
 fn needs_snapshot(s: &mut Solo) {
     s.step(2, rejected(2, 5, id(0, 0), 0));
     s.step(2, rejected(2, 3, id(0, 0), 0));
@@ -29,8 +29,8 @@ fn snapshots(messages: &[Message]) -> usize {
     messages.iter().filter(|m| matches!(m, Message::InstallSnapshot(_))).count()
 }
 
-/// 5: each server compacts its own log on its own, followers too; the last index and term that a
-/// snapshot replaces stay, for the check of the entry that follows.
+/// 5: each server, including followers, compacts its log independently. It keeps the snapshot's
+/// last index and term for the consistency check of the next entry.
 #[test]
 fn a_follower_compacts_on_its_own() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2, 2], 4));
@@ -48,7 +48,7 @@ fn a_follower_compacts_on_its_own() {
     assert_eq!(f.take(), [(3, vote(3, false))], "and compares logs by their last entry");
 }
 
-/// 5: only what is applied is compacted.
+/// 5: only applied entries are compacted.
 #[test]
 fn nothing_is_compacted_before_it_is_applied() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1; 6], 3));
@@ -58,9 +58,9 @@ fn nothing_is_compacted_before_it_is_applied() {
     assert_eq!(f.last(), id(1, 6));
 }
 
-/// 5.1: when the entry a follower needs next is gone, the leader sends its newest snapshot, with
-/// the last entry that it includes and the configuration as of that entry, though a newer one is
-/// in force.
+/// 5.1: if the next entry for a follower was compacted, the leader sends its latest snapshot. It
+/// has the last included entry and the configuration as of that entry, even if a newer one is
+/// active.
 #[test]
 fn a_leader_sends_the_snapshot_with_its_configuration() {
     let mut s = compacted_leader(config());
@@ -73,9 +73,9 @@ fn a_leader_sends_the_snapshot_with_its_configuration() {
     assert_eq!(s.core.conf(), &members(&[1, 2, 3], &[4]));
 }
 
-/// 5.1: meanwhile everything else goes on: the others get entries, the follower heartbeats.
+/// 5.1: during the transfer, the other followers still get entries, and this one gets heartbeats.
 #[test]
-fn a_snapshot_holds_up_nobody_else() {
+fn a_snapshot_does_not_block_other_followers() {
     let mut s = compacted_leader(config());
     needs_snapshot(&mut s);
     s.step(3, accepted(2, 6));
@@ -90,9 +90,9 @@ fn a_snapshot_holds_up_nobody_else() {
     assert_eq!(s.core.commit(), Index(7));
 }
 
-/// 5.1: the answer that the snapshot is there brings the follower back to entries.
+/// 5.1: replication resumes when the follower acknowledges the snapshot.
 #[test]
-fn after_the_snapshot_the_log_goes_on() {
+fn replication_resumes_after_the_snapshot() {
     let mut s = compacted_leader(config());
     needs_snapshot(&mut s);
     s.take();
@@ -101,8 +101,8 @@ fn after_the_snapshot_the_log_goes_on() {
     assert_eq!((sent[0].0, sent[sent.len() - 1].2), (id(1, 3), id(2, 6)));
 }
 
-/// 5.1: a snapshot that was lost is sent again: after a time, when the follower shows that it is
-/// alive, or when the host says so; one that is still moving is waited for.
+/// 5.1: a lost snapshot is resent to a live follower after a timeout or a failure report from the
+/// host. A progress report restarts the timeout.
 #[test]
 fn a_lost_snapshot_is_sent_again() {
     let limits = Config { snapshot_timeout_ticks: 6, ..config() };
@@ -127,7 +127,7 @@ fn a_lost_snapshot_is_sent_again() {
     assert_eq!(snapshots(&s.take_for(2)), 1);
 }
 
-/// 5.1: an answer that comes after the leader gave up counts: the follower needs no second one.
+/// 5.1: an acknowledgement that arrives after the leader gave up counts, so no snapshot is resent.
 #[test]
 fn a_late_success_counts() {
     let mut s = compacted_leader(config());
@@ -139,9 +139,9 @@ fn a_late_success_counts() {
     assert_eq!((snapshots(&sent), appends(&sent)[0].0), (0, id(1, 3)));
 }
 
-/// Snapshots are large: nobody gets one who has not been heard for an election timeout.
+/// Snapshots are large, so none is sent to a follower that has been silent for an election timeout.
 #[test]
-fn the_dead_get_no_snapshot() {
+fn an_inactive_follower_gets_no_snapshot() {
     let limits = Config { snapshot_timeout_ticks: 3, ..config() };
     let mut s = compacted_leader(limits);
     needs_snapshot(&mut s);
@@ -156,23 +156,23 @@ fn the_dead_get_no_snapshot() {
     assert_eq!(snapshots(&s.take_for(2)), 1, "and one when it is back");
 }
 
-/// 5.1: a snapshot that would leave a gap before the log, or that the follower is beyond, helps
-/// nobody and is not sent.
+/// 5.1: a snapshot is not sent if it leaves a gap before the log, or the follower is already past
+/// it.
 #[test]
 fn a_snapshot_that_does_not_help_is_not_sent() {
     for index in [2, 0] {
         let mut s = compacted_leader(config());
-        s.disk.platter.borrow_mut().snapshot.last = id(u64::from(index > 0), index);
+        s.disk.image.borrow_mut().snapshot.last = id(u64::from(index > 0), index);
         needs_snapshot(&mut s);
         assert_eq!(snapshots(&s.take_for(2)), 0, "{index}");
-        s.disk.platter.borrow_mut().snapshot.last = id(1, 3);
+        s.disk.image.borrow_mut().snapshot.last = id(1, 3);
         s.step(2, heartbeat_reply(2, 0));
         assert_eq!(snapshots(&s.take_for(2)), 1, "there is one now");
     }
 }
 
-/// 5.1: a snapshot that holds more than the follower has replaces its whole log. The state machine
-/// starts from it, and so does the configuration.
+/// 5.1: a snapshot that is ahead of the follower replaces its whole log, state machine and
+/// configuration.
 #[test]
 fn a_snapshot_replaces_the_log() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1], 1));
@@ -189,7 +189,7 @@ fn a_snapshot_replaces_the_log() {
     assert_eq!((f.last(), f.core.conf(), f.core.conf_index()), (id(3, 10), &conf, Index(9)));
 }
 
-/// 5.1: a log that contradicts the snapshot goes, whatever is in it, even if it is the longer one.
+/// 5.1: a log that conflicts with the snapshot is discarded entirely, even if it is longer.
 #[test]
 fn a_conflicting_longer_log_is_replaced() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1; 8], 1));
@@ -200,16 +200,16 @@ fn a_conflicting_longer_log_is_replaced() {
     );
 }
 
-/// 5.1: if the snapshot is of a part of what the follower has, the entries after it are kept.
+/// 5.1: if the snapshot covers a prefix of the follower's log, the entries after it are kept.
 #[test]
-fn what_follows_a_snapshot_of_the_own_past_is_kept() {
+fn entries_after_a_matching_snapshot_are_kept() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1, 2], 0));
     f.step(2, snapshot(3, id(1, 3), &members(&[1, 2, 3], &[])));
     assert_eq!((f.last(), f.core.commit(), f.applied.len()), (id(2, 4), Index(3), 3));
     assert_eq!(f.take(), [(2, accepted(3, 3))]);
 }
 
-/// 5.1: a server answers a snapshot of a term that is over with its own term.
+/// 5.1: a server replies to a stale-term snapshot with its own term.
 #[test]
 fn a_snapshot_of_a_former_term_is_refused() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[4], 0));
@@ -217,9 +217,9 @@ fn a_snapshot_of_a_former_term_is_refused() {
     assert_eq!((f.take(), f.last()), (vec![(2, stale(4))], id(4, 1)));
 }
 
-/// 5.1: it is a sign of life of the leader like any other.
+/// 5.1: a snapshot counts as contact with the leader.
 #[test]
-fn a_snapshot_is_a_sign_of_life() {
+fn a_snapshot_counts_as_leader_contact() {
     let mut f = Solo::new(&[1, 2, 3]);
     f.core.handle_campaign();
     f.turn();
@@ -228,8 +228,8 @@ fn a_snapshot_is_a_sign_of_life() {
     assert!(f.core.next_deadline() >= Some(Tick(TIMEOUT)));
 }
 
-/// 5.1: the configuration in the snapshot is in force like one in the log: a server that is not in
-/// it does not campaign, one that is counts by it.
+/// 5.1: a snapshot's configuration takes effect like one in the log. A server outside it does not
+/// campaign, and a member uses its quorum.
 #[test]
 fn the_configuration_of_a_snapshot_is_in_force() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -242,8 +242,8 @@ fn the_configuration_of_a_snapshot_is_in_force() {
     assert_eq!(f.take(), [(2, ask_vote(2, id(1, 9)))]);
 }
 
-/// 5 and 4.1: a configuration in the log after the snapshot is still the newest, also when the log
-/// before it goes; the snapshot itself carries the one as of its last entry.
+/// 5 and 4.1: a configuration after the snapshot stays active when the log is compacted. The
+/// snapshot has the configuration as of its last entry.
 #[test]
 fn compacting_keeps_the_configuration_in_force() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -259,17 +259,17 @@ fn compacting_keeps_the_configuration_in_force() {
     assert_eq!(f.core.conf_at(Index(1)), Some(&members(&[1, 2, 3], &[])));
     assert_eq!(f.core.conf_at(Index(3)), Some(&second));
     f.compact(3);
-    assert_eq!(f.disk.platter.borrow().snapshot.conf, second);
+    assert_eq!(f.disk.image.borrow().snapshot.conf, second);
     assert_eq!((f.core.conf(), f.core.conf_at(Index(3))), (&third, Some(&second)));
     assert_eq!(f.core.conf_at(Index(1)), None, "of what was compacted no snapshot is made");
     f.step(3, append(2, id(1, 3), 3, &[(2, 4)]));
     assert_eq!(f.core.conf(), &second, "and falls back to it");
 }
 
-/// The snapshot arrived and its acknowledgement was lost with the connection. The follower answers
-/// heartbeats, and with it the leader has a majority: the group goes on.
+/// The snapshot is installed, but its acknowledgement is lost with the connection. The leader needs
+/// this follower for a majority, and recovers from its heartbeat replies.
 #[test]
-fn an_acknowledgement_of_a_snapshot_that_was_lost_is_found_out() {
+fn the_leader_recovers_from_a_lost_snapshot_acknowledgement() {
     let mut s = compacted_leader(config());
     needs_snapshot(&mut s);
     let sent = s.take_for(2);

@@ -1,4 +1,4 @@
-//! Chapter 3.10: handing leadership over.
+//! Chapter 3.10: leadership transfer.
 
 use raft_core::{
     Bytes, ConfChange, ConfChangeError, ConfStep, Config, Event, Index, Message, NodeId,
@@ -12,7 +12,7 @@ use crate::common::solo::{
     heartbeat, heartbeat_reply, members, timeout_now, vote,
 };
 
-/// A leader of term 1 whose followers have its opening entry.
+/// A leader of term 1 whose followers have its no-op entry.
 fn leading() -> Solo {
     let mut s = Solo::leader(&[1, 2, 3]);
     s.step(2, accepted(1, 1));
@@ -25,9 +25,9 @@ fn propose(s: &mut Solo) -> Result<(), ProposeError> {
     s.core.handle_proposal(Bytes::new()).map(drop)
 }
 
-/// 3.10, step 1: the leader takes no more requests; neither commands nor changes of the members.
+/// 3.10, step 1: the leader stops accepting commands and membership changes.
 #[test]
-fn a_leader_that_hands_over_takes_no_requests() {
+fn a_transferring_leader_rejects_requests() {
     let mut s = leading();
     s.transfer(2);
     let to = NodeId(2);
@@ -38,10 +38,10 @@ fn a_leader_that_hands_over_takes_no_requests() {
     assert_eq!((s.last(), s.core.status().transfer), (id(1, 1), Some(to)));
 }
 
-/// 3.10, steps 2 and 3: the successor first gets all the leader has, by the usual replication, and
-/// only then is asked to campaign.
+/// 3.10, steps 2 and 3: the leader brings the target up to date by normal replication, and only
+/// then sends `TimeoutNow`.
 #[test]
-fn the_successor_gets_everything_first() {
+fn the_target_catches_up_first() {
     let mut s = leading();
     s.propose("a");
     s.propose("b");
@@ -57,16 +57,16 @@ fn the_successor_gets_everything_first() {
     assert!(!s.take().iter().any(|(_, m)| matches!(m, Message::TimeoutNow(_))), "asked once");
 }
 
-/// 3.10: one that has everything already is asked at once.
+/// 3.10: a target that is already up to date gets `TimeoutNow` immediately.
 #[test]
-fn a_successor_that_has_everything_is_asked_at_once() {
+fn an_up_to_date_target_gets_timeout_now_at_once() {
     let mut s = leading();
     s.transfer(3);
     assert_eq!(s.take(), [(3, timeout_now(1))]);
 }
 
-/// 3.10: being asked is as if the election timer had run out: a new term and a request for votes at
-/// once, without asking beforehand, though the leader is heard.
+/// 3.10: `TimeoutNow` acts like an election timeout. The target immediately requests votes in a new
+/// term, without a pre-vote, although its leader is alive.
 #[test]
 fn the_successor_campaigns_at_once() {
     let disk = disk_with(&[1, 2, 3], &[1], 1);
@@ -81,10 +81,10 @@ fn the_successor_campaigns_at_once() {
     assert_eq!(f.core.role(), Role::Leader);
 }
 
-/// 3.10 and 4.2.3: the request says that the leader wants it, so a voter that hears that leader
-/// does not refuse, as it refuses others. It still compares the logs (3.6.1).
+/// 3.10 and 4.2.3: the request is marked as a transfer, so a voter with a live leader does not
+/// ignore it. The voter still compares logs (3.6.1).
 #[test]
-fn a_voter_does_not_cling_to_a_leader_that_hands_over() {
+fn a_transfer_overrides_leader_stickiness() {
     let hearing = || {
         let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1], 1));
         f.step(2, heartbeat(1, 1, 0));
@@ -101,7 +101,7 @@ fn a_voter_does_not_cling_to_a_leader_that_hands_over() {
     assert_eq!((f.take(), f.term()), (vec![(3, vote(2, false))], 2));
 }
 
-/// 3.10: the former leader gives its vote like the others, and steps down by that.
+/// 3.10: the old leader votes like any other server, and thereby steps down.
 #[test]
 fn the_leader_votes_for_its_successor() {
     let mut s = leading();
@@ -115,8 +115,8 @@ fn the_leader_votes_for_its_successor() {
     assert!(!s.events.iter().any(aborted), "it came about");
 }
 
-/// 3.10: if it has not come about after about an election timeout the leader gives up and takes
-/// requests again.
+/// 3.10: after about an election timeout, the leader aborts the transfer and accepts requests
+/// again.
 #[test]
 fn a_transfer_that_takes_too_long_is_given_up() {
     let mut s = leading();
@@ -134,7 +134,7 @@ fn a_transfer_that_takes_too_long_is_given_up() {
     assert_eq!(appends(&s.take_for(3)), [(id(1, 1), 1, id(1, 2))]);
 }
 
-/// 3.10: only one that can be elected is a successor, and only a leader has one.
+/// 3.10: the target must be another voter, and only a leader can start a transfer.
 #[test]
 fn only_another_voter_is_a_successor() {
     let mut s = Solo::leader_on(config(), Disk::with_conf(members(&[1, 2, 3], &[4])));
@@ -149,7 +149,8 @@ fn only_another_voter_is_a_successor() {
     assert_eq!(f.core.handle_transfer(NodeId(2)), refused);
 }
 
-/// A second wish replaces the first; the same wish again changes nothing, not even the time.
+/// A transfer to another target replaces the first. Repeating a transfer does not extend its
+/// timeout.
 #[test]
 fn a_second_transfer_replaces_the_first() {
     let mut s = leading();
@@ -175,10 +176,9 @@ fn a_second_transfer_replaces_the_first() {
     assert_eq!(s.core.status().transfer, None, "asking again does not prolong it");
 }
 
-/// A successor that has campaigned in vain does not lead by what it was asked before: the request
-/// is of a term that is over.
+/// A `TimeoutNow` from an earlier term starts no election.
 #[test]
-fn a_request_of_a_former_term_asks_nobody() {
+fn a_stale_timeout_now_is_ignored() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1], 1));
     f.step(3, append(2, id(1, 1), 1, &[(2, 2)]));
     f.take();
@@ -186,9 +186,9 @@ fn a_request_of_a_former_term_asks_nobody() {
     assert_eq!((f.take(), f.term(), f.core.leader()), (vec![], 2, Some(NodeId(3))));
 }
 
-/// 3.10: a new leader starts as any other: what the former one was about is no concern of its.
+/// 3.10: a re-elected leader does not resume the transfer of its previous term.
 #[test]
-fn a_leader_that_comes_back_hands_nothing_over() {
+fn a_re_elected_leader_does_not_resume_a_transfer() {
     let mut s = leading();
     s.transfer(2);
     s.step(2, ask_transfer_vote(2, id(1, 1)));

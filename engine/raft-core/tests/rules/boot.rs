@@ -1,4 +1,4 @@
-//! Rule 11: what a replica makes of its disk.
+//! Rule 11: loading and validating stored state at startup.
 
 use raft_core::{
     Applied, BootError, Bytes, ConfState, Config, Event, Fault, Index, NodeId, RaftCore, Role,
@@ -22,17 +22,17 @@ fn a_commit_index_beyond_the_log_does_not_boot() {
 }
 
 #[test]
-fn an_entry_of_a_term_to_come_does_not_boot() {
+fn an_entry_of_a_future_term_does_not_boot() {
     let disk = disk_with(&[1, 2, 3], &[1, 4], 0);
-    disk.platter.borrow_mut().hard.term = Term(3);
+    disk.image.borrow_mut().hard.term = Term(3);
     let error = boot(&disk).unwrap_err();
     assert_eq!(error, BootError::TermBehindLog { term: Term(3), last: Term(4) });
 }
 
 #[test]
-fn a_log_whose_terms_fall_does_not_boot() {
+fn a_log_with_decreasing_terms_does_not_boot() {
     let disk = disk_with(&[1, 2, 3], &[1, 3, 3, 2], 0);
-    disk.platter.borrow_mut().hard.term = Term(9);
+    disk.image.borrow_mut().hard.term = Term(9);
     assert_eq!(boot(&disk).unwrap_err(), BootError::Storage(StorageError::Corrupt));
 }
 
@@ -50,9 +50,9 @@ fn bad_settings_do_not_boot() {
     }
 }
 
-/// Settings of which no sum can be built are no settings.
+/// Timeouts so large that their sums could overflow are invalid.
 #[test]
-fn settings_beyond_reason_do_not_boot() {
+fn oversized_timeouts_do_not_boot() {
     let bad = [
         Config { election_timeout_ticks: u64::MAX, ..config() },
         Config { heartbeat_interval_ticks: u64::MAX / 2 + 3, ..config() },
@@ -63,26 +63,27 @@ fn settings_beyond_reason_do_not_boot() {
     }
 }
 
-/// A term after which there is none is damage: in it a second vote would be possible.
+/// A stored term with no successor is corruption: it would allow a second vote in that term.
 #[test]
 fn a_term_without_a_next_one_does_not_boot() {
     let disk = disk_with(&[1, 2, 3], &[1, 1], 0);
-    disk.platter.borrow_mut().hard.term = Term(u64::MAX);
+    disk.image.borrow_mut().hard.term = Term(u64::MAX);
     assert!(boot(&disk).is_err());
 }
 
-/// The durable commit index may lag; what is known to be committed is applied again from the start.
+/// The stored commit index may lag. Entries known to be committed are reapplied from the start.
 #[test]
-fn a_restart_replays_what_is_committed() {
+fn a_restart_replays_committed_entries() {
     let mut s = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2, 2], 3));
     s.turn();
     let applied: Vec<_> = s.applied.iter().map(|e| e.id).collect();
     assert_eq!(applied, [id(1, 1), id(1, 2), id(2, 3)]);
 }
 
-/// A state machine that is itself durable says how far it is, which proves that much committed.
+/// A durable state machine reports its applied index, which proves that those entries are
+/// committed.
 #[test]
-fn a_durable_state_machine_is_not_fed_again() {
+fn a_durable_state_machine_gets_no_entry_twice() {
     let mut s = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2, 2], 1));
     s.core.handle_applied(Applied(Index(3)));
     s.turn();
@@ -101,7 +102,7 @@ fn a_state_machine_ahead_of_the_log_stops_the_replica() {
     assert_eq!(s.events, [Event::Fault(fault)]);
 }
 
-/// Entries before the first index are in a snapshot: applied, and never asked for.
+/// Entries before the first index are in a snapshot. They count as applied and are never read.
 #[test]
 fn a_compacted_log_boots_from_its_base() {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 2, 2], 0);
@@ -114,7 +115,7 @@ fn a_compacted_log_boots_from_its_base() {
     assert_eq!(s.applied[0].id, id(2, 3));
 }
 
-/// A snapshot may end within the log: what it holds is applied, what follows it is not.
+/// A snapshot may end within the log. Only the entries that it covers count as applied.
 #[test]
 fn a_snapshot_within_the_log_boots() {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 2, 2], 0);
@@ -125,14 +126,14 @@ fn a_snapshot_within_the_log_boots() {
     assert_eq!(s.core.term_at(Index(1)), Some(Term(1)), "the log before it is still there");
 }
 
-/// Rule 11: nor does a log without its beginning and without any snapshot.
+/// Rule 11: a compacted log without a snapshot fails to start.
 #[test]
 fn a_log_without_its_beginning_does_not_boot() {
     let disk = disk_with(&[1, 2, 3], &[1; 5], 5);
     {
-        let mut platter = disk.platter.borrow_mut();
-        platter.entries.drain(..3);
-        platter.base = id(1, 3);
+        let mut image = disk.image.borrow_mut();
+        image.entries.drain(..3);
+        image.base = id(1, 3);
     }
     let gap = BootError::SnapshotGap { snapshot: Index(0), first: Index(4) };
     assert_eq!(boot(&disk).unwrap_err(), gap);
@@ -142,23 +143,23 @@ fn a_log_without_its_beginning_does_not_boot() {
 fn a_gap_between_snapshot_and_log_does_not_boot() {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 2, 2], 0);
     disk.compact(Index(3), Index(3));
-    disk.platter.borrow_mut().snapshot.last = id(1, 2);
+    disk.image.borrow_mut().snapshot.last = id(1, 2);
     let gap = BootError::SnapshotGap { snapshot: Index(2), first: Index(4) };
     assert_eq!(boot(&disk).unwrap_err(), gap);
 }
 
-/// A disk on which a crash came between a snapshot up to 3/9 and the log that goes with it: log,
-/// term and vote are those of before.
+/// A disk after a crash between writing a snapshot up to 3/9 and resetting the log. The log, term
+/// and vote are the old ones.
 fn torn() -> Disk {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 2], 2);
-    disk.platter.borrow_mut().hard.vote = Some(NodeId(2));
+    disk.image.borrow_mut().hard.vote = Some(NodeId(2));
     let conf = members(&[1, 2, 4], &[]);
-    disk.platter.borrow_mut().snapshot = SnapshotMeta { last: id(3, 9), conf };
+    disk.image.borrow_mut().snapshot = SnapshotMeta { last: id(3, 9), conf };
     disk
 }
 
-/// Rules 10 and 11: the snapshot counts, the log gives way. Until the disk has that, the replica
-/// does not campaign.
+/// Rules 10 and 11: the snapshot replaces the log. The replica does not campaign until that is
+/// durable.
 #[test]
 fn a_torn_snapshot_is_finished() {
     let mut s = Solo::on(config(), torn());
@@ -171,7 +172,7 @@ fn a_torn_snapshot_is_finished() {
     assert_eq!((s.core.role(), s.last(), s.disk.writes()), (Role::Follower, id(3, 9), 1));
     s.sync();
     s.turn();
-    assert_eq!(s.disk.platter.borrow().base, id(3, 9));
+    assert_eq!(s.disk.image.borrow().base, id(3, 9));
     s.step(2, append(3, id(3, 9), 9, &[(3, 10)]));
     s.sync();
     s.turn();
@@ -182,10 +183,10 @@ fn a_torn_snapshot_is_finished() {
     assert_eq!(s.core.role(), Role::Candidate);
 }
 
-/// Rules 1 and 11: should the snapshot be damaged before the log goes on from it, the next start
-/// believes the old log. So the leader, who sends it again, hears nothing of it yet.
+/// Rules 1 and 11: if the snapshot were corrupted before the log is reset, the next start would use
+/// the old log. So a resent snapshot is not acknowledged until then.
 #[test]
-fn a_torn_snapshot_is_no_promise_until_the_log_goes_on_from_it() {
+fn a_torn_snapshot_is_not_acknowledged_until_the_log_is_reset() {
     let mut s = Solo::on(config(), torn());
     s.auto_sync = false;
     s.step(2, snapshot(3, id(3, 9), &members(&[1, 2, 4], &[])));
@@ -195,7 +196,7 @@ fn a_torn_snapshot_is_no_promise_until_the_log_goes_on_from_it() {
     assert_eq!(s.take(), [(2, accepted(3, 9))]);
 }
 
-/// Rules 10 and 11: as often as the power goes.
+/// Rules 10 and 11: the installation survives repeated power loss.
 #[test]
 fn a_torn_snapshot_survives_more_crashes() {
     let mut s = Solo::on(config(), torn());
@@ -211,33 +212,33 @@ fn a_torn_snapshot_survives_more_crashes() {
     assert_eq!((s.last(), s.term(), s.disk.view().entries.len()), (id(3, 9), 3, 0));
 }
 
-/// A torn snapshot of an entry that the log once had, under another term.
+/// A torn snapshot whose last index is in the old log, with another term.
 #[test]
 fn a_torn_snapshot_replaces_a_longer_log() {
     let disk = disk_with(&[1, 2, 3], &[1; 12], 2);
-    disk.platter.borrow_mut().snapshot =
+    disk.image.borrow_mut().snapshot =
         SnapshotMeta { last: id(3, 9), conf: members(&[1, 2, 3], &[]) };
     let mut s = Solo::on(config(), disk);
     s.turn();
-    assert_eq!((s.last(), s.disk.platter.borrow().last()), (id(3, 9), id(3, 9)));
+    assert_eq!((s.last(), s.disk.image.borrow().last()), (id(3, 9), id(3, 9)));
 }
 
 /// A disk whose log holds configurations: {1, 2, 3} at first, {1, 2, 3, 4} from 2, committed, and
 /// {2, 3, 4} from 4, not committed.
-fn changed() -> Disk {
+fn disk_with_confs() -> Disk {
     let disk = disk_with(&[1, 2, 3], &[1; 5], 3);
     let confs = [(1, members(&[1, 2, 3, 4], &[])), (3, members(&[2, 3, 4], &[]))];
     for (place, conf) in confs {
-        disk.platter.borrow_mut().entries[place] = conf_entry(1, place as u64 + 1, &conf);
+        disk.image.borrow_mut().entries[place] = conf_entry(1, place as u64 + 1, &conf);
     }
     disk
 }
 
-/// Thesis 4.1: the newest configuration in the log is in force after a restart as before, and when
-/// its entry goes the one before is.
+/// Thesis 4.1: after a restart, the newest configuration in the log is active, and truncating it
+/// restores the previous one.
 #[test]
 fn the_configurations_of_the_log_survive() {
-    let mut s = Solo::on(config(), changed());
+    let mut s = Solo::on(config(), disk_with_confs());
     assert_eq!((s.core.conf(), s.core.conf_index()), (&members(&[2, 3, 4], &[]), Index(4)));
     assert_eq!(s.core.conf_at(Index(3)), Some(&members(&[1, 2, 3, 4], &[])));
     assert_eq!(s.core.conf_at(Index(1)), Some(&members(&[1, 2, 3], &[])));
@@ -246,14 +247,13 @@ fn the_configurations_of_the_log_survive() {
     assert_eq!((s.core.conf(), s.core.conf_index()), (&members(&[1, 2, 3, 4], &[]), Index(2)));
 }
 
-/// With a snapshot the log's configurations count from there on; what the group began with does not
-/// count any more.
+/// The snapshot's configuration and later ones apply. The group's initial configuration is ignored.
 #[test]
 fn the_configuration_of_the_snapshot_is_where_the_log_begins() {
     for base in [0, 1, 3] {
-        let disk = changed();
+        let disk = disk_with_confs();
         disk.compact(Index(3), Index(base));
-        disk.platter.borrow_mut().conf = members(&[7, 8, 9], &[]);
+        disk.image.borrow_mut().conf = members(&[7, 8, 9], &[]);
         let mut s = Solo::on(config(), disk);
         assert_eq!(s.core.conf(), &members(&[2, 3, 4], &[]), "{base}");
         s.step(2, append(2, id(1, 3), 3, &[(2, 4)]));
@@ -262,22 +262,22 @@ fn the_configuration_of_the_snapshot_is_where_the_log_begins() {
 }
 
 #[test]
-fn damaged_configurations_do_not_boot() {
+fn corrupt_configurations_do_not_boot() {
     let corrupt = || BootError::Storage(StorageError::Corrupt);
     for data in [&[][..], &[9; 40], &ConfState::default().encode()] {
-        let disk = changed();
-        disk.platter.borrow_mut().entries[1].data = Bytes::copy_from_slice(data);
+        let disk = disk_with_confs();
+        disk.image.borrow_mut().entries[1].data = Bytes::copy_from_slice(data);
         assert_eq!(boot(&disk).map(drop), Err(corrupt()));
     }
     let disk = Disk::with_conf(ConfState { learners: vec![NodeId(1)], ..members(&[1, 2], &[]) });
     assert_eq!(boot(&disk).map(drop), Err(corrupt()), "what the group began with");
     let disk = torn();
-    disk.platter.borrow_mut().snapshot.conf.voters.reverse();
+    disk.image.borrow_mut().snapshot.conf.voters.reverse();
     assert_eq!(boot(&disk).map(drop), Err(corrupt()), "that of the snapshot");
 }
 
-/// A replica that is to join has no configuration. It follows whoever leads, and what it learned is
-/// there after a restart.
+/// A joining replica has no configuration. It follows any leader, and the configuration that it
+/// learns survives a restart.
 #[test]
 fn an_empty_configuration_joins() {
     let mut s = Solo::on(config(), Disk::with_conf(ConfState::default()));
@@ -289,9 +289,9 @@ fn an_empty_configuration_joins() {
     assert_eq!((s.core.conf(), s.term()), (&members(&[2, 3], &[1]), 3));
 }
 
-/// A replica that is no voter waits for ever.
+/// A non-voter has no election timer.
 #[test]
-fn who_is_no_voter_does_not_campaign() {
+fn a_non_voter_does_not_campaign() {
     let mut s = Solo::on(config(), Disk::new(&[2, 3, 4]));
     assert_eq!(s.core.next_deadline(), None);
     s.core.handle_campaign();

@@ -1,4 +1,4 @@
-//! Short ways do what the long ones do: many proposals at once, and everything done in one call.
+//! `handle_proposals` and `handle_done` are equivalent to the individual calls that they combine.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use crate::common::disk::Disk;
 use crate::common::random::Random;
 use crate::common::solo::{Solo, config};
 
-/// A replica that goes the long ways, and its twin that goes the short ones, on one disk.
+/// Two replicas on one disk. The first gets the individual calls, the second the combined ones.
 struct Twins {
     cores: [RaftCore<Disk>; 2],
     disk: Disk,
@@ -27,22 +27,22 @@ impl Twins {
         &mut self,
         act: impl Fn(&mut RaftCore<Disk>) -> T,
     ) -> T {
-        let [long, short] = &mut self.cores;
-        let (expected, found) = (act(long), act(short));
+        let [individual, combined] = &mut self.cores;
+        let (expected, found) = (act(individual), act(combined));
         assert_eq!(expected, found);
         found
     }
 
-    /// Everything is polled and done, in as many rounds as it takes. Returns the messages.
+    /// Polls and completes all output. Returns the messages.
     fn turn(&mut self) -> Vec<(NodeId, Message)> {
         let mut sent = Vec::new();
         let mut outputs = [Ready::default(), Ready::default()];
         if !self.both(|core| core.has_ready()) {
             return sent;
         }
-        let [long, short] = &mut self.cores;
-        long.poll_ready(&mut outputs[0]);
-        short.poll_ready(&mut outputs[1]);
+        let [individual, combined] = &mut self.cores;
+        individual.poll_ready(&mut outputs[0]);
+        combined.poll_ready(&mut outputs[1]);
         loop {
             assert_eq!(format!("{:?}", outputs[0]), format!("{:?}", outputs[1]));
             assert_eq!(self.cores[0].status(), self.cores[1].status());
@@ -62,7 +62,7 @@ impl Twins {
         }
     }
 
-    /// The long way one by one, the short way all at once.
+    /// Proposes the commands one by one to the first replica, and as a batch to the second.
     fn propose(&mut self, commands: &[Bytes]) -> usize {
         let mut ids: Vec<LogId> = Vec::new();
         let mut refused = None;
@@ -85,7 +85,7 @@ impl Twins {
 }
 
 #[test]
-fn short_ways_lead_where_the_long_ones_do() {
+fn combined_calls_match_individual_calls() {
     let (mut taken, mut refused, mut terms) = (0, 0, 0);
     for seed in 0..20 {
         let mut random = Random::new(seed);
@@ -141,7 +141,7 @@ fn settings(node: u64, random: &mut Random) -> Config {
 }
 
 #[test]
-fn of_many_proposals_the_refused_and_the_rest_come_back() {
+fn a_batch_returns_the_rejected_proposal_and_leaves_the_rest() {
     let mut s = Solo::leader_on(Config { entry_bytes_max: 3, ..config() }, Disk::new(&[1]));
     let last = s.last();
     let commands = ["a", "bc", "long", "d"].map(Bytes::from);
@@ -161,9 +161,9 @@ fn of_many_proposals_the_refused_and_the_rest_come_back() {
     assert_eq!((refused.first, refused.refused), (None, Some(("x".into(), error))));
 }
 
-/// Who has given the receipt away says by `handle_done` only that the entries are applied.
+/// If the host took the receipt out, `handle_done` reports only that the entries are applied.
 #[test]
-fn what_is_not_durable_is_not_done() {
+fn handle_done_without_the_receipt_makes_nothing_durable() {
     let mut core = RaftCore::new(config(), Disk::new(&[1])).unwrap();
     let mut ready = Ready::default();
     core.handle_campaign();

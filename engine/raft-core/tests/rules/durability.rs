@@ -1,4 +1,4 @@
-//! Rules 1, 3, 7 and 12: what counts as durable, and what is worth a flush.
+//! Rules 1, 3, 7 and 12: when state counts as durable, and which changes cause a write.
 
 use raft_core::{Event, HardState, Index, NodeId, ReadId, ReadOutcome, Role, Term};
 
@@ -6,8 +6,8 @@ use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{Solo, accepted, append, config, heartbeat, vote};
 
-/// Rule 1: a single voter counts its vote only when it is durable, and serves nothing before its
-/// opening entry is.
+/// Rule 1: a sole voter counts its vote only once it is durable, and serves no reads until its
+/// no-op entry is durable.
 #[test]
 fn a_single_voter_waits_for_its_disk() {
     let mut s = Solo::new(&[1]);
@@ -29,8 +29,8 @@ fn a_single_voter_waits_for_its_disk() {
     assert_eq!(s.core.next_deadline(), None, "nothing left to wait for");
 }
 
-/// Rule 1: a candidate asks nobody before its own vote is durable; a crash in between asks nobody
-/// either.
+/// Rule 1: a candidate requests no votes until its own is durable, so none are sent if it crashes
+/// first.
 #[test]
 fn a_candidate_asks_when_its_vote_is_durable() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -43,10 +43,10 @@ fn a_candidate_asks_when_its_vote_is_durable() {
     s.core.handle_campaign();
     s.turn();
     assert_eq!(s.take().len(), 2);
-    assert_eq!(s.disk.platter.borrow().hard.vote, Some(NodeId(1)));
+    assert_eq!(s.disk.image.borrow().hard.vote, Some(NodeId(1)));
 }
 
-/// A vote that arrives while another election of ours waits for the disk elects nobody.
+/// A vote from an earlier term does not count while the next election waits for the disk.
 #[test]
 fn a_vote_of_an_abandoned_term_does_not_count() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -63,9 +63,9 @@ fn a_vote_of_an_abandoned_term_does_not_count() {
     assert_eq!(s.core.role(), Role::Candidate);
 }
 
-/// Rule 3: append X, truncate it by Y, append X again: the first write of X vouches for nothing.
+/// Rule 3: if X is overwritten by Y and appended again, the first write does not make X durable.
 #[test]
-fn a_write_vouches_only_for_what_was_not_replaced_since() {
+fn a_write_does_not_make_overwritten_entries_durable() {
     let mut f = Solo::new(&[1, 2, 3, 4]);
     f.auto_sync = false;
     f.step(2, append(1, id(0, 0), 0, &[(1, 1)]));
@@ -83,8 +83,8 @@ fn a_write_vouches_only_for_what_was_not_replaced_since() {
     assert_eq!((f.take(), f.core.status().durable), (vec![(4, accepted(3, 1))], Index(1)));
 }
 
-/// Rule 7: a quorum of others commits without the leader's disk; the leader applies only what is
-/// durable here.
+/// Rule 7: a quorum of followers commits without the leader's disk. The leader applies only locally
+/// durable entries.
 #[test]
 fn others_commit_without_the_leaders_disk() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -99,7 +99,7 @@ fn others_commit_without_the_leaders_disk() {
     assert_eq!(s.applied.len(), 2);
 }
 
-/// Rule 7, at a follower: committed and not yet durable here is not applied here.
+/// Rule 7: a follower, too, applies a committed entry only once it is locally durable.
 #[test]
 fn a_follower_applies_only_what_is_durable() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -111,7 +111,7 @@ fn a_follower_applies_only_what_is_durable() {
     assert_eq!(f.applied.len(), 1);
 }
 
-/// Rule 12: the commit index rides along with other reasons and never asks for a flush of its own.
+/// Rule 12: the commit index is stored with other changes, and never causes a flush of its own.
 #[test]
 fn the_commit_index_alone_is_not_written() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -126,9 +126,9 @@ fn the_commit_index_alone_is_not_written() {
     assert_eq!(f.hard.len(), 1, "nothing but entries changed");
 }
 
-/// Nothing moved: there is no batch and nothing to poll.
+/// Without a state change, there is no batch and nothing more to poll.
 #[test]
-fn nothing_comes_of_nothing() {
+fn an_unchanged_state_produces_no_batch() {
     let mut s = Solo::on(config(), Disk::new(&[1, 2, 3]));
     assert!(!s.core.has_ready());
     s.step(2, heartbeat(1, 0, 0));

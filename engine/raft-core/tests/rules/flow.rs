@@ -1,4 +1,4 @@
-//! Rules 4, 5 and 6, and the limits: how entries flow, and how a stuck flow recovers.
+//! Rules 4, 5 and 6, and the limits: flow control, and recovery from stalled replication.
 
 use raft_core::{
     Bytes, ConfChange, ConfStep, Config, Event, Fault, Index, Message, NodeId, PeerState,
@@ -15,7 +15,7 @@ fn narrow() -> Config {
     Config { inflight_messages_max: 2, message_bytes_max: 1, ..config() }
 }
 
-/// A leader of term 1 whose follower 2 has everything so far.
+/// A leader of term 1 whose follower 2 is up to date.
 fn leading(config: Config) -> Solo {
     let mut s = Solo::leader_on(config, Disk::new(&[1, 2, 3]));
     s.step(2, accepted(1, 1));
@@ -23,7 +23,7 @@ fn leading(config: Config) -> Solo {
     s
 }
 
-/// Rule 4: an append that starts below commit is answered with commit at least.
+/// Rule 4: an append that starts below the commit index is acknowledged with at least that index.
 #[test]
 fn an_append_below_commit_is_answered_with_commit() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1], 2));
@@ -33,9 +33,9 @@ fn an_append_below_commit_is_answered_with_commit() {
     assert_eq!(f.take(), [(2, accepted(2, 4))], "what lies beyond is taken");
 }
 
-/// A busy group pays nothing for telling followers what is committed; who waits there need not.
+/// Commit notices are delayed, to cost a busy group nothing, unless a client waits at a follower.
 #[test]
-fn a_commit_is_told_at_once_when_somebody_waits_for_it() {
+fn an_awaited_commit_index_is_sent_at_once() {
     let mut s = leading(config());
     s.propose("a");
     s.take();
@@ -50,9 +50,9 @@ fn a_commit_is_told_at_once_when_somebody_waits_for_it() {
     assert_eq!(s.take_for(2), [], "once is enough");
 }
 
-/// Rule 5: refusals that answer an older question change nothing.
+/// Rule 5: stale rejections change nothing.
 #[test]
-fn stale_refusals_are_ignored() {
+fn stale_rejections_are_ignored() {
     let mut s = leading(config());
     s.propose("a");
     s.propose("b");
@@ -66,10 +66,10 @@ fn stale_refusals_are_ignored() {
     assert_eq!(s.take_for(2), [], "the same refusal again");
 }
 
-/// The way to a follower broke when it had everything. It shows that it is there, and there is
-/// nothing to look for: its leader may sleep, and whoever waits until it has caught up goes on.
+/// The connection to an up-to-date follower broke. Its heartbeat reply ends the probe, so that the
+/// leader can quiesce and callers waiting for it to catch up can proceed.
 #[test]
-fn who_has_everything_is_not_looked_for() {
+fn a_heartbeat_reply_ends_the_probe_of_an_up_to_date_follower() {
     let mut s = leading(config());
     s.core.handle_unreachable(NodeId(2));
     s.turn();
@@ -84,7 +84,8 @@ fn who_has_everything_is_not_looked_for() {
     assert_eq!(appends(&s.take_for(2)).len(), 2, "what comes next does not wait for answers");
 }
 
-/// Rule 6: the window is full and everything in it was lost; one heartbeat round later it flows.
+/// Rule 6: the window is full and all its messages are lost. Replication resumes after one
+/// heartbeat round.
 #[test]
 fn a_lost_window_recovers_within_a_heartbeat_round() {
     let mut s = leading(narrow());
@@ -104,7 +105,7 @@ fn a_lost_window_recovers_within_a_heartbeat_round() {
     assert_eq!(on, [(id(1, 2), 2, id(1, 3)), (id(1, 3), 2, id(1, 4))]);
 }
 
-/// Rule 6: a lost probe is repeated after a heartbeat was answered.
+/// Rule 6: a lost probe is repeated after a heartbeat reply.
 #[test]
 fn a_lost_probe_is_repeated() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -115,8 +116,8 @@ fn a_lost_probe_is_repeated() {
     assert_eq!(appends(&s.take_for(3)), [(id(0, 0), 0, id(1, 2))]);
 }
 
-/// A new leader's first message met no connection. As soon as there is one the follower gets what
-/// it lacks: until then it cannot stand in for the leader.
+/// A new leader's first message had no connection. The probe is resent as soon as there is one,
+/// since the follower cannot replace the leader until it has caught up.
 #[test]
 fn a_probe_is_repeated_when_the_connection_is_made() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -127,8 +128,8 @@ fn a_probe_is_repeated_when_the_connection_is_made() {
     assert_eq!(s.take_for(3), [], "one probe at a time");
 }
 
-/// Rule 6: what was compacted is not sent, and above all not with a previous term of zero; the
-/// snapshot is.
+/// Rule 6: compacted entries are replaced by the snapshot, never by an append with a previous term
+/// of zero.
 #[test]
 fn a_follower_below_the_base_gets_the_snapshot() {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 1], 3);
@@ -148,10 +149,10 @@ fn a_follower_below_the_base_gets_the_snapshot() {
     assert_eq!((on[0].0, on.last().map(|a| a.2)), (id(1, 2), Some(id(2, 5))), "the log goes on");
 }
 
-/// Rule 6: the storage may have dropped entries without the core being told. Then too what the
-/// follower gets is the snapshot.
+/// Rule 6: the follower also gets the snapshot if the storage was compacted without telling the
+/// core.
 #[test]
-fn entries_dropped_in_silence_are_replaced_by_the_snapshot() {
+fn unreported_compaction_falls_back_to_the_snapshot() {
     let disk = disk_with(&[1, 2, 3], &[1, 1, 1, 1], 4);
     disk.compact(Index(3), Index(0));
     let mut s = Solo::leader_on(Config { log_cache_bytes_max: 0, ..config() }, disk);
@@ -162,8 +163,8 @@ fn entries_dropped_in_silence_are_replaced_by_the_snapshot() {
     assert!(!s.core.is_stopped());
 }
 
-/// Rule 6: the window was lost, and the log compacted before anybody noticed: a heartbeat round
-/// later the question about it is refused, and the snapshot goes out.
+/// Rule 6: the window is lost, and the log is compacted before the loss is detected. The snapshot
+/// is sent one heartbeat round later.
 #[test]
 fn a_window_lost_and_compacted_ends_in_a_snapshot() {
     let mut s = leading(narrow());
@@ -186,9 +187,9 @@ fn a_window_lost_and_compacted_ends_in_a_snapshot() {
     assert_eq!(appends(&s.take_for(2)), [(id(1, 4), 5, id(1, 5))]);
 }
 
-/// Any number of proposals between two polls leaves as one message per follower.
+/// All proposals between two polls are sent as one message per follower.
 #[test]
-fn proposals_of_one_turn_share_a_message() {
+fn proposals_between_polls_share_a_message() {
     let mut s = leading(config());
     for _ in 0..100 {
         s.core.handle_proposal(Bytes::from_static(b"a")).unwrap();
@@ -197,7 +198,7 @@ fn proposals_of_one_turn_share_a_message() {
     assert_eq!(appends(&s.take_for(2)), [(id(1, 1), 1, id(1, 101))]);
 }
 
-/// Messages are cut at the limit; one entry that is larger goes alone.
+/// Messages are split at the size limit. A larger entry is sent alone.
 #[test]
 fn messages_are_cut_at_the_limit() {
     let mut s = leading(Config { message_bytes_max: 4, ..config() });
@@ -209,7 +210,7 @@ fn messages_are_cut_at_the_limit() {
     assert_eq!(ends, [id(1, 3), id(1, 4), id(1, 5)]);
 }
 
-/// Proposals beyond the limit are refused; one is always taken when nothing is open.
+/// Proposals beyond the limit are rejected, but one is always accepted if no bytes are uncommitted.
 #[test]
 fn uncommitted_bytes_are_limited() {
     let limits = Config { uncommitted_bytes_max: 4, entry_bytes_max: 8, ..config() };
@@ -229,7 +230,7 @@ fn uncommitted_bytes_are_limited() {
     assert_eq!(propose("5"), Err(ProposeError::Busy));
 }
 
-/// What is counted as committed was counted as proposed: the bytes of a change of the members too.
+/// A membership change counts towards the uncommitted bytes, and its commit releases only its own.
 #[test]
 fn a_change_of_members_frees_its_own_bytes_only() {
     let mut s = leading(Config { uncommitted_bytes_max: 60, ..config() });
@@ -242,9 +243,9 @@ fn a_change_of_members_frees_its_own_bytes_only() {
     assert!(s.core.handle_proposal(more(42)).is_ok(), "sixty in all");
 }
 
-/// Committed entries come in portions.
+/// Committed entries are delivered in batches of limited size.
 #[test]
-fn committed_entries_come_in_portions() {
+fn committed_entries_are_delivered_in_batches() {
     let disk = disk_with(&[1, 2, 3], &[1; 10], 10);
     let mut s = Solo::on(Config { committed_bytes_max: 7, ..config() }, disk);
     s.poll();
@@ -254,10 +255,10 @@ fn committed_entries_come_in_portions() {
     assert_eq!(s.applied.len(), 10);
 }
 
-/// Entries that left the cache are read from the storage. While it fetches them it is asked once,
-/// everything else goes on, and no timer brings the question back: the host does.
+/// Evicted entries are read from the storage. A fetch is requested once, other work continues, and
+/// the read is retried only when the host reports completion, not on a timer.
 #[test]
-fn entries_out_of_memory_are_fetched() {
+fn evicted_entries_are_fetched() {
     let disk = disk_with(&[1, 2, 3], &[1; 6], 0);
     let mut s = Solo::leader_on(Config { log_cache_bytes_max: 0, ..config() }, disk);
     s.take();
@@ -285,9 +286,9 @@ fn entries_out_of_memory_are_fetched() {
     assert_eq!(s.applied.len(), 7);
 }
 
-/// What cannot be read any more stops the group, and says so.
+/// An unreadable entry stops the replica with a fault.
 #[test]
-fn damage_stops_the_group() {
+fn corruption_stops_the_replica() {
     let disk = disk_with(&[1, 2, 3], &[1; 6], 0);
     let mut s = Solo::leader_on(config(), disk);
     s.disk.fault.set(Some(StorageError::Corrupt));
@@ -300,17 +301,17 @@ fn damage_stops_the_group() {
     assert_eq!(heartbeat, Err(raft_core::StepError::Stopped));
 }
 
-/// Storage that hands out other entries than the log holds is damage, not data.
+/// Stored entries that do not match the log are treated as corruption.
 #[test]
-fn foreign_entries_are_damage() {
+fn mismatched_entries_are_corruption() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1; 6], 0));
-    s.disk.platter.borrow_mut().entries[3].id = id(9, 4);
+    s.disk.image.borrow_mut().entries[3].id = id(9, 4);
     s.take();
     s.step(2, rejected(2, 6, id(0, 0), 0));
     assert!(s.core.is_stopped());
 }
 
-/// A follower that is far behind is sent what the cache holds from the cache.
+/// A lagging follower is served from the cache, without a storage read.
 #[test]
 fn the_cache_serves_followers_that_lag() {
     let mut s = leading(config());

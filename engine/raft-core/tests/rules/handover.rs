@@ -1,4 +1,4 @@
-//! Rules 8 and 9: who may campaign, and what a request to campaign may do that comes late.
+//! Rules 8 and 9: which replicas may campaign, and the effect of a delayed `TimeoutNow`.
 
 use raft_core::{
     Config, Event, Index, Message, NodeId, PreVoteReply, ReadOutcome, Role, Term, Tick, TimeoutNow,
@@ -27,8 +27,8 @@ fn leading() -> Solo {
     s
 }
 
-/// Node `from` answers the next heartbeat.
-fn beat(s: &mut Solo, from: u64) {
+/// Ticks until node `from` is sent a heartbeat, and replies to it.
+fn ack_next_heartbeat(s: &mut Solo, from: u64) {
     for _ in 0..TIMEOUT {
         s.ticks(1);
         let round = s.take_for(from).into_iter().find_map(|m| match m {
@@ -42,10 +42,10 @@ fn beat(s: &mut Solo, from: u64) {
     panic!("a leader sends heartbeats");
 }
 
-/// Rule 8: a configuration counts from the moment it is in the log, so one that is committed and
-/// not applied yet cannot elect by the one before it.
+/// Rule 8: a configuration takes effect on append, so an election uses a committed one even before
+/// it is applied.
 #[test]
-fn a_campaign_counts_by_what_is_committed_and_not_yet_applied() {
+fn a_campaign_uses_a_committed_configuration_before_it_is_applied() {
     let mut f = Solo::new(&[1, 2, 3]);
     f.auto_apply = false;
     let conf = joint(&[1, 2, 3], &[1, 4, 5]);
@@ -60,8 +60,8 @@ fn a_campaign_counts_by_what_is_committed_and_not_yet_applied() {
     assert_eq!(f.core.role(), Role::Leader);
 }
 
-/// Rule 8: nor does one that is out by a committed entry campaign because it is not applied yet,
-/// not even when it is asked to.
+/// Rule 8: a replica whose removal is committed but not applied does not campaign, even on
+/// `TimeoutNow`.
 #[test]
 fn a_removal_that_is_committed_and_not_yet_applied_is_in_force() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -74,38 +74,37 @@ fn a_removal_that_is_committed_and_not_yet_applied_is_in_force() {
     assert_eq!((f.take(), f.term(), f.core.role()), (vec![], 1, Role::Follower));
 }
 
-/// Rule 9: the request to campaign is late, the leader has given up and leads on, its rounds are
-/// answered as before. No lease rests on them, so the election that may begin at any time finds no
-/// reads answered without a question.
+/// Rule 9: `TimeoutNow` is delayed, and the leader aborts the transfer and keeps getting heartbeat
+/// replies. They renew no lease, because the target's election could still start at any time.
 #[test]
-fn no_lease_is_resumed_while_a_request_to_campaign_may_be_late() {
+fn no_lease_is_resumed_while_timeout_now_may_be_delayed() {
     let mut s = leading();
     s.transfer(2);
     assert!(s.take_for(2).contains(&timeout_now(1)), "and it is late");
-    (0..TIMEOUT).for_each(|_| beat(&mut s, 3));
+    (0..TIMEOUT).for_each(|_| ack_next_heartbeat(&mut s, 3));
     assert!(s.events.contains(&Event::TransferAborted { to: NodeId(2) }));
-    beat(&mut s, 3);
+    ack_next_heartbeat(&mut s, 3);
     assert_eq!(s.core.lease_until(), None);
     s.read(1);
     assert_eq!(s.reads, [], "it asks");
-    // Now it arrives: 2 is elected by 3, of which this leader hears nothing yet.
+    // The message arrives. Node 3 may elect node 2 without this leader's knowledge.
     s.step(2, ask_transfer_vote(2, id(1, 1)));
     assert_eq!(s.reads, [(1, ReadOutcome::Lost)]);
     assert_eq!((s.core.role(), s.term()), (Role::Follower, 2));
 }
 
-/// Rule 9: asking another than the first brings the lease back as little.
+/// Rule 9: a transfer to another target does not restore the lease either.
 #[test]
 fn a_second_transfer_brings_no_lease_back() {
     let mut s = leading();
     s.transfer(2);
     s.transfer(3);
-    beat(&mut s, 2);
+    ack_next_heartbeat(&mut s, 2);
     assert_eq!(s.core.lease_until(), None);
 }
 
-/// Rule 9: in a later term the lease is whole: whoever gets the late request then campaigns in a
-/// term that is over.
+/// Rule 9: a later term has a lease again, since a delayed `TimeoutNow` can only start an election
+/// for a past term.
 #[test]
 fn a_later_term_has_a_lease_again() {
     let mut s = leading();
@@ -115,7 +114,7 @@ fn a_later_term_has_a_lease_again() {
     s.ticks(TIMEOUT);
     s.elect();
     s.step(3, accepted(s.term(), s.last().index.0));
-    beat(&mut s, 3);
+    ack_next_heartbeat(&mut s, 3);
     assert!(s.core.lease_until().is_some());
     s.take();
     let before = s.core.status();
@@ -125,7 +124,7 @@ fn a_later_term_has_a_lease_again() {
     assert!(s.core.lease_until().is_some());
 }
 
-/// Rule 9: the late request reaches one that knows of a later term: it does nothing.
+/// Rule 9: a replica that knows a later term ignores a delayed `TimeoutNow`.
 #[test]
 fn a_late_request_does_nothing_in_a_later_term() {
     let mut f = Solo::on(leased(), disk_with(&[1, 2, 3], &[1], 1));
@@ -135,9 +134,9 @@ fn a_late_request_does_nothing_in_a_later_term() {
     assert_eq!((f.take(), f.term(), f.core.role()), (vec![], 2, Role::Follower));
 }
 
-/// Rule 9: one that was asked, and was not elected, has no special rights in its next campaign.
+/// Rule 9: if the target is not elected, its next campaign is not marked as a transfer.
 #[test]
-fn only_the_campaign_that_was_asked_for_is_of_a_transfer() {
+fn only_the_first_campaign_is_marked_as_a_transfer() {
     let mut f = Solo::on(leased(), disk_with(&[1, 2, 3], &[1], 1));
     f.step(2, heartbeat(1, 1, 0));
     f.step(2, timeout_now(1));
@@ -148,9 +147,9 @@ fn only_the_campaign_that_was_asked_for_is_of_a_transfer() {
     assert!(!asked.is_empty() && asked.iter().all(ordinary), "{asked:?}");
 }
 
-/// Rule 9: with pre-votes, one whose campaign was refused asks first again, and spends no term.
+/// Rule 9: after a failed transfer, the target uses pre-votes again and keeps its term.
 #[test]
-fn after_a_transfer_in_vain_pre_votes_come_first_again() {
+fn pre_votes_resume_after_a_failed_transfer() {
     let config = Config { pre_vote: true, ..leased() };
     let mut f = Solo::on(config, disk_with(&[1, 2, 3], &[1], 1));
     f.step(2, heartbeat(1, 1, 0));
@@ -183,6 +182,6 @@ fn a_declined_transfer_ends_at_once_and_restores_no_lease() {
     assert_eq!(leader.core.status().transfer, Some(NodeId(2)));
     leader.step(2, Message::PreVoteReply(refusal));
     assert_eq!(leader.core.status().transfer, None);
-    beat(&mut leader, 2);
+    ack_next_heartbeat(&mut leader, 2);
     assert_eq!(leader.core.lease_until(), None);
 }

@@ -1,4 +1,4 @@
-//! Rule 2, and everything a broken or lying peer may send: a refusal or a fault, never a panic.
+//! Rule 2, and any input from a faulty peer: it may cause a rejection or a fault, never a panic.
 
 use raft_core::{
     Bytes, ConfState, Entry, EntryKind, Fault, Index, Message, NodeId, PreVoteReply, Role,
@@ -13,9 +13,9 @@ use crate::common::solo::{
 };
 use crate::play;
 
-/// Rule 2: a heartbeat carries no more than the follower acknowledged.
+/// Rule 2: a heartbeat's commit index never exceeds the follower's match index.
 #[test]
-fn a_heartbeat_carries_what_the_follower_has() {
+fn a_heartbeat_commits_at_most_the_match_index() {
     let mut s = Solo::leader(&[1, 2, 3]);
     s.propose("a");
     s.step(2, accepted(1, 2));
@@ -26,7 +26,7 @@ fn a_heartbeat_carries_what_the_follower_has() {
     assert!(sent.contains(&(3, heartbeat(1, 0, 0))));
 }
 
-/// Rule 2: a follower that lost what it acknowledged stops its group.
+/// Rule 2: a follower that lost acknowledged entries stops.
 #[test]
 fn a_follower_that_lost_data_stops() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1], 0));
@@ -36,7 +36,7 @@ fn a_follower_that_lost_data_stops() {
     assert_eq!(f.take(), []);
 }
 
-/// Rule 4: a conflict at or below commit means two histories.
+/// Rule 4: a conflict at or below the commit index means that the logs have diverged.
 #[test]
 fn a_conflict_below_commit_stops_the_replica() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1], 2));
@@ -47,14 +47,14 @@ fn a_conflict_below_commit_stops_the_replica() {
     assert_eq!(f.fault(), Some(Fault::CommittedConflict { index: Index(2) }));
 }
 
-/// What goes on where the log ends is taken the short way; what only nearly does is not.
+/// An append that extends the log takes the fast path. A malformed one that nearly does must not.
 #[test]
-fn a_follower_that_keeps_up_is_no_less_careful() {
+fn the_fast_path_does_not_skip_validation() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1], 0));
     f.step(2, append(2, id(1, 1), 0, &[(2, 2)]));
     f.take();
     let no_members = Entry { kind: EntryKind::ConfChange, ..entry(2, 3) };
-    for nonsense in [
+    for malformed in [
         append(2, id(2, 2), 0, &[(2, 4)]),
         append(2, id(2, 2), 0, &[(2, 3), (2, 5)]),
         append(2, id(2, 2), 0, &[(1, 3), (2, 4)]),
@@ -64,7 +64,7 @@ fn a_follower_that_keeps_up_is_no_less_careful() {
         append(1, id(2, 2), 0, &[(2, 3)]),
         append_entries(2, id(2, 2), 0, vec![no_members]),
     ] {
-        assert_eq!(f.core.handle_message(NodeId(2), nonsense), Err(StepError::Malformed));
+        assert_eq!(f.core.handle_message(NodeId(2), malformed), Err(StepError::Malformed));
     }
     f.step(2, append(2, id(2, 2), 99, &[(2, 3)]));
     assert_eq!((f.take(), f.core.commit()), (vec![(2, accepted(2, 3))], Index(3)));
@@ -73,11 +73,11 @@ fn a_follower_that_keeps_up_is_no_less_careful() {
 }
 
 #[test]
-fn nonsense_is_refused_and_changes_nothing() {
+fn malformed_messages_are_rejected_and_change_nothing() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1, 1], 0));
     s.take();
     let huge = Term(u64::MAX);
-    let nonsense = [
+    let malformed = [
         append(5, id(1, 1), 0, &[(2, 3)]),
         append(5, id(3, 1), 0, &[(2, 2)]),
         append(5, id(1, 1), 0, &[(6, 2)]),
@@ -104,7 +104,7 @@ fn nonsense_is_refused_and_changes_nothing() {
         with_conf(&[&members(&[1, 2], &[]).encode()[..], &[0]].concat()),
     ];
     let before = s.core.status();
-    for message in nonsense {
+    for message in malformed {
         let result = s.core.handle_message(NodeId(2), message.clone());
         assert_eq!(result, Err(StepError::Malformed), "{message:?}");
         assert_eq!(s.core.status(), before);
@@ -119,16 +119,16 @@ fn with_conf(data: &[u8]) -> Message {
     append_entries(5, id(1, 2), 0, vec![entry(5, 3), conf])
 }
 
-/// Nobody is asked who could not have been: answers come of members alone, and nothing of this
-/// replica itself. A request may come of a member that this replica does not know yet.
+/// Replies are accepted only from other members, and no message from the replica itself. A request
+/// may come from a member that this replica does not know yet.
 #[test]
-fn answers_of_strangers_are_refused_and_their_requests_are_not() {
+fn non_members_may_send_requests_but_not_replies() {
     let mut s = Solo::leader_on(config(), disk_with(&[1, 2, 3], &[1, 1], 0));
     s.take();
     let before = s.core.status();
-    for stranger in [0, 1, 9].map(NodeId) {
-        let result = s.core.handle_message(stranger, heartbeat_reply(2, 0));
-        assert_eq!(result, Err(StepError::UnknownPeer(stranger)));
+    for non_member in [0, 1, 9].map(NodeId) {
+        let result = s.core.handle_message(non_member, heartbeat_reply(2, 0));
+        assert_eq!(result, Err(StepError::UnknownPeer(non_member)));
     }
     for nobody in [0, 1].map(NodeId) {
         let result = s.core.handle_message(nobody, heartbeat(9, 0, 0));
@@ -141,9 +141,9 @@ fn answers_of_strangers_are_refused_and_their_requests_are_not() {
     assert_eq!((s.core.leader(), s.term()), (Some(NodeId(9)), 9));
 }
 
-/// Rule 1: votes that were never asked for, since the question waits for the disk, elect nobody.
+/// Rule 1: unsolicited votes elect no candidate while its requests still wait for the disk.
 #[test]
-fn votes_that_nobody_asked_for_elect_nobody() {
+fn unsolicited_votes_elect_no_leader() {
     let mut s = Solo::new(&[1, 2, 3]);
     s.auto_sync = false;
     s.core.handle_campaign();
@@ -156,8 +156,8 @@ fn votes_that_nobody_asked_for_elect_nobody() {
     assert_eq!(s.core.role(), Role::Leader);
 }
 
-/// Whatever peers send, a host asks and a disk answers, in whatever order: the replica refuses,
-/// faults or copes. What reads the fuzzer's bytes as inputs reads random ones as well.
+/// For any sequence of messages, host calls and storage results, the replica rejects the input,
+/// stops or continues. This feeds random bytes to the fuzzer's interpreter.
 #[test]
 fn no_input_panics() {
     let mut tally = play::Tally::default();
@@ -194,7 +194,7 @@ fn no_input_panics() {
     ]);
 }
 
-/// Names the seed of a run that fails.
+/// Prints the seed of a failing run.
 struct Guard(u64);
 
 impl Drop for Guard {

@@ -1,4 +1,4 @@
-//! Rule 10: a snapshot on its way to the disk.
+//! Rule 10: a snapshot that is not yet durable.
 
 use raft_core::{ConfState, Event, Fault, Index, Message, Role, StorageError};
 
@@ -13,7 +13,7 @@ fn three() -> ConfState {
     members(&[1, 2, 3], &[])
 }
 
-/// A follower of 2 in term 3 that was handed a snapshot up to 2/9 and has not made it durable.
+/// A follower of node 2 in term 3 with a snapshot up to 2/9 that is not yet durable.
 fn installing(disk: Disk) -> Solo {
     let mut f = Solo::on(config(), disk);
     f.turn();
@@ -23,8 +23,8 @@ fn installing(disk: Disk) -> Solo {
     f
 }
 
-/// Rule 10: nothing is applied and nothing persisted past it; it is acknowledged when it is
-/// durable.
+/// Rule 10: nothing after the snapshot is applied or persisted, and it is acknowledged only once it
+/// is durable.
 #[test]
 fn nothing_goes_past_a_pending_snapshot() {
     let mut f = installing(disk_with(&[1, 2, 3], &[1, 1, 1], 1));
@@ -33,7 +33,7 @@ fn nothing_goes_past_a_pending_snapshot() {
     f.step(2, heartbeat(3, 0, 4));
     assert_eq!(f.last(), id(2, 9), "the entries are as good as lost");
     assert_eq!((f.disk.writes(), f.applied.len()), (1, 1));
-    // Only the first batch made the term durable as well, so even that answer waits.
+    // The same batch holds the new term, so even the heartbeat reply waits for it.
     f.sync();
     f.turn();
     assert_eq!(f.take(), [(2, heartbeat_reply(3, 4)), (2, accepted(3, 9))]);
@@ -44,10 +44,10 @@ fn nothing_goes_past_a_pending_snapshot() {
     assert_eq!(f.applied.len(), 3);
 }
 
-/// Rule 10: its log is not there yet, so it leads nobody: it does not campaign, not even when asked
-/// to. It does vote, by what it is about to have.
+/// Rule 10: it does not campaign during the installation, even on `TimeoutNow`. It does vote,
+/// comparing logs with the snapshot.
 #[test]
-fn who_is_installing_does_not_campaign() {
+fn an_installing_follower_does_not_campaign() {
     let mut f = installing(disk_with(&[1, 2, 3], &[1, 1, 1], 1));
     f.step(2, timeout_now(3));
     f.core.handle_campaign();
@@ -64,7 +64,7 @@ fn who_is_installing_does_not_campaign() {
     assert_eq!(f.core.role(), Role::Candidate, "then it campaigns like any other");
 }
 
-/// Rule 10: a second copy is not installed again, and answered like the first.
+/// Rule 10: a duplicate snapshot is not installed again, and gets the same reply.
 #[test]
 fn a_repeated_snapshot_is_installed_once() {
     let mut f = installing(disk_with(&[1, 2, 3], &[1, 1, 1], 1));
@@ -78,7 +78,8 @@ fn a_repeated_snapshot_is_installed_once() {
     assert_eq!((f.take(), f.disk.writes()), (vec![(2, accepted(3, 9))], 0));
 }
 
-/// Rule 10: one at or below commit is answered with commit and changes nothing.
+/// Rule 10: a snapshot at or below the commit index is acknowledged with that index and changes
+/// nothing.
 #[test]
 fn a_snapshot_below_commit_is_answered_with_commit() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2, 2], 3));
@@ -92,7 +93,7 @@ fn a_snapshot_below_commit_is_answered_with_commit() {
     assert_eq!(f.fault(), Some(Fault::CommittedConflict { index: Index(2) }), "two histories");
 }
 
-/// Rule 10: one that the log already holds only moves the commit index.
+/// Rule 10: a snapshot that the log already covers only advances the commit index.
 #[test]
 fn a_snapshot_that_matches_the_log_fast_forwards() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 2, 2], 1));
@@ -102,7 +103,7 @@ fn a_snapshot_that_matches_the_log_fast_forwards() {
     assert_eq!((f.last(), f.core.commit(), f.applied.len()), (id(2, 4), Index(3), 3));
 }
 
-/// Rule 10: if what matches is not durable yet, the acknowledgement waits for it.
+/// Rule 10: if the matching entries are not yet durable, the acknowledgement waits for them.
 #[test]
 fn a_fast_forward_is_acknowledged_when_durable() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -116,8 +117,8 @@ fn a_fast_forward_is_acknowledged_when_durable() {
     assert_eq!(f.applied.len(), 2);
 }
 
-/// Rule 10: one at a time. A newer one that comes meanwhile is as good as lost, and is taken when
-/// it comes again.
+/// Rule 10: one snapshot at a time. A newer one is dropped during the installation, and accepted
+/// when it is resent.
 #[test]
 fn a_newer_snapshot_waits_for_the_pending_one() {
     let mut f = installing(disk_with(&[1, 2, 3], &[1, 1, 1], 1));
@@ -134,10 +135,9 @@ fn a_newer_snapshot_waits_for_the_pending_one() {
     assert_eq!(f.core.status().applied, Index(20));
 }
 
-/// Rule 10: a leader that comes meanwhile finds the same: what it sends past the snapshot is lost.
-/// The snapshot itself, which is at commit here, is answered with commit when that is durable: what
-/// the former leader was to hear nobody hears any more, and a leader without an answer waits as
-/// long as a snapshot may take.
+/// Rule 10: a new leader's entries after the pending snapshot are dropped too. If it resends the
+/// snapshot, that is acknowledged once durable: the previous leader's acknowledgement was
+/// discarded, and without a reply the new one would wait for the snapshot timeout.
 #[test]
 fn a_new_leader_finds_the_snapshot_pending() {
     let mut f = installing(disk_with(&[1, 2, 3], &[1, 1, 1], 1));
@@ -150,8 +150,7 @@ fn a_new_leader_finds_the_snapshot_pending() {
     assert_eq!(f.take(), [(3, accepted(4, 9))], "nothing for the former leader");
 }
 
-/// Rules 3 and 10: what was on its way to the disk before the snapshot vouches for nothing beyond
-/// what both logs share.
+/// Rules 3 and 10: writes issued before the snapshot make nothing durable beyond the common prefix.
 #[test]
 fn writes_before_a_snapshot_do_not_make_it_durable() {
     let mut f = Solo::new(&[1, 2, 3]);
@@ -175,7 +174,7 @@ fn a_crash_while_pending_leaves_the_old_log() {
     assert_eq!((f.last(), f.core.commit(), f.term()), (id(1, 3), Index(1), 1));
 }
 
-/// Rule 10: what was handed out to be applied before it came may be reported after it.
+/// Rule 10: entries delivered before the snapshot arrived may be reported as applied after it.
 #[test]
 fn a_slow_state_machine_may_report_late() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1], 3));
@@ -190,8 +189,7 @@ fn a_slow_state_machine_may_report_late() {
     assert!(!f.core.is_stopped());
 }
 
-/// Rule 10: what was being fetched before the snapshot came is not needed after it, and nobody has
-/// to say that it is there.
+/// Rule 10: a snapshot cancels a pending fetch, so the host need not report its completion.
 #[test]
 fn a_snapshot_ends_the_wait_for_older_entries() {
     let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1], 3));

@@ -1,4 +1,4 @@
-//! Leaders that sleep and followers that hang on the life of a node.
+//! Quiesced leaders and followers.
 
 use raft_core::{Config, Message, NodeId, Reach, Role, Seen, Term, Tick};
 
@@ -10,8 +10,8 @@ use crate::common::solo::{
 
 const LEASE: u64 = 8;
 
-/// A replica that has been up for so long that it owes nobody to keep still.
-fn awake() -> Solo {
+/// A replica that has run long enough not to be bound by a lease from before its start.
+fn past_lease_guard() -> Solo {
     let mut s = Solo::on(Config { lease_ticks: LEASE, ..config() }, Disk::new(&[1, 2, 3]));
     s.core.allow_sleep();
     s.core.handle_campaign_at(Tick(2 * TIMEOUT));
@@ -19,9 +19,9 @@ fn awake() -> Solo {
     s
 }
 
-/// A leader whose followers have everything and know it.
+/// A leader whose followers have the whole log and know that it is committed.
 fn leader() -> Solo {
-    let mut s = awake();
+    let mut s = past_lease_guard();
     s.elect();
     s.step(2, accepted(1, 1));
     s.step(3, accepted(1, 1));
@@ -35,15 +35,15 @@ fn leader() -> Solo {
     s
 }
 
-fn asleep() -> Solo {
+fn quiesced_leader() -> Solo {
     let mut s = leader();
     assert!(s.core.try_sleep(|_| Reach::Hangs));
     s
 }
 
-/// A follower of node 2 in term 1 that hangs.
-fn hanging() -> Solo {
-    let mut s = awake();
+/// A quiesced follower of node 2 in term 1.
+fn quiesced_follower() -> Solo {
+    let mut s = past_lease_guard();
     s.step(2, append(1, id(0, 0), 1, &[(1, 1)]));
     s.take();
     assert!(s.core.can_hang(NodeId(2), Term(1)) && !s.core.can_hang(NodeId(3), Term(1)));
@@ -52,14 +52,14 @@ fn hanging() -> Solo {
 }
 
 #[test]
-fn a_leader_that_sleeps_waits_for_nothing() {
-    let s = asleep();
+fn a_quiesced_leader_has_no_timers() {
+    let s = quiesced_leader();
     assert!(s.core.sleeps());
     assert_eq!((s.core.next_deadline(), s.core.has_ready()), (None, false));
 }
 
 #[test]
-fn a_leader_sleeps_only_with_a_quorum_that_hangs() {
+fn a_leader_quiesces_only_with_a_quiesced_quorum() {
     let away = |node| if node == NodeId(3) { Reach::Away } else { Reach::Hangs };
     assert!(leader().core.try_sleep(away), "a third that is away keeps nobody awake");
     assert!(!leader().core.try_sleep(|_| Reach::Away));
@@ -69,7 +69,7 @@ fn a_leader_sleeps_only_with_a_quorum_that_hangs() {
 }
 
 #[test]
-fn a_leader_with_work_does_not_sleep() {
+fn a_leader_with_work_does_not_quiesce() {
     let mut s = leader();
     s.propose("a");
     assert!(!s.core.try_sleep(|_| Reach::Hangs));
@@ -87,10 +87,10 @@ fn a_leader_with_work_does_not_sleep() {
     assert!(!s.core.try_sleep(|_| Reach::Hangs));
 }
 
-/// The lease counts from the tick at which the question left, and of a quorum's.
+/// The lease counts from the latest send time that a quorum has acknowledged.
 #[test]
-fn a_lease_renewed_in_sleep_counts_from_the_sending() {
-    let mut s = asleep();
+fn a_lease_renewed_while_quiesced_counts_from_the_send_time() {
+    let mut s = quiesced_leader();
     let slept = s.core.now().0;
     s.core.handle_time(Tick(slept + 100));
     assert_eq!(s.core.lease_until(), None);
@@ -107,8 +107,8 @@ fn a_lease_renewed_in_sleep_counts_from_the_sending() {
 }
 
 #[test]
-fn a_leader_that_wakes_alone_steps_down() {
-    let mut s = asleep();
+fn an_unquiesced_leader_without_a_quorum_steps_down() {
+    let mut s = quiesced_leader();
     let slept = s.core.now().0;
     s.core.handle_time(Tick(slept + 100));
     s.core.wake(false, |_| None);
@@ -118,8 +118,8 @@ fn a_leader_that_wakes_alone_steps_down() {
 }
 
 #[test]
-fn a_leader_that_is_nudged_says_so() {
-    let mut s = asleep();
+fn a_nudged_leader_sends_heartbeats() {
+    let mut s = quiesced_leader();
     s.core.wake(true, |_| None);
     s.poll();
     let to: Vec<u64> = s.take().iter().map(|(to, _)| *to).collect();
@@ -127,8 +127,8 @@ fn a_leader_that_is_nudged_says_so() {
 }
 
 #[test]
-fn who_hangs_waits_for_nothing_and_refuses_votes_while_the_node_lives() {
-    let mut s = hanging();
+fn a_quiesced_follower_has_no_timer_and_rejects_votes_while_its_leader_lives() {
+    let mut s = quiesced_follower();
     assert_eq!(s.core.next_deadline(), None);
     let now = s.core.now().0 + 500;
     s.core.handle_heard(Tick(now - 3));
@@ -138,7 +138,7 @@ fn who_hangs_waits_for_nothing_and_refuses_votes_while_the_node_lives() {
     s.step(3, ask_pre_vote(2, id(1, 7)));
     let refused = |m: &(u64, Message)| matches!(&m.1, Message::PreVoteReply(r) if !r.granted);
     assert!(s.take().iter().all(refused));
-    // A lease may rest on this replica until then, whatever it learns and wants.
+    // A lease may depend on this replica until the timeout, so it must not campaign.
     s.core.handle_campaign();
     assert_eq!(s.core.role(), Role::Follower);
     s.core.handle_time(Tick(now - 3 + TIMEOUT));
@@ -148,8 +148,8 @@ fn who_hangs_waits_for_nothing_and_refuses_votes_while_the_node_lives() {
 }
 
 #[test]
-fn who_hangs_no_more_waits_from_the_last_sign_of_life() {
-    let mut s = hanging();
+fn an_unquiesced_follower_times_out_from_the_last_contact() {
+    let mut s = quiesced_follower();
     let heard = s.core.now().0 + 500;
     s.core.handle_heard(Tick(heard));
     s.core.handle_time(Tick(heard + TIMEOUT));
@@ -160,8 +160,8 @@ fn who_hangs_no_more_waits_from_the_last_sign_of_life() {
 }
 
 #[test]
-fn nobody_hangs_whose_term_is_not_durable() {
-    let mut s = awake();
+fn a_follower_cannot_quiesce_until_its_term_is_durable() {
+    let mut s = past_lease_guard();
     s.auto_sync = false;
     s.step(2, heartbeat(1, 0, 1));
     assert!(s.core.follows(NodeId(2), Term(1)));
@@ -170,10 +170,10 @@ fn nobody_hangs_whose_term_is_not_durable() {
     assert!(s.core.can_hang(NodeId(2), Term(1)));
 }
 
-/// Memory goes back when there is no work, and comes again with it.
+/// Buffers are freed when the leader is idle, and reallocated on demand.
 #[test]
 fn an_idle_leader_can_be_woken_by_a_proposal() {
-    let mut s = asleep();
+    let mut s = quiesced_leader();
     s.core.wake(false, |_| None);
     s.propose("a");
     s.step(2, accepted(1, 2));

@@ -1,5 +1,5 @@
-//! What must not go on for ever, and what must not begin too early: leases that rest on a follower,
-//! snapshots that come too late, disks that hang, reads nobody answers.
+//! Waits that must be bounded, and actions that must not start early: leases, outdated snapshots,
+//! stalled disks and unconfirmed reads.
 
 use raft_core::{
     Applied, Bytes, Config, Event, Fault, Index, Message, ReadError, ReadId, Role, Tick,
@@ -15,10 +15,10 @@ fn leased() -> Config {
     Config { lease_ticks: 8, ..config() }
 }
 
-/// Rule 9: the follower on which a lease rests does not campaign either, though it has learned of a
-/// later term and its own timer was set long before the last heartbeat.
+/// Rule 9: a follower bound by a lease does not campaign, even if it has learned of a later term
+/// and its timer was set long before the last heartbeat.
 #[test]
-fn who_carries_a_lease_does_not_campaign() {
+fn a_lease_bound_follower_does_not_campaign() {
     for beats in 1..19 {
         let mut s = Solo::on(leased(), Disk::new(&[1, 2, 3]));
         for _ in 0..beats {
@@ -33,9 +33,9 @@ fn who_carries_a_lease_does_not_campaign() {
     }
 }
 
-/// An election that the host has set is held, unless the leader is heard in between.
+/// An election that the host scheduled starts unless the leader makes contact first.
 #[test]
-fn an_election_that_was_set_is_held() {
+fn a_scheduled_election_starts_unless_the_leader_makes_contact() {
     let followed = || {
         let mut s = Solo::new(&[1, 2, 3]);
         s.step(2, heartbeat(1, 0, 0));
@@ -55,7 +55,7 @@ fn an_election_that_was_set_is_held() {
     assert_eq!(s.core.next_deadline(), Some(Tick(12)), "a time that is past is the next tick");
 }
 
-/// A candidate whose disk hangs does not go from term to term.
+/// A candidate with a stalled disk does not keep incrementing its term.
 #[test]
 fn no_term_is_begun_before_the_last_is_durable() {
     let mut s = Solo::new(&[1, 2, 3]);
@@ -64,9 +64,9 @@ fn no_term_is_begun_before_the_last_is_durable() {
     assert_eq!((s.core.role(), s.term(), s.disk.writes()), (Role::Candidate, 1, 1));
 }
 
-/// A snapshot that arrived when the log began after it already is followed by the next one.
+/// If the log was compacted past a snapshot during its transfer, a newer snapshot follows.
 #[test]
-fn a_snapshot_that_came_too_late_is_followed_by_the_next() {
+fn an_outdated_snapshot_is_followed_by_another() {
     let mut s = Solo::leader(&[1, 2, 3]);
     for data in ["a", "b", "c", "d"] {
         s.propose(data);
@@ -81,8 +81,8 @@ fn a_snapshot_that_came_too_late_is_followed_by_the_next() {
     assert_eq!(s.take_for(3), [snapshot(1, id(1, 5), s.core.conf())]);
 }
 
-/// Reads send heartbeats at any rate, and a slow disk is no loss: a probe is repeated once per
-/// heartbeat interval.
+/// A probe is repeated only once per heartbeat interval, since reads trigger heartbeats at any rate
+/// and the follower's disk may just be slow.
 #[test]
 fn read_rounds_do_not_repeat_the_probe() {
     let mut s = Solo::leader(&[1, 2, 3]);
@@ -101,9 +101,9 @@ fn read_rounds_do_not_repeat_the_probe() {
     assert_eq!(appends(&s.take_for(3)).len(), 1, "the next interval");
 }
 
-/// A leader whose disk is silent makes room, and asks the one that knows most to lead.
+/// A leader with a stalled disk steps down and sends `TimeoutNow` to the most up-to-date voter.
 #[test]
-fn a_leader_with_a_hung_disk_makes_room() {
+fn a_leader_with_a_stalled_disk_steps_down() {
     let mut s = Solo::leader(&[1, 2, 3]);
     s.step(2, accepted(1, 1));
     s.auto_sync = false;
@@ -122,9 +122,9 @@ fn a_leader_with_a_hung_disk_makes_room() {
     assert!(asked, "who knows most is to lead");
 }
 
-/// Where no disk takes anything nobody can be elected: a leader that can still answer reads stays.
+/// If all disks are stalled, no replica can be elected, so a leader that can serve reads stays.
 #[test]
-fn a_leader_stays_where_no_disk_takes_anything() {
+fn an_established_leader_stays_if_all_disks_stall() {
     for established in [true, false] {
         let mut s = Solo::leader(&[1, 2, 3]);
         if established {
@@ -140,17 +140,17 @@ fn a_leader_stays_where_no_disk_takes_anything() {
     }
 }
 
-/// While no quorum answers callers go on asking; not for ever.
+/// Pending reads are bounded while no quorum replies.
 #[test]
-fn reads_that_wait_are_limited() {
+fn pending_reads_are_limited() {
     let mut s = Solo::leader(&[1, 2, 3]);
     let refused = (0..100_000).find(|n| s.core.handle_read(ReadId(*n)) == Err(ReadError::Busy));
     assert_eq!(refused, Some(1 << 16));
 }
 
-/// What was never handed out cannot be applied: the state machine is another's.
+/// An applied index beyond the delivered one means that the state machine belongs to another log.
 #[test]
-fn a_claim_after_the_start_stops_the_replica() {
+fn an_undelivered_applied_index_stops_the_replica() {
     let mut s = Solo::leader(&[1, 2, 3]);
     s.propose("a");
     s.core.handle_applied(Applied(Index(2)));
@@ -160,9 +160,9 @@ fn a_claim_after_the_start_stops_the_replica() {
     assert_eq!(s.core.commit(), Index(0));
 }
 
-/// Of what was proposed to a replica that stops nobody will hear: that is said.
+/// A replica that stops reports its pending proposals as uncertain.
 #[test]
-fn who_stops_leaves_nobody_waiting() {
+fn a_stopped_replica_reports_its_proposals_as_uncertain() {
     let mut s = Solo::leader(&[1, 2, 3]);
     let lost = s.propose("a");
     s.core.handle_proposal(Bytes::from_static(b"b")).unwrap();

@@ -1,4 +1,4 @@
-//! A storage that is not what it should be: damage is said, whatever it looks like.
+//! Inconsistent storage is reported as corruption at startup.
 
 use raft_core::{
     BootError, Entry, EntryKind, Index, InitialState, RaftCore, SnapshotMeta, Storage,
@@ -9,19 +9,19 @@ use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{conf_entry, config, disk_with, members};
 
-/// More reads than any start needs.
+/// More reads than any startup needs.
 const READS_MAX: u32 = 100;
 
-/// A storage that is asked for configurations and answers with these entries.
+/// A storage whose `conf_entries` returns `confs`.
 #[derive(Debug)]
-struct Odd {
+struct FixedConfs {
     disk: Disk,
     confs: Vec<Entry>,
 }
 
-/// A storage that does not know where the configurations are.
+/// A storage that uses the default `conf_entries`.
 #[derive(Debug)]
-struct Plain(Disk);
+struct DefaultScan(Disk);
 
 macro_rules! delegate {
     ($($disk:tt)+) => {
@@ -49,8 +49,8 @@ macro_rules! delegate {
         }
 
         fn last_index(&self) -> Index {
-            let platter = self.$($disk)+.platter.borrow();
-            Index(platter.base.index.0 + platter.entries.len() as u64)
+            let image = self.$($disk)+.image.borrow();
+            Index(image.base.index.0 + image.entries.len() as u64)
         }
 
         fn snapshot_meta(&self) -> SnapshotMeta {
@@ -59,7 +59,7 @@ macro_rules! delegate {
     };
 }
 
-impl Storage for Odd {
+impl Storage for FixedConfs {
     delegate!(disk);
 
     fn conf_entries(&self, _: Index, out: &mut Vec<Entry>) -> Result<(), StorageError> {
@@ -68,14 +68,14 @@ impl Storage for Odd {
     }
 }
 
-impl Storage for Plain {
+impl Storage for DefaultScan {
     delegate!(0);
 }
 
-/// A start from the log 1/1 to 1/5, and these configurations said to be in it.
+/// Starts from the log 1/1 to 1/5, with a storage that reports `confs` as its configurations.
 fn boot_with(confs: Vec<Entry>) -> Result<(), BootError> {
     let disk = disk_with(&[1, 2, 3], &[1; 5], 3);
-    RaftCore::new(config(), Odd { disk, confs }).map(drop)
+    RaftCore::new(config(), FixedConfs { disk, confs }).map(drop)
 }
 
 const CORRUPT: Result<(), BootError> = Err(BootError::Storage(StorageError::Corrupt));
@@ -89,8 +89,7 @@ fn configurations_out_of_order_do_not_boot() {
     assert_eq!(boot_with(vec![other_kind]), CORRUPT);
 }
 
-/// Configurations that are not of this log are damage: of a term the log does not have there, or
-/// beyond its end.
+/// A configuration entry with the wrong term, or past the end of the log, is corruption.
 #[test]
 fn configurations_of_another_log_do_not_boot() {
     let conf = members(&[1, 2], &[]);
@@ -98,21 +97,20 @@ fn configurations_of_another_log_do_not_boot() {
     assert_eq!(boot_with(vec![conf_entry(1, 6, &conf)]), CORRUPT);
 }
 
-/// Without help the whole log is read for them, a portion at a time.
+/// The default `conf_entries` scans the whole log in chunks.
 #[test]
 fn configurations_are_found_by_reading_the_log() {
     let disk = disk_with(&[1, 2, 3], &[1; 5], 3);
     let conf = members(&[1, 2], &[]);
-    disk.platter.borrow_mut().entries[3] = conf_entry(1, 4, &conf);
-    let core = RaftCore::new(config(), Plain(disk)).unwrap();
+    disk.image.borrow_mut().entries[3] = conf_entry(1, 4, &conf);
+    let core = RaftCore::new(config(), DefaultScan(disk)).unwrap();
     assert_eq!((core.conf(), core.conf_index()), (&conf, Index(4)));
 }
 
-/// Nor does a storage that answers with other entries than it was asked for keep a start busy for
-/// ever.
+/// A storage that returns the wrong entries must not make that scan loop forever.
 #[test]
-fn a_log_that_goes_in_circles_does_not_boot() {
+fn a_log_with_repeating_indexes_does_not_boot() {
     let disk = disk_with(&[1, 2, 3], &[1; 5], 3);
-    disk.platter.borrow_mut().entries[4].id = id(1, 1);
-    assert_eq!(RaftCore::new(config(), Plain(disk)).map(drop), CORRUPT);
+    disk.image.borrow_mut().entries[4].id = id(1, 1);
+    assert_eq!(RaftCore::new(config(), DefaultScan(disk)).map(drop), CORRUPT);
 }

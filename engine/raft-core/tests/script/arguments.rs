@@ -1,15 +1,15 @@
-//! The words of a command line.
+//! Parsing of a script command's arguments.
 
 use std::collections::VecDeque;
 
-/// What a command comes to: nothing, or one sentence that says why not.
+/// The result of a command, with a one-sentence error.
 pub(crate) type Outcome<T = ()> = Result<T, String>;
 
-/// Numbers beyond this are refused: no script needs them, and sums of them stay small.
+/// The largest accepted number. No script needs more, and sums cannot overflow.
 pub(crate) const NUMBER_MAX: u64 = u32::MAX as u64;
 
-/// A command and what was said to it. Whoever takes all it knows calls [`Arguments::end`], so that
-/// a word nobody asked for is never passed over.
+/// A command and its arguments. After taking the arguments it knows, a command calls
+/// [`Arguments::end`], so that none is silently ignored.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Arguments {
     /// The name of the command.
@@ -26,7 +26,7 @@ impl Arguments {
         let line = line.trim();
         let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let mut parsed = Self { name: name.into(), rest: rest.trim().into(), ..Self::default() };
-        // What is proposed may look like anything.
+        // A proposal's data is arbitrary text.
         if parsed.name == "propose" {
             return Ok(parsed);
         }
@@ -69,7 +69,7 @@ impl Arguments {
         self.words.pop_front().ok_or_else(|| format!("{what} is missing"))
     }
 
-    /// Whether nothing follows the first word but options.
+    /// Whether only options follow the first word.
     pub(crate) fn has_no_steps(&self) -> bool {
         self.words.len() <= 1
     }
@@ -79,17 +79,17 @@ impl Arguments {
         self.words.drain(..).collect()
     }
 
-    /// The next word, a number.
+    /// The next word, parsed as a number.
     pub(crate) fn number(&mut self, what: &str) -> Outcome<u64> {
         number(&self.word(what)?)
     }
 
-    /// All words that are left, numbers.
+    /// All remaining words, parsed as numbers.
     pub(crate) fn numbers(&mut self) -> Outcome<Vec<u64>> {
         self.words().iter().map(|w| number(w)).collect()
     }
 
-    /// The values of an option, if it is there; said twice, all of them.
+    /// The values of an option, if present. A repeated option accumulates its values.
     pub(crate) fn option(&mut self, key: &str) -> Option<Vec<String>> {
         let (mut found, mut values) = (false, Vec::new());
         self.options.retain_mut(|(k, v)| {
@@ -103,7 +103,7 @@ impl Arguments {
         found.then_some(values)
     }
 
-    /// The one value of an option, if it is there.
+    /// The single value of an option, if present.
     pub(crate) fn value(&mut self, key: &str) -> Outcome<Option<String>> {
         match self.option(key).as_deref() {
             None => Ok(None),
@@ -112,17 +112,17 @@ impl Arguments {
         }
     }
 
-    /// An option that is a number, if it is there.
+    /// A numeric option, if present.
     pub(crate) fn count(&mut self, key: &str) -> Outcome<Option<u64>> {
         self.value(key)?.map(|v| number(&v)).transpose()
     }
 
-    /// An option that is a list of numbers; empty if it is not there.
+    /// An option that is a list of numbers; empty if absent.
     pub(crate) fn list(&mut self, key: &str) -> Outcome<Vec<u64>> {
         self.option(key).unwrap_or_default().iter().map(|v| number(v)).collect()
     }
 
-    /// An option that is `true` or `false`, if it is there.
+    /// A `true` or `false` option, if present.
     pub(crate) fn flag(&mut self, key: &str) -> Outcome<Option<bool>> {
         match self.value(key)?.as_deref() {
             None => Ok(None),
@@ -132,7 +132,7 @@ impl Arguments {
         }
     }
 
-    /// Refuses what is left over.
+    /// Fails if any argument is unused.
     pub(crate) fn end(&self) -> Outcome {
         match (self.words.front(), self.options.first()) {
             (Some(word), _) => Err(format!("{word:?} means nothing here")),
@@ -142,7 +142,7 @@ impl Arguments {
     }
 }
 
-/// A number that is not too large.
+/// Parses a number up to [`NUMBER_MAX`].
 pub(crate) fn number(word: &str) -> Outcome<u64> {
     let number = word.parse().map_err(|_| format!("{word:?} is not a number"))?;
     if number > NUMBER_MAX { Err(format!("{number} is too large")) } else { Ok(number) }

@@ -1,16 +1,16 @@
-//! `propose-conf-change`: how a change of the members is written.
+//! The syntax of `propose-conf-change`.
 
 use raft_core::{ConfChange, ConfStep, NodeId, Transition};
 
 use super::arguments::{Arguments, NUMBER_MAX, Outcome};
 
-/// Whether a line is nothing but steps: it belongs to the command before it.
+/// Whether a line has only steps, and so continues the previous command.
 pub(crate) fn is_steps(line: &str) -> bool {
     let mut words = line.split_whitespace().peekable();
     words.peek().is_some() && words.all(|w| step(w).is_ok())
 }
 
-/// What a word wants done; updating a node changes no configuration.
+/// Parses one step. Returns `None` for an update (`u`), which does not change the configuration.
 fn step(word: &str) -> Outcome<Option<ConfStep>> {
     let wrong = || format!("{word:?} is no step: v, l, r or u and a node, as in v3");
     let mut letters = word.chars();
@@ -29,7 +29,7 @@ fn step(word: &str) -> Outcome<Option<ConfStep>> {
     }
 }
 
-/// Reads the options and the steps; no steps leave the joint configuration.
+/// Parses the options and steps. Without steps, the change leaves the joint configuration.
 pub(crate) fn parse(args: &mut Arguments) -> Outcome<ConfChange> {
     let single = args.flag("v1")?.unwrap_or(false);
     let transition = match args.value("transition")?.as_deref() {

@@ -1,4 +1,4 @@
-//! The durable side of one replica, in memory.
+//! The in-memory disk of one replica.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,20 +8,20 @@ use raft_core::{
     StorageError, Term,
 };
 
-/// What a restart does not take: term, vote and commit, the log after `base`, and the state
-/// machine, which is its own newest snapshot.
+/// The state that survives a restart: the hard state, the log after `base`, and the state machine,
+/// which also serves as the latest snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Platter {
+pub(crate) struct DiskImage {
     pub(crate) hard: HardState,
     pub(crate) base: LogId,
     pub(crate) entries: Vec<Entry>,
     /// The state machine: the last entry applied, and the members as of it.
     pub(crate) machine: SnapshotMeta,
-    /// The members the group began with.
+    /// The group's initial configuration.
     pub(crate) initial: ConfState,
 }
 
-/// A persist batch on its way to the disk.
+/// A persist batch that is not yet durable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Write {
     pub(crate) hard: Option<HardState>,
@@ -29,8 +29,8 @@ pub(crate) struct Write {
     pub(crate) entries: Vec<Entry>,
 }
 
-impl Platter {
-    /// Takes a batch. Returns what is wrong with it, if anything.
+impl DiskImage {
+    /// Stores a batch, or returns why it is invalid.
     pub(crate) fn write(&mut self, write: &Write) -> Result<(), &'static str> {
         self.hard = write.hard.unwrap_or(self.hard);
         if let Some(snapshot) = &write.snapshot {
@@ -59,7 +59,7 @@ impl Platter {
         self.entries.last().map_or(self.base, |e| e.id)
     }
 
-    /// The identity at an index from the base to the end.
+    /// The log ID at an index, including the base.
     pub(crate) fn id_at(&self, index: Index) -> Option<LogId> {
         let offset = index.0.checked_sub(self.base.index.0)?;
         match offset.checked_sub(1) {
@@ -68,7 +68,7 @@ impl Platter {
         }
     }
 
-    /// The state machine has applied everything up to this index, which is in the log.
+    /// Applies the entries up to `index`, which must be in the log.
     pub(crate) fn apply(&mut self, index: Index) {
         let applied = self.machine.last.index;
         if applied == Index(0) {
@@ -87,7 +87,7 @@ impl Platter {
         }
     }
 
-    /// Drops the log up to this index. Only what was applied may go.
+    /// Compacts the log up to `through`. Returns false unless that index is in the log and applied.
     pub(crate) fn compact(&mut self, through: Index) -> bool {
         let applied = self.machine.last.index;
         let base = self.id_at(through).filter(|_| through <= applied);
@@ -99,14 +99,14 @@ impl Platter {
     }
 }
 
-/// The platter as the core reads it. Cloning shares it.
+/// The [`Storage`] that the core reads. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Disk(pub(crate) Rc<RefCell<Platter>>);
+pub(crate) struct Disk(pub(crate) Rc<RefCell<DiskImage>>);
 
 impl Storage for Disk {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let platter = self.0.borrow();
-        Ok(InitialState { hard: platter.hard, conf: platter.initial.clone() })
+        let image = self.0.borrow();
+        Ok(InitialState { hard: image.hard, conf: image.initial.clone() })
     }
 
     fn entries(
@@ -116,15 +116,15 @@ impl Storage for Disk {
         bytes_max: usize,
         out: &mut Vec<Entry>,
     ) -> Result<(), StorageError> {
-        let platter = self.0.borrow();
-        let base = platter.base.index;
+        let image = self.0.borrow();
+        let base = image.base.index;
         if from <= base {
             return Err(StorageError::Compacted);
         }
         let range = (from.0 - base.0 - 1) as usize..(to.0 - base.0 - 1) as usize;
         let mut bytes = 0;
         for (i, entry) in
-            platter.entries.get(range).ok_or(StorageError::Unavailable)?.iter().enumerate()
+            image.entries.get(range).ok_or(StorageError::Unavailable)?.iter().enumerate()
         {
             bytes += entry.data.len();
             if i > 0 && bytes > bytes_max {

@@ -1,4 +1,4 @@
-//! What the commands are and how things are written down.
+//! The help text for the commands and the notation.
 
 /// The whole manual.
 pub(crate) const HELP: &str = r#"

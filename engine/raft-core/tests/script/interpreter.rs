@@ -7,14 +7,14 @@ use raft_core::{Bytes, Index, InstallSnapshot, Message, NodeId, ReadId, Snapshot
 use super::arguments::{Arguments, Outcome, number};
 use super::changes;
 use super::help::HELP;
-use super::laws::Laws;
+use super::laws::Invariants;
 use super::network::{Envelope, Filter, Network};
 use super::node::Node;
 use super::notation;
 use super::output::{Level, Output};
 use super::setup::Setup;
 
-/// Ticks beyond this are refused.
+/// The most ticks that one command may advance.
 const TICKS_MAX: u64 = 1_000_000;
 
 /// A command that was executed, as it was written, and what it printed.
@@ -24,21 +24,21 @@ pub(crate) struct Done {
     pub(crate) output: String,
 }
 
-/// Replicas, the network between them, and what they have said.
+/// The replicas, their network and their output.
 #[derive(Default)]
 pub(crate) struct Interpreter {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
-    pub(crate) laws: Laws,
+    pub(crate) invariants: Invariants,
     pub(crate) out: Output,
-    /// Commands refused and laws broken.
+    /// The number of rejected commands and invariant violations.
     pub(crate) refused: usize,
-    /// A change of the members whose steps may follow on the next line.
+    /// A membership change whose steps may follow on the next line.
     waiting: Option<String>,
 }
 
 impl Interpreter {
-    /// Takes a line. Returns the commands that are complete now.
+    /// Processes a line. Returns the commands that it completed.
     pub(crate) fn feed(&mut self, line: &str) -> Vec<Done> {
         let line = line.trim();
         let mut done = Vec::new();
@@ -60,12 +60,12 @@ impl Interpreter {
         done
     }
 
-    /// No more lines belong to the command before.
+    /// Runs the command that is waiting for a continuation line, if any.
     pub(crate) fn finish(&mut self) -> Vec<Done> {
         self.feed("")
     }
 
-    /// How many commands were refused, and laws broken.
+    /// The number of rejected commands and invariant violations.
     pub(crate) const fn refused(&self) -> usize {
         self.refused
     }
@@ -83,13 +83,13 @@ impl Interpreter {
             Err(format!("LAW BROKEN: {text}"))
         });
         self.out.group(None);
-        if let Err(sentence) = outcome {
+        if let Err(reason) = outcome {
             self.refused += 1;
-            let prefix = if sentence.starts_with("LAW") { "" } else { "refused: " };
-            self.out.line(Level::Silent, &format!("{prefix}{sentence}"));
+            let prefix = if reason.starts_with("LAW") { "" } else { "refused: " };
+            self.out.line(Level::Silent, &format!("{prefix}{reason}"));
         }
-        let broken = self.laws.compare(&self.nodes);
-        self.broken(broken);
+        let violations = self.invariants.compare(&self.nodes);
+        self.report_violations(violations);
         if !line.starts_with("log-level") {
             self.out.level = level;
         }
@@ -134,7 +134,7 @@ impl Interpreter {
         }
     }
 
-    /// The place of a node.
+    /// The position of a node in `nodes`.
     fn place(&self, id: u64) -> Outcome<usize> {
         let known = self.nodes.iter().position(|n| n.id == id);
         known.ok_or_else(|| format!("there is no node {id}"))
@@ -182,8 +182,8 @@ impl Interpreter {
         if self.nodes[at].compact(through) {
             return Ok(());
         }
-        let platter = self.nodes[at].disk.0.borrow();
-        let (base, applied) = (platter.base.index, platter.machine.last.index);
+        let image = self.nodes[at].disk.0.borrow();
+        let (base, applied) = (image.base.index, image.machine.last.index);
         Err(format!("the log goes from {base} and is applied up to {applied}"))
     }
 
@@ -250,7 +250,7 @@ impl Interpreter {
         Ok(())
     }
 
-    /// A step of one node, or of several under headings.
+    /// Runs `act` on each node, under a heading if there are several.
     fn each(
         &mut self,
         nodes: &[usize],
@@ -260,7 +260,9 @@ impl Interpreter {
         match nodes {
             [] => Err("a node is missing".into()),
             [at] => act(self, *at),
-            _ => nodes.iter().try_for_each(|at| self.headed(*at, what, |this| act(this, *at))),
+            _ => {
+                nodes.iter().try_for_each(|at| self.with_heading(*at, what, |this| act(this, *at)))
+            }
         }
     }
 
@@ -270,7 +272,7 @@ impl Interpreter {
         self.each(&nodes, "ready", Self::turn)
     }
 
-    /// The nodes named, and whether everything outstanding is meant.
+    /// The named nodes, and whether the last word is `all`.
     fn outstanding(&self, args: &mut Arguments) -> Outcome<(Vec<usize>, bool)> {
         let mut words = args.words();
         let all = words.last().is_some_and(|w| w == "all");
@@ -328,9 +330,9 @@ impl Interpreter {
     fn raft_log(&mut self, args: Arguments) -> Outcome {
         let at = self.only_node(args)?;
         let node = &self.nodes[at];
-        let platter = node.disk.0.borrow();
-        self.out.line(Level::Plain, &format!("{} base", platter.base));
-        for entry in &platter.entries {
+        let image = node.disk.0.borrow();
+        self.out.line(Level::Plain, &format!("{} base", image.base));
+        for entry in &image.entries {
             self.out.line(Level::Plain, &notation::entry(entry));
         }
         for (receipt, write) in &node.writes {

@@ -1,12 +1,12 @@
 //! An interpreter for scripts that drive a few replicas in one process and print what they do.
 //!
-//! A script is lines: a command with its arguments, or a comment that begins with `#`. Nothing
-//! happens by itself: messages wait in a network until they are delivered or dropped, time passes
-//! when a node is ticked, and a node's outputs are taken when its turn comes. The same script
-//! prints the same text on every machine. [`help::HELP`] names every command and the notation.
+//! Each line of a script is a command with its arguments, or a comment that begins with `#`.
+//! Nothing happens implicitly: messages stay in the network until they are delivered or dropped,
+//! time passes when a node is ticked, and a node's output is processed on command. A script prints
+//! the same text on every machine. [`help::HELP`] lists the commands and the notation.
 //!
-//! Beside what it is told to do the interpreter watches the laws that need several replicas
-//! (Election Safety, Log Matching, Leader Completeness, State Machine Safety; thesis figure 3.2).
+//! The interpreter also checks the safety properties that span replicas (Election Safety, Log
+//! Matching, Leader Completeness, State Machine Safety; thesis figure 3.2).
 
 mod arguments;
 mod changes;

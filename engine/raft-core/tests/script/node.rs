@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 
 use raft_core::{Applied, BootError, Config, Entry, Index, RaftCore, Ready, Receipt, Role, Tick};
 
-use super::disk::{Disk, Platter, Write};
+use super::disk::{Disk, DiskImage, Write};
 
-/// A replica, its disk, and what its host has still to do.
+/// A replica, its disk, and its host's pending work.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) core: RaftCore<Disk>,
     pub(crate) disk: Disk,
-    /// Persisting and applying are steps of their own.
+    /// Persisting and applying are separate script steps.
     pub(crate) is_async: bool,
-    /// Batches on their way to the disk.
+    /// Batches that are not yet durable.
     pub(crate) writes: VecDeque<(Receipt, Write)>,
-    /// Committed entries handed out and not yet applied.
+    /// Committed entries that are delivered but not yet applied.
     pub(crate) to_apply: VecDeque<Vec<Entry>>,
-    /// The election timeout the script wants, in ticks.
+    /// The election timeout that the script has set, in ticks.
     timeout: Option<u64>,
     /// The deadline that follows from it.
     deadline: Option<Tick>,
@@ -39,8 +39,8 @@ impl Node {
         })
     }
 
-    /// Starts the core again from what is durable. Of the batches on their way the oldest `kept`
-    /// reached the disk, and of the one after them the snapshot if `torn`.
+    /// Restarts the core from its durable state. The oldest `kept` pending batches survive, and
+    /// with `torn` so does the snapshot of the next one.
     pub(crate) fn restart(&mut self, kept: usize, torn: bool) -> Result<(), String> {
         for _ in 0..kept.min(self.writes.len()) {
             self.sync()?;
@@ -56,27 +56,27 @@ impl Node {
         self.core = RaftCore::new_at(config, self.disk.clone(), now)
             .map_err(|e| format!("node {} does not start: {e}", self.id))?;
         self.deadline = None;
-        self.hold_timeout();
+        self.override_timeout();
         Ok(())
     }
 
-    /// Hands an input to the core.
+    /// Passes an input to the core.
     pub(crate) fn input<R>(&mut self, act: impl FnOnce(&mut RaftCore<Disk>) -> R) -> R {
         let result = act(&mut self.core);
-        self.hold_timeout();
+        self.override_timeout();
         result
     }
 
-    /// From now on every election timeout of this node is so many ticks.
+    /// Fixes this node's election timeout at `ticks`, or makes it random again.
     pub(crate) fn set_timeout(&mut self, ticks: Option<u64>) {
         self.timeout = ticks;
         self.deadline = None;
-        self.hold_timeout();
+        self.override_timeout();
     }
 
-    /// The core drew a new timeout: give it the one that is wanted. The only deadline of a replica
-    /// that does not lead is its next campaign.
-    fn hold_timeout(&mut self) {
+    /// Overrides a newly drawn election timeout with the script's. On a non-leader, the only
+    /// deadline is the election timer.
+    fn override_timeout(&mut self) {
         let Some(ticks) = self.timeout.filter(|_| self.core.role() != Role::Leader) else {
             return;
         };
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Keeps the part of an output that takes time.
+    /// Queues the batch to persist and the entries to apply.
     pub(crate) fn keep(&mut self, ready: Ready) {
         if let Some(receipt) = ready.receipt {
             let (hard, snapshot) = (ready.hard_state, ready.snapshot);
@@ -109,7 +109,7 @@ impl Node {
         Ok(Some(receipt))
     }
 
-    /// The oldest batch becomes durable and its receipt goes back. Returns whether there was one.
+    /// Makes the oldest batch durable and reports its receipt. Returns whether there was one.
     pub(crate) fn persist(&mut self) -> Result<bool, String> {
         let receipt = self.sync()?;
         let was = receipt.is_some();
@@ -119,7 +119,7 @@ impl Node {
         Ok(was)
     }
 
-    /// The oldest entries handed out are applied. Returns whether there were any.
+    /// Applies the oldest delivered entries. Returns whether there were any.
     pub(crate) fn apply(&mut self) -> bool {
         let last = self.to_apply.pop_front().and_then(|list| list.last().map(|e| e.id.index));
         if let Some(last) = last {
@@ -129,7 +129,7 @@ impl Node {
         last.is_some()
     }
 
-    /// Drops the log up to this index. Returns whether that can be.
+    /// Compacts the log up to `through`. Returns whether that was possible.
     pub(crate) fn compact(&mut self, through: Index) -> bool {
         let done = self.disk.0.borrow_mut().compact(through);
         if done {
@@ -138,8 +138,8 @@ impl Node {
         done
     }
 
-    /// The disk as it will be once everything on its way is there.
-    pub(crate) fn view(&self) -> Platter {
+    /// The disk as it will be once all pending batches are durable.
+    pub(crate) fn view(&self) -> DiskImage {
         let mut view = self.disk.0.borrow().clone();
         for (_, write) in &self.writes {
             if view.write(write).is_err() {

@@ -1,4 +1,4 @@
-//! How things are written down.
+//! The text format of messages, entries, events and states.
 
 use raft_core::{
     AppendOutcome, ConfState, Entry, EntryKind, Event, Fault, HardState, Message, NodeId,
@@ -119,14 +119,14 @@ pub(crate) fn entries(list: &[Entry]) -> String {
 
 /// `term=2 vote=1 commit=10`
 pub(crate) fn hard(hard: &HardState) -> String {
-    format!("term={} vote={} commit={}", hard.term, somebody(hard.vote), hard.commit)
+    format!("term={} vote={} commit={}", hard.term, node_or_none(hard.vote), hard.commit)
 }
 
-fn somebody(node: Option<NodeId>) -> String {
+fn node_or_none(node: Option<NodeId>) -> String {
     node.map_or("none".into(), |id| id.to_string())
 }
 
-/// What is persisted: the parts that are there.
+/// The non-empty parts of a persist batch.
 pub(crate) fn batch(
     hard_state: Option<&HardState>,
     installed: Option<&SnapshotMeta>,
@@ -153,7 +153,7 @@ const fn role(role: Role) -> &'static str {
 pub(crate) fn event(node: &Node, event: &Event) -> String {
     match event {
         Event::Changed { role: now, term, leader } => {
-            format!("state: {} term={term} leader={}", role(*now), somebody(*leader))
+            format!("state: {} term={term} leader={}", role(*now), node_or_none(*leader))
         }
         Event::Established { term } => format!("event: established term={term}"),
         Event::Lost { id } => format!("event: lost {id}"),
@@ -204,8 +204,8 @@ pub(crate) fn state(node: &Node) -> String {
         (false, true) => "learner",
         (false, false) => "no member",
     };
-    let (now, leader) = (role(soft.role), somebody(soft.leader));
-    let (term, vote, commit) = (hard.term, somebody(hard.vote), hard.commit);
+    let (now, leader) = (role(soft.role), node_or_none(soft.leader));
+    let (term, vote, commit) = (hard.term, node_or_none(hard.vote), hard.commit);
     format!(
         "{id}: {now} ({place}) term={term} vote={vote} leader={leader} commit={commit} \
          applied={applied} last={last}"

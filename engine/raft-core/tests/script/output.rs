@@ -5,7 +5,7 @@ use super::arguments::Outcome;
 /// How much is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
-    /// Refusals, broken laws and faults.
+    /// Rejections, invariant violations and faults.
     Silent,
     /// Messages, batches, applied entries and reads as well.
     Plain,
@@ -34,7 +34,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Prints a line unless less than this is wanted.
+    /// Prints a line if the log level includes `level`.
     pub(crate) fn line(&mut self, level: Level, line: &str) {
         if level <= self.level {
             self.text += if self.indented { "  " } else { "" };
@@ -52,7 +52,7 @@ impl Output {
         }
     }
 
-    /// Everything printed since the last time.
+    /// Returns the text printed since the last call.
     pub(crate) fn take(&mut self) -> String {
         self.indented = false;
         std::mem::take(&mut self.text)

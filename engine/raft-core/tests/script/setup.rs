@@ -1,4 +1,4 @@
-//! `add-nodes`: how new replicas begin.
+//! `add-nodes`: the settings and initial state of new replicas.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -6,17 +6,17 @@ use std::rc::Rc;
 use raft_core::{ConfState, Config, HardState, Index, LogId, NodeId, SnapshotMeta, Term};
 
 use super::arguments::{Arguments, Outcome};
-use super::disk::{Disk, Platter};
+use super::disk::{Disk, DiskImage};
 use super::node::Node;
 
-/// Nodes beyond this are refused.
+/// The maximum number of nodes.
 const NODES_MAX: u64 = ConfState::MEMBERS_MAX as u64;
 
 /// What new replicas have in common.
 pub(crate) struct Setup {
     pub(crate) count: u64,
     config: Config,
-    platter: Platter,
+    image: DiskImage,
     is_async: bool,
 }
 
@@ -28,16 +28,16 @@ impl Setup {
         }
         let is_async = args.flag("async-storage-writes")?.unwrap_or(false);
         let config = parse_config(args)?;
-        let platter = parse_platter(args)?;
+        let image = parse_image(args)?;
         foreign_options(args)?;
         args.end()?;
-        Ok(Self { count, config, platter, is_async })
+        Ok(Self { count, config, image, is_async })
     }
 
     /// The replica with this id.
     pub(crate) fn node(&self, id: u64) -> Outcome<Node> {
         let config = Config { id: NodeId(id), ..self.config.clone() };
-        let disk = Disk(Rc::new(RefCell::new(self.platter.clone())));
+        let disk = Disk(Rc::new(RefCell::new(self.image.clone())));
         Node::new(config, disk, self.is_async).map_err(|e| format!("node {id} does not start: {e}"))
     }
 }
@@ -93,8 +93,8 @@ fn parse_config(args: &mut Arguments) -> Outcome<Config> {
     Ok(config)
 }
 
-/// A group that begins with a log has applied it: the log begins with a snapshot.
-fn parse_platter(args: &mut Arguments) -> Outcome<Platter> {
+/// Builds the initial state. A non-zero `index` becomes a snapshot that the log starts from.
+fn parse_image(args: &mut Arguments) -> Outcome<DiskImage> {
     let mut conf = ConfState::of_voters(args.list("voters")?.into_iter().map(NodeId));
     conf.learners = args.list("learners")?.into_iter().map(NodeId).collect();
     conf.learners.sort_unstable();
@@ -107,18 +107,18 @@ fn parse_platter(args: &mut Arguments) -> Outcome<Platter> {
     if index > 0 && term == 0 {
         return Err("a log has entries of terms from 1 on".into());
     }
-    // What a snapshot contains is the host's affair; the core never sees it.
+    // The host manages a snapshot's data; the core never sees it.
     let _ = args.option("content");
     let hard = HardState { term: Term(term), vote: None, commit: Index(index) };
-    let mut platter = Platter { hard, initial: conf.clone(), ..Platter::default() };
+    let mut image = DiskImage { hard, initial: conf.clone(), ..DiskImage::default() };
     if index > 0 {
-        platter.base = LogId::new(Term(term), Index(index));
-        platter.machine = SnapshotMeta { last: platter.base, conf };
+        image.base = LogId::new(Term(term), Index(index));
+        image.machine = SnapshotMeta { last: image.base, conf };
     }
-    Ok(platter)
+    Ok(image)
 }
 
-/// Options that other implementations have: taken where this core does the same anyway.
+/// Accepts options of other implementations if they match this core's fixed behaviour.
 fn foreign_options(args: &mut Arguments) -> Outcome {
     if args.flag("disable-conf-change-validation")? == Some(true) {
         return Err("changes of the members are always validated here".into());

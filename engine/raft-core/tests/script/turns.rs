@@ -1,4 +1,4 @@
-//! What makes a script go on: outputs are taken, messages arrive, batches become durable.
+//! Drives the replicas: processes output, delivers messages and completes writes.
 
 use raft_core::Ready;
 
@@ -8,12 +8,11 @@ use super::network::{Envelope, Filter};
 use super::notation;
 use super::output::Level;
 
-/// After so many polls in one turn, or rounds of one command, something goes round in circles.
+/// More polls of one node, or rounds of one command, than this indicate a livelock.
 const ROUNDS_MAX: usize = 10_000;
 
 impl Interpreter {
-    /// Takes the outputs of a node: once, or until there are no more if it persists and applies
-    /// within its turn.
+    /// Processes a node's output: once if the node is asynchronous, otherwise until there is none.
     pub(crate) fn turn(&mut self, at: usize) -> Outcome {
         for _ in 0..ROUNDS_MAX {
             if !self.nodes[at].core.has_ready() {
@@ -38,8 +37,8 @@ impl Interpreter {
             let level = if text.starts_with("fault") { Level::Silent } else { Level::Full };
             self.out.line(level, &text);
         }
-        let broken = self.laws.observe(node, &ready);
-        self.broken(broken);
+        let violations = self.invariants.observe(node, &ready);
+        self.report_violations(violations);
         self.print_outputs(&ready);
         let from = self.nodes[at].id;
         for (to, message) in ready.messages.drain(..) {
@@ -66,15 +65,15 @@ impl Interpreter {
         }
     }
 
-    /// Notes broken laws.
-    pub(crate) fn broken(&mut self, laws: Vec<String>) {
-        for law in laws {
+    /// Counts and prints invariant violations.
+    pub(crate) fn report_violations(&mut self, violations: Vec<String>) {
+        for violation in violations {
             self.refused += 1;
-            self.out.line(Level::Silent, &format!("LAW BROKEN: {law}"));
+            self.out.line(Level::Silent, &format!("LAW BROKEN: {violation}"));
         }
     }
 
-    /// Lets the messages meant arrive at a node. Returns how many there were.
+    /// Delivers the matching messages to a node. Returns their number.
     pub(crate) fn deliver(&mut self, at: usize, filter: &Filter) -> usize {
         let to = self.nodes[at].id;
         let taken = self.network.take(to, filter);
@@ -90,7 +89,7 @@ impl Interpreter {
         count
     }
 
-    /// Loses the messages meant. Returns how many there were.
+    /// Drops the matching messages. Returns their number.
     pub(crate) fn drop_messages(&mut self, to: u64, filter: &Filter) -> usize {
         let taken = self.network.take(to, filter);
         for envelope in &taken {
@@ -99,7 +98,7 @@ impl Interpreter {
         taken.len()
     }
 
-    /// The oldest batch becomes durable. Returns whether there was one.
+    /// Makes the oldest batch durable. Returns whether there was one.
     pub(crate) fn persist(&mut self, at: usize) -> Outcome<bool> {
         if let Some((receipt, write)) = self.nodes[at].writes.front() {
             let (hard, snapshot) = (write.hard.as_ref(), write.snapshot.as_ref());
@@ -109,7 +108,7 @@ impl Interpreter {
         self.nodes[at].persist()
     }
 
-    /// The oldest entries handed out are applied. Returns whether there were any.
+    /// Applies the oldest delivered entries. Returns whether there were any.
     pub(crate) fn apply(&mut self, at: usize) -> bool {
         if let Some(entries) = self.nodes[at].to_apply.front() {
             let text = notation::entries(entries);
@@ -118,20 +117,20 @@ impl Interpreter {
         self.nodes[at].apply()
     }
 
-    /// Goes on until nothing is left to do among these nodes. Time does not pass.
+    /// Runs these nodes until they are idle, without advancing time.
     pub(crate) fn stabilize(&mut self, among: &[usize]) -> Outcome {
         for _ in 0..ROUNDS_MAX {
-            let mut rests = true;
+            let mut is_idle = true;
             for at in among.iter().copied() {
                 if self.nodes[at].core.has_ready() {
-                    rests = false;
-                    self.headed(at, "ready", |this| this.turn(at))?;
+                    is_idle = false;
+                    self.with_heading(at, "ready", |this| this.turn(at))?;
                 }
             }
             for at in among.iter().copied() {
                 if self.network.has(self.nodes[at].id) {
-                    rests = false;
-                    self.headed(at, "receives", |this| {
+                    is_idle = false;
+                    self.with_heading(at, "receives", |this| {
                         this.deliver(at, &Filter::default());
                         Ok(())
                     })?;
@@ -139,29 +138,29 @@ impl Interpreter {
             }
             for at in among.iter().copied() {
                 if !self.nodes[at].writes.is_empty() {
-                    rests = false;
-                    self.headed(at, "persists", |this| {
+                    is_idle = false;
+                    self.with_heading(at, "persists", |this| {
                         while this.persist(at)? {}
                         Ok(())
                     })?;
                 }
                 if !self.nodes[at].to_apply.is_empty() {
-                    rests = false;
-                    self.headed(at, "applies", |this| {
+                    is_idle = false;
+                    self.with_heading(at, "applies", |this| {
                         while this.apply(at) {}
                         Ok(())
                     })?;
                 }
             }
-            if rests {
+            if is_idle {
                 return Ok(());
             }
         }
         Err("the nodes never come to rest".into())
     }
 
-    /// Does something for a node under a heading.
-    pub(crate) fn headed(
+    /// Runs `act` under a heading for the node.
+    pub(crate) fn with_heading(
         &mut self,
         at: usize,
         what: &str,
