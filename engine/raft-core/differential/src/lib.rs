@@ -1,14 +1,14 @@
-//! `raft-core` beside the crate `raft` (raft-rs), a second implementation of the same protocol.
+//! Differential tests of `raft-core` against the `raft` crate (raft-rs).
 //!
-//! There is no code here, only tests: `tests/differential`. They live in a package of their own so
-//! that `raft-core` depends on nothing that its users do not need.
+//! This package has only tests, in `tests/differential`. They are separate so that `raft-core` has
+//! no dependency that its users do not need.
 //!
-//! - `single`: one replica of each, in equal states, gets equal inputs; the answers and the states
-//!   after each must be equal.
+//! - `single`: one replica of each, in equal states, gets equal inputs. The replies and resulting
+//!   states must be equal.
 //! - `changes`: equal configurations get equal changes.
-//! - `cluster`: a cluster of each goes through the same schedule of faults; both must keep the laws
-//!   of Raft, and where the same node leads both they must come to the same history.
+//! - `cluster`: a cluster of each runs the same fault schedule. Both must keep Raft's invariants,
+//!   and produce the same history while the same node leads both.
 //!
-//! Where the two differ on purpose the difference is declared, with the reason, in `divergence`,
-//! and counted. One that does not occur any more fails the tests.
+//! Intentional differences are declared and explained in `divergence`, and counted. The tests fail
+//! if one no longer occurs.
 #![forbid(unsafe_code)]

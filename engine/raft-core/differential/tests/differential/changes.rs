@@ -1,4 +1,4 @@
-//! Equal configurations get equal changes: what comes of them must be equal.
+//! Applies equal changes to equal configurations. The results must be equal.
 
 use raft_core::{
     AppendEntriesReply, AppendOutcome, ConfChange, ConfChangeError, ConfState, ConfStep, Message,
@@ -43,7 +43,7 @@ fn tell_all(ours: &mut Ours, message: Message) {
     }
 }
 
-/// Everybody votes for the replica, and has everything it has.
+/// Elects the replica and has all peers acknowledge its whole log.
 fn establish(ours: &mut Ours) {
     let term = Term(ours.view().term);
     ours.campaign();
@@ -66,14 +66,14 @@ pub(crate) fn run(seed: u64, tally: &mut Tally) {
     let setup = Setup { id: SELF, pre_vote: random.percent(50), check_quorum: true };
     let conf = loop {
         let conf = conf(&mut random);
-        // A leader that the next configuration does not count makes room at once.
+        // A leader that is not an incoming voter could step down immediately.
         if conf.voters.contains(&NodeId(SELF)) {
             break conf;
         }
     };
     let mut ours = Ours::boot(setup, &Start { conf, ..Start::default() }, SharedHistory::default());
     establish(&mut ours);
-    // Left, if it was one to be left.
+    // The leader has already left an auto-leave joint configuration.
     let before = ours.view().conf;
     let start = Start { conf: before.clone(), ..Start::default() };
     let mut theirs = Theirs::boot(setup, &start, SharedHistory::default());
@@ -92,30 +92,30 @@ fn compare(
     theirs: &mut Theirs,
     tally: &mut Tally,
 ) {
-    let story = format!("{change:?} on {before:?}: {ours:?} {refusal:?} beside {conf:?}");
+    let context = format!("{change:?} on {before:?}: {ours:?} {refusal:?} beside {conf:?}");
     let Some(conf) = conf else {
         tally.compared("changes refused");
-        return assert!(!taken && ours == before, "{story}");
+        return assert!(!taken && ours == before, "{context}");
     };
     if conf == *ours && *taken {
         return tally.compared("changes taken");
     }
     if *taken {
-        assert!(conf.is_joint() && !ours.is_joint(), "{story}");
+        assert!(conf.is_joint() && !ours.is_joint(), "{context}");
         let left = theirs.changed(&ConfChange::Leave);
-        assert_eq!(left.as_ref(), Some(ours), "{story}");
+        assert_eq!(left.as_ref(), Some(ours), "{context}");
         return tally.note(Divergence::OneVoterAtATime);
     }
-    assert_eq!(ours, before, "{story}");
+    assert_eq!(ours, before, "{context}");
     match refusal {
         Some(ConfChangeError::Contradiction(_)) => tally.note(Divergence::ContradictionIsRefused),
         Some(ConfChangeError::Unchanged) => {
             let (voters, learners) = (&conf.voters, [&conf.learners[..], &conf.learners_next]);
             let mut learners = learners.concat();
             learners.sort_unstable();
-            assert!(*voters == before.voters && learners == before.learners, "{story}");
+            assert!(*voters == before.voters && learners == before.learners, "{context}");
             tally.note(Divergence::UnchangedIsRefused);
         }
-        _ => panic!("{story}"),
+        _ => panic!("{context}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The durable side of a replica of either implementation: what was written, what was synced.
+//! The simulated disk of a replica of either implementation, with written and synced state.
 
 use std::collections::VecDeque;
 
@@ -9,19 +9,19 @@ pub(crate) trait Stored: Clone {
     fn id(&self) -> LogId;
 }
 
-/// One state of the bytes.
+/// The contents of a disk.
 #[derive(Clone)]
-pub(crate) struct Platter<E> {
+pub(crate) struct DiskImage<E> {
     pub(crate) hard: HardState,
     /// The entry before the first.
     pub(crate) base: LogId,
     pub(crate) entries: Vec<E>,
     pub(crate) snapshot: SnapshotMeta,
-    /// The members the group began with.
+    /// The group's initial configuration.
     pub(crate) conf: ConfState,
 }
 
-impl<E: Stored> Platter<E> {
+impl<E: Stored> DiskImage<E> {
     fn apply<T>(&mut self, write: &Write<E, T>) {
         self.hard = write.hard.unwrap_or(self.hard);
         if let Some(snapshot) = &write.snapshot {
@@ -47,7 +47,7 @@ impl<E: Stored> Platter<E> {
         self.entries.get(place as usize)
     }
 
-    /// The identity at an index that is in the log, the base included.
+    /// The log ID at an index, including the base.
     pub(crate) fn id_at(&self, index: Index) -> Option<LogId> {
         if index == self.base.index { Some(self.base) } else { self.entry(index).map(Stored::id) }
     }
@@ -60,7 +60,7 @@ impl<E: Stored> Platter<E> {
     }
 }
 
-/// A batch written and not yet synced, and what is to be done once it is.
+/// A batch that is written but not yet synced, and the action to take once it is.
 pub(crate) struct Write<E, T> {
     pub(crate) hard: Option<HardState>,
     pub(crate) snapshot: Option<SnapshotMeta>,
@@ -71,15 +71,15 @@ pub(crate) struct Write<E, T> {
 /// A disk with a queue of writes.
 pub(crate) struct Disk<E, T> {
     /// As the running replica sees it.
-    pub(crate) view: Platter<E>,
+    pub(crate) view: DiskImage<E>,
     /// As it would be after a power cut.
-    pub(crate) durable: Platter<E>,
+    pub(crate) durable: DiskImage<E>,
     writes: VecDeque<Write<E, T>>,
 }
 
 impl<E: Stored, T> Disk<E, T> {
-    pub(crate) fn new(platter: Platter<E>) -> Self {
-        Self { view: platter.clone(), durable: platter, writes: VecDeque::new() }
+    pub(crate) fn new(image: DiskImage<E>) -> Self {
+        Self { view: image.clone(), durable: image, writes: VecDeque::new() }
     }
 
     pub(crate) fn write(&mut self, write: Write<E, T>) {
@@ -99,14 +99,14 @@ impl<E: Stored, T> Disk<E, T> {
         synced
     }
 
-    /// Power is lost after the oldest `kept` writes, and nobody was told of them.
+    /// Simulates a power loss. The oldest `kept` writes survive, unacknowledged.
     pub(crate) fn crash(&mut self, kept: usize) {
         self.sync(kept);
         self.writes.clear();
         self.view = self.durable.clone();
     }
 
-    /// Drops the log up to a snapshot of what is applied. Returns whether it could.
+    /// Compacts the log up to a snapshot of applied entries. Returns whether that was possible.
     pub(crate) fn compact(&mut self, snapshot: &SnapshotMeta) -> bool {
         let possible = self.writes.is_empty() && snapshot.last.index > self.view.base.index;
         if possible {

@@ -5,85 +5,85 @@ use std::collections::BTreeMap;
 use raft_core::{AppendEntriesReply, AppendOutcome, Message, NodeId, PeerState, Role};
 
 use super::model::View;
-use super::single::{Ask, Case};
+use super::single::{Case, Input};
 
-/// A difference that is declared.
+/// A declared difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Divergence {
-    /// A pre-vote that is refused because a leader is heard is answered, so that the candidate need
-    /// not wait; raft-rs is silent. Neither changes its state.
+    /// A pre-vote that is rejected because the leader is alive gets a reply, so that the candidate
+    /// need not wait; raft-rs sends none. Neither changes its state.
     RefusalIsSaid,
-    /// Who hears a leader refuses pre-votes, whatever the settings (thesis 9.6); raft-rs does so
-    /// only with `check_quorum`, so that without it a pre-vote stops no disruption.
+    /// A replica with a live leader always rejects pre-votes (thesis 9.6); raft-rs does so only
+    /// with `check_quorum`, without which its pre-vote does not prevent disruption.
     PreVoteAgainstLeader,
-    /// Every request of a term that is over is answered with the new term; raft-rs leaves a
-    /// candidate, and a leader with a snapshot, to find out by themselves (thesis 3.3).
+    /// Every stale-term request gets a reply with the current term (thesis 3.3); raft-rs does not
+    /// reply to stale vote requests or snapshots.
     StaleSenderIsTold,
-    /// An append that begins below commit and ends beyond it is taken whole; raft-rs answers with
-    /// its commit index, and the rest is sent again.
+    /// An append that spans the commit index is accepted whole; raft-rs replies with its commit
+    /// index, and the rest is resent.
     AppendAcrossCommit,
-    /// What proves that two histories exist, or that the own log lost entries, stops the replica;
-    /// raft-rs panics at some of it, and answers the rest.
+    /// Evidence of divergent logs or lost entries stops the replica; raft-rs panics in some cases
+    /// and replies normally in the others.
     LiarStops,
-    /// A snapshot is taken also if its configuration does not name this replica: the entry that
-    /// adds it may come after. raft-rs drops it.
+    /// A snapshot is accepted even if its configuration omits this replica, since the entry that
+    /// adds it may follow. raft-rs drops it.
     SnapshotBeforeJoining,
-    /// `TimeoutNow` comes from the leader of its term and is followed as such, also by a candidate
-    /// of that term; raft-rs forgets its sender, and a candidate ignores it.
+    /// The sender of `TimeoutNow` is accepted as the leader of its term, even by a candidate in
+    /// that term; raft-rs does not record the sender, and its candidates ignore the message.
     TimeoutNowIsOfLeader,
-    /// A pre-candidate that gives its vote to another steps back; raft-rs goes on counting.
+    /// A pre-candidate that votes for another node abandons its campaign; raft-rs keeps counting.
     VoterStepsBack,
-    /// A vote that was refused and then given counts: refusals may answer an older question, and a
-    /// grant is a promise. For raft-rs the first answer stands.
+    /// A vote granted after a rejection counts: the rejection may belong to an older request, and a
+    /// grant is binding. In raft-rs the first reply is final.
     GrantOutweighsRefusal,
-    /// A leader that does not hear from a quorum for an election timeout steps down then and there;
-    /// raft-rs looks once per election timeout, and so waits for up to two (thesis 6.2).
+    /// A leader steps down exactly one election timeout after it last heard from a quorum; raft-rs
+    /// checks once per timeout, and so waits for up to two (thesis 6.2).
     QuorumIsWatchedAllTheTime,
-    /// A configuration is in force as soon as it is in the log (thesis 4.1), for raft-rs when it is
+    /// A configuration takes effect when it is appended (thesis 4.1); in raft-rs, when it is
     /// applied.
     InForceOnAppend,
-    /// A vote given again, to somebody who lost, is no sign of life of the leader; for raft-rs it
-    /// is, and the leader's time begins again.
+    /// Repeating a vote for a losing candidate does not count as contact with the leader; in
+    /// raft-rs it resets the election timer.
     RepeatedVoteIsNoLife,
-    /// When a rejection shows that the logs part before the base, the base is still tried before a
-    /// snapshot is sent: a round trip more, and no snapshot to who does not need it.
+    /// If a rejection shows that the logs diverge before the base, the base is still probed before
+    /// a snapshot is sent. That costs a round trip but avoids unnecessary snapshots.
     BaseIsProbed,
-    /// Any answer to a probe ends it, also one that says no more than what was known; raft-rs then
+    /// Any reply to a probe ends it, even one that does not advance the match index; raft-rs then
     /// waits for the next heartbeat.
     ProbeIsAnswered,
-    /// A rejection of what is known to match is stale: the next entry lies beyond what matches,
-    /// always. raft-rs steps back while it probes.
+    /// A rejection at or below the match index is stale, so the next index always exceeds the match
+    /// index. raft-rs moves it back while probing.
     NextIsBeyondMatch,
-    /// Who has installed a snapshot has answered, and gets entries without waiting; raft-rs probes
-    /// it once more. Ours ends the wait also when older entries turn out to be enough.
+    /// A follower that acknowledges a snapshot gets entries immediately; raft-rs probes it once
+    /// more. Ours also stops waiting if the log turns out to be sufficient.
     SnapshotAnswerIsEnough,
-    /// To hand over to nobody, or to who does not vote, is refused and changes nothing; for raft-rs
-    /// to name the leader itself takes a former request back.
+    /// A transfer to an unknown node, a non-voter or the leader itself is rejected and changes
+    /// nothing; in raft-rs, a transfer to the leader itself cancels the one in progress.
     TransferIsRefused,
-    /// A single voter leads once its vote is durable (thesis 3.8); raft-rs leads at once, so that
-    /// after a crash it may lead the same term again, with other entries. It panics if entries
-    /// still are on their way to the disk.
+    /// A sole voter leads once its vote is durable (thesis 3.8). raft-rs leads immediately, so
+    /// after a crash it may lead the same term again with other entries. It panics if it has
+    /// entries that are not yet durable.
     OwnVoteIsDurable,
-    /// Steps of which one at most concerns a voter need no joint configuration (thesis 4.1);
-    /// raft-rs takes one for any two steps.
+    /// A change that affects at most one voter needs no joint configuration (thesis 4.1); raft-rs
+    /// uses one for any two steps.
     OneVoterAtATime,
-    /// A change that changes nothing is refused; for raft-rs it is a change.
+    /// A change with no effect is rejected; raft-rs accepts it.
     UnchangedIsRefused,
-    /// Two steps for one node are refused; raft-rs takes them one after the other.
+    /// Two steps for one node are rejected; raft-rs applies them in order.
     ContradictionIsRefused,
-    /// A change that would leave no voter is refused; raft-rs takes its entry, which then cannot be
-    /// applied.
+    /// A change that would leave no voter is rejected; raft-rs appends its entry, which then cannot
+    /// be applied.
     NoVotersIsRefused,
-    /// A change is taken once the one before is committed; raft-rs waits until the leader has
+    /// A change is accepted once the previous one is committed; raft-rs waits until the leader has
     /// applied it.
     ChangeNeedNotBeApplied,
-    /// A leader that is no voter any more makes room once that is committed (thesis 4.2.2); raft-rs
-    /// leads on until its host stops it.
+    /// A leader steps down once its removal or demotion is committed (thesis 4.2.2); raft-rs keeps
+    /// leading until its host stops it.
     RemovedLeaderMakesRoom,
 }
 
 impl Divergence {
-    /// Those between single replicas.
+    /// The differences between single replicas.
     pub(crate) const SINGLE: &[Self] = &[
         Self::RefusalIsSaid,
         Self::PreVoteAgainstLeader,
@@ -104,11 +104,11 @@ impl Divergence {
         Self::TransferIsRefused,
     ];
 
-    /// Those between changes of equal configurations.
+    /// The differences between changes to equal configurations.
     pub(crate) const CHANGES: &[Self] =
         &[Self::OneVoterAtATime, Self::UnchangedIsRefused, Self::ContradictionIsRefused];
 
-    /// Those between clusters.
+    /// The differences between clusters.
     pub(crate) const CLUSTER: &[Self] = &[
         Self::UnchangedIsRefused,
         Self::ContradictionIsRefused,
@@ -125,7 +125,7 @@ impl Divergence {
     }
 
     fn explains(self, case: &Case) -> bool {
-        match case.ask.message() {
+        match case.input.message() {
             Some(Message::AppendEntriesReply(reply)) => {
                 self.explains_reply(case, reply) || self.explains_any(case)
             }
@@ -134,9 +134,9 @@ impl Divergence {
         }
     }
 
-    /// About messages to followers and candidates.
+    /// Checks the differences in handling messages to followers and candidates.
     fn explains_message(self, case: &Case, message: &Message) -> bool {
-        let Case { setup, before, wavered, revoted, ours, theirs, .. } = case;
+        let Case { setup, before, granted_after_rejecting, revoted, ours, theirs, .. } = case;
         let same_state = ours.view == theirs.view;
         match (self, message) {
             (Self::RefusalIsSaid, Message::PreVote(m)) => {
@@ -178,7 +178,7 @@ impl Divergence {
             (
                 Self::GrantOutweighsRefusal,
                 Message::PreVoteReply(_) | Message::RequestVoteReply(_),
-            ) => *wavered && rank(ours.view.role) > rank(theirs.view.role),
+            ) => *granted_after_rejecting && rank(ours.view.role) > rank(theirs.view.role),
             (Self::RepeatedVoteIsNoLife, Message::RequestVote(_) | Message::PreVote(_)) => {
                 setup.check_quorum && *revoted && before.leader.is_some() && theirs.view == *before
             }
@@ -189,9 +189,9 @@ impl Divergence {
         }
     }
 
-    /// About what a follower answers to entries.
+    /// Checks the differences in handling a follower's reply to an append.
     fn explains_reply(self, case: &Case, reply: &AppendEntriesReply) -> bool {
-        let Case { before, ask: Ask::Message(from, _), ours, theirs, .. } = case else {
+        let Case { before, input: Input::Message(from, _), ours, theirs, .. } = case else {
             return false;
         };
         let Some(peer) = before.peers.iter().find(|peer| peer.0 == *from) else {
@@ -219,19 +219,19 @@ impl Divergence {
         explained && rest(&ours.view) == rest(&theirs.view)
     }
 
-    /// About anything else.
+    /// Checks the remaining differences.
     fn explains_any(self, case: &Case) -> bool {
-        let Case { setup, before, ask, honest, ours, theirs, .. } = case;
+        let Case { setup, before, input, honest, ours, theirs, .. } = case;
         match self {
             Self::StaleSenderIsTold => {
-                ask.message().is_some_and(|m| m.term().0 < before.term)
+                input.message().is_some_and(|m| m.term().0 < before.term)
                     && ours.view == theirs.view
                     && ours.sent.len() == 1
                     && theirs.sent.is_empty()
             }
             Self::LiarStops => !honest && ours.view.stopped,
             Self::QuorumIsWatchedAllTheTime => {
-                matches!(ask, Ask::Tick(_)) && before.leads() && !ours.view.leads()
+                matches!(input, Input::Tick(_)) && before.leads() && !ours.view.leads()
             }
             Self::InForceOnAppend => {
                 ours.view.leads()
@@ -240,7 +240,7 @@ impl Divergence {
                     && theirs.view.conf == before.conf
             }
             Self::TransferIsRefused => {
-                matches!(ask, Ask::Transfer(to) if *to == setup.id)
+                matches!(input, Input::Transfer(to) if *to == setup.id)
                     && ours.view == *before
                     && theirs.view.transfer.is_none()
             }
@@ -249,7 +249,7 @@ impl Divergence {
     }
 }
 
-/// How near to leading.
+/// Orders roles from follower to leader.
 fn rank(role: Role) -> u32 {
     match role {
         Role::Follower => 0,
@@ -259,7 +259,7 @@ fn rank(role: Role) -> u32 {
     }
 }
 
-/// What a pre-vote was answered, if that is all that was sent.
+/// Whether a pre-vote was granted, if that reply is the only message sent.
 fn pre_vote(sent: &[(u64, Message)]) -> Option<bool> {
     if let [(_, Message::PreVoteReply(m))] = sent { Some(m.granted) } else { None }
 }
@@ -272,7 +272,7 @@ fn accepted(sent: &[(u64, Message)]) -> Option<u64> {
     if let AppendOutcome::Accepted { matched } = m.outcome { Some(matched.0) } else { None }
 }
 
-/// What a run has seen.
+/// The counters of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     divergences: BTreeMap<Divergence, u64>,
@@ -284,7 +284,7 @@ impl Tally {
         *self.divergences.entry(divergence).or_default() += 1;
     }
 
-    /// Something was compared.
+    /// Counts one comparison.
     pub(crate) fn compared(&mut self, what: impl Into<String>) {
         *self.compared.entry(what.into()).or_default() += 1;
     }

@@ -1,4 +1,4 @@
-//! `raft-core` beside raft-rs.
+//! Differential tests of `raft-core` against raft-rs.
 //!
 //! `RAFT_SEEDS` (how many) and `RAFT_SEED` (the first) widen the run:
 //! `RAFT_SEEDS=100000 cargo test -p raft-differential --profile checked -- --nocapture`.
@@ -17,7 +17,7 @@ mod translate;
 
 use divergence::{Divergence, Tally};
 
-/// How many seeds the tests take unless told otherwise, and how many it takes to see everything.
+/// The default seed counts, which are enough for every declared difference to occur.
 const SINGLES: u64 = 12_000;
 const CHANGES: u64 = 3_000;
 const CLUSTERS: u64 = 500;
@@ -26,7 +26,7 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// Runs the seeds that are wanted. Returns whether they are enough to see everything.
+/// Runs the selected seeds. Returns whether there are at least `usual` of them.
 fn run_seeds(test: &'static str, usual: u64, mut run: impl FnMut(u64)) -> bool {
     let first = setting("RAFT_SEED").unwrap_or(0);
     let seeds = setting("RAFT_SEEDS").unwrap_or(usual);
@@ -40,7 +40,7 @@ fn run_seeds(test: &'static str, usual: u64, mut run: impl FnMut(u64)) -> bool {
 
 #[test]
 fn equal_states_and_inputs_give_equal_decisions() {
-    single::hush();
+    single::silence_panics();
     let mut tally = Tally::default();
     let name = "equal_states_and_inputs_give_equal_decisions";
     let all = run_seeds(name, SINGLES, |seed| single::run(seed, &mut tally));
@@ -61,13 +61,13 @@ fn equal_schedules_give_equal_histories() {
     let name = "equal_schedules_give_equal_histories";
     let all = run_seeds(name, CLUSTERS, |seed| cluster::run(seed, &mut tally));
     tally.report(Divergence::CLUSTER, all);
-    // Mostly the two are at one about who leads, or little is compared.
+    // The leader must usually survive in both clusters, or little would be compared.
     let (syncs, kept) = ("synchronisations", "histories under one leader");
     assert!(tally.count(kept) * 10 > tally.count(syncs) * 9);
     assert!(!all || tally.count("reads of leaders cut off") > 0);
 }
 
-/// Says how to run a seed that fails again.
+/// Prints the command that replays a failing seed.
 struct Guard {
     test: &'static str,
     seed: u64,

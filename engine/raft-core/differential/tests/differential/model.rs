@@ -1,4 +1,4 @@
-//! What both implementations have in common: a replica, what it stores, what can be seen of it.
+//! The model common to both implementations: a replica, its stored state and its visible state.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -6,12 +6,12 @@ use std::rc::Rc;
 
 use raft_core::{ConfChange, ConfState, HardState, LogId, PeerState, Role, SnapshotMeta};
 
-/// Ticks after which a leader that is not heard is given up. Nobody campaigns by itself: the
-/// implementations draw their timeouts from different generators.
+/// Ticks after which a silent leader counts as dead. No replica campaigns on its own timer, because
+/// the implementations draw their timeouts from different generators.
 pub(crate) const ELECTION_TICKS: u64 = 10;
 /// Ticks between heartbeats.
 pub(crate) const HEARTBEAT_TICKS: u64 = 2;
-/// So late that it never comes.
+/// A tick that no run reaches.
 pub(crate) const NEVER: u64 = 1 << 30;
 
 /// The settings of a replica.
@@ -22,7 +22,7 @@ pub(crate) struct Setup {
     pub(crate) check_quorum: bool,
 }
 
-/// What a replica starts from; everything committed is applied.
+/// The initial state of a replica. All committed entries are applied.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Start {
     pub(crate) hard: HardState,
@@ -33,7 +33,7 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    /// The snapshot that the log goes on from, if it does not begin at the beginning.
+    /// The snapshot that precedes the log, or the default if the log is not compacted.
     pub(crate) fn snapshot(&self) -> SnapshotMeta {
         if self.base == LogId::default() {
             return SnapshotMeta::default();
@@ -42,10 +42,10 @@ impl Start {
     }
 }
 
-/// A member as its leader sees it: matched, next, how entries are sent.
+/// A member as its leader sees it: ID, match index, next index and replication state.
 pub(crate) type Peer = (u64, u64, u64, PeerState);
 
-/// What can be seen of a replica.
+/// The observable state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) term: u64,
@@ -58,7 +58,7 @@ pub(crate) struct View {
     pub(crate) conf: ConfState,
     /// Empty unless it leads.
     pub(crate) peers: Vec<Peer>,
-    /// To whom leadership is being handed over.
+    /// The target of the leadership transfer in progress.
     pub(crate) transfer: Option<u64>,
     pub(crate) stopped: bool,
 }
@@ -73,20 +73,20 @@ impl View {
     }
 }
 
-/// A place of the replicated history.
+/// An applied entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) id: LogId,
-    /// The command there, if it is one.
+    /// The entry's command, if it has one.
     pub(crate) command: Option<u64>,
 }
 
-/// What any replica of a cluster has applied; the content of every snapshot.
+/// The entries that any replica of a cluster has applied. Snapshots are restored from it.
 #[derive(Debug, Default)]
 pub(crate) struct History(Vec<Option<Record>>);
 
 impl History {
-    /// Notes what a replica has applied: nobody ever applies anything else in that place.
+    /// Records an applied entry, and asserts that no replica applied another at its index.
     pub(crate) fn note(&mut self, record: Record) {
         let place = record.id.index.0 as usize - 1;
         if self.0.len() <= place {
@@ -104,8 +104,8 @@ impl History {
         self.0.get(index.checked_sub(1)? as usize).copied().flatten()
     }
 
-    /// The content of a snapshot; places that nobody has applied, as where a replica is alone, are
-    /// blank.
+    /// The contents of a snapshot. Indexes that no replica has applied, as in single-replica tests,
+    /// are blank.
     pub(crate) fn prefix(&self, last: LogId) -> Vec<Record> {
         let blank = Record { id: LogId::default(), command: None };
         let at = |index| self.at(index).unwrap_or(blank);
@@ -117,8 +117,8 @@ pub(crate) type SharedHistory = Rc<RefCell<History>>;
 
 /// A replica of either implementation with its disk and its state machine, which is durable.
 ///
-/// Every input also takes the outputs: messages to [`Replica::take_sent`], what is to be persisted
-/// to the disk, what is committed to the queue of [`Replica::apply`].
+/// Every input also collects the output: messages go to [`Replica::take_sent`], persist batches to
+/// the disk, and committed entries to the queue of [`Replica::apply`].
 pub(crate) trait Replica: Sized {
     type Message: Clone + Debug;
 
@@ -127,27 +127,27 @@ pub(crate) trait Replica: Sized {
     fn tick(&mut self);
     /// Campaigns, if it may lead.
     fn campaign(&mut self);
-    /// Where the command went, if this replica leads and takes it.
+    /// Returns the command's log ID, if this replica is the leader and accepts it.
     fn propose(&mut self, command: u64) -> Option<LogId>;
-    /// Whether the read was taken; see [`Replica::take_reads`].
+    /// Returns whether the read was accepted; see [`Replica::take_reads`].
     fn read(&mut self, read: u64) -> bool;
-    /// Whether the change was taken.
+    /// Returns whether the change was accepted.
     fn change(&mut self, change: &ConfChange) -> bool;
     fn transfer(&mut self, to: u64);
-    /// A message to this member was lost, and the host knows.
+    /// Reports that a message to this member was lost.
     fn report_lost(&mut self, to: u64, snapshot: bool);
     fn sync(&mut self, count: usize);
     fn writes(&self) -> usize;
     fn apply(&mut self, count: usize);
     fn pending(&self) -> usize;
-    /// Drops the log up to what is applied.
+    /// Compacts the log up to the applied index.
     fn compact(&mut self);
-    /// Dies with all but the oldest `kept` writes, and comes back.
+    /// Crashes and restarts, keeping only the oldest `kept` pending writes.
     fn crash(&mut self, kept: usize);
     fn take_sent(&mut self) -> Vec<(u64, Self::Message)>;
-    /// Reads that were answered, each with the index it reflects.
+    /// The completed reads, each with its read index.
     fn take_reads(&mut self) -> Vec<(u64, u64)>;
-    /// Proposals that certainly are committed nowhere.
+    /// The proposals that can never be committed.
     fn take_lost(&mut self) -> Vec<LogId>;
     fn is_snapshot(message: &Self::Message) -> bool;
     fn view(&self) -> View;

@@ -10,7 +10,7 @@ use raft_core::{
     SnapshotMeta, SnapshotStatus, Storage, StorageError, Term, Tick,
 };
 
-use super::disk::{Disk, Platter, Stored, Write};
+use super::disk::{Disk, DiskImage, Stored, Write};
 use super::model::{
     ELECTION_TICKS, HEARTBEAT_TICKS, NEVER, Record, Replica, Setup, SharedHistory, Start, View,
 };
@@ -77,7 +77,7 @@ pub(crate) struct Ours {
     sent: Vec<(u64, Message)>,
     reads: Vec<(u64, u64)>,
     lost: Vec<LogId>,
-    /// Why the last change of the members was refused.
+    /// Why the last membership change was rejected.
     pub(crate) refusal: Option<ConfChangeError>,
 }
 
@@ -88,7 +88,7 @@ fn config(setup: Setup) -> Config {
         pre_vote: setup.pre_vote,
         check_quorum: setup.check_quorum,
         snapshot_timeout_ticks: NEVER,
-        // What is applied is mostly read from the storage.
+        // Small, so that applied entries are mostly read from the storage.
         log_cache_bytes_max: 200,
         ..Config::new(NodeId(setup.id))
     }
@@ -145,7 +145,7 @@ impl Replica for Ours {
             let data = data_of(id.index.0);
             Entry { id: *id, kind: EntryKind::Normal, data }
         };
-        let store = Store(Rc::new(RefCell::new(Disk::new(Platter {
+        let store = Store(Rc::new(RefCell::new(Disk::new(DiskImage {
             hard: start.hard,
             base: start.base,
             entries: start.entries.iter().map(entry).collect(),
@@ -171,7 +171,7 @@ impl Replica for Ours {
     }
 
     fn handle(&mut self, from: u64, message: Message) {
-        // Refused are answers of nodes that are no members any more.
+        // Replies from removed members are rejected.
         let _ = self.core.handle_message(NodeId(from), message);
         self.turn();
     }
@@ -295,7 +295,7 @@ impl Replica for Ours {
         let mut log: Vec<_> = (0..=status.last.index.0).rev().map_while(|i| at(Index(i))).collect();
         log.reverse();
         let peer = |p: raft_core::PeerStatus| {
-            // Where to go on after a snapshot is decided when it has arrived.
+            // The next index after a snapshot is decided when it is acknowledged.
             let next = if p.state == PeerState::Snapshot { 0 } else { p.next.0 };
             (p.id.0, p.matched.0, next, p.state)
         };

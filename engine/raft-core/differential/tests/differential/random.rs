@@ -1,4 +1,4 @@
-//! The seed of a run decides everything.
+//! The seeded generator that determines a whole run.
 
 /// xorshift64*, seeded through one multiplication so that small seeds differ.
 pub(crate) struct Random(u64);

@@ -1,5 +1,5 @@
-//! A replica of raft-rs, with what its documentation asks of a host: the configuration changes when
-//! its entry is applied, and who is removed by it stops.
+//! A raft-rs replica, with the host behaviour that its documentation requires: a configuration
+//! takes effect when its entry is applied, and a removed replica stops.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use raft_core::{
 };
 use slog::{Discard, Logger, o};
 
-use super::disk::{Disk, Platter, Stored, Write};
+use super::disk::{Disk, DiskImage, Stored, Write};
 use super::model::{
     ELECTION_TICKS, HEARTBEAT_TICKS, NEVER, Record, Replica, Setup, SharedHistory, Start, View,
 };
@@ -30,32 +30,32 @@ impl Stored for Entry {
     }
 }
 
-/// What a persisted batch allows.
+/// The number of a `Ready`, and the messages to send once it is durable.
 struct Then {
     number: u64,
     messages: Vec<Message>,
 }
 
-struct Inside {
+struct StoreState {
     disk: Disk<Entry, Then>,
-    /// What the state machine has applied, and the configuration by it: durable at once.
+    /// The state machine's last applied entry and configuration. Durable immediately.
     machine: SnapshotMeta,
 }
 
 #[derive(Clone)]
-struct Store(Rc<RefCell<Inside>>);
+struct Store(Rc<RefCell<StoreState>>);
 
 impl Storage for Store {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        let inside = self.0.borrow();
-        let hard = inside.disk.durable.hard;
+        let state = self.0.borrow();
+        let hard = state.disk.durable.hard;
         let hard_state = TheirHard {
             term: hard.term.0,
             vote: hard.vote.map_or(0, |id| id.0),
-            commit: hard.commit.max(inside.machine.last.index).0,
+            commit: hard.commit.max(state.machine.last.index).0,
             ..TheirHard::default()
         };
-        Ok(RaftState { hard_state, conf_state: their_conf(&inside.machine.conf) })
+        Ok(RaftState { hard_state, conf_state: their_conf(&state.machine.conf) })
     }
 
     fn entries(
@@ -65,8 +65,8 @@ impl Storage for Store {
         _max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        let inside = self.0.borrow();
-        let view = &inside.disk.view;
+        let state = self.0.borrow();
+        let view = &state.disk.view;
         if low <= view.base.index.0 {
             return Err(StorageError::Compacted.into());
         }
@@ -75,8 +75,8 @@ impl Storage for Store {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        let inside = self.0.borrow();
-        let view = &inside.disk.view;
+        let state = self.0.borrow();
+        let view = &state.disk.view;
         if index < view.base.index.0 {
             return Err(StorageError::Compacted.into());
         }
@@ -107,10 +107,10 @@ pub(crate) struct Theirs {
     pending: VecDeque<Entry>,
     sent: Vec<(u64, Message)>,
     reads: Vec<(u64, u64)>,
-    /// How often it was no voter any more and led on, until its host stopped it.
-    pub(crate) overstayed: u64,
-    /// How often it led, alone, before its vote was durable.
-    pub(crate) rash: u64,
+    /// How often it kept leading as a non-voter until its host stopped it.
+    pub(crate) led_after_removal: u64,
+    /// How often it became leader as a sole voter before its vote was durable.
+    pub(crate) led_before_durable: u64,
 }
 
 fn open(setup: Setup, store: &Store) -> RawNode<Store> {
@@ -151,16 +151,16 @@ impl Theirs {
             let then = Then { number: ready.number(), messages: ready.take_persisted_messages() };
             let entries = ready.take_entries();
             let leads = self.node.raft.state == StateRole::Leader;
-            // Who is alone leads before its vote is durable, and would lead the same term again
-            // after a crash: nothing may leave before.
-            let rash = leads && hard.is_some_and(|h| h.term > self.durable_term());
-            let waits = !rash && (ready.must_sync() || self.writes() > 0);
+            // A sole voter leads before its vote is durable, and could lead the same term again
+            // after a crash, so sync before sending anything.
+            let led_before_durable = leads && hard.is_some_and(|h| h.term > self.durable_term());
+            let waits = !led_before_durable && (ready.must_sync() || self.writes() > 0);
             self.store.0.borrow_mut().disk.write(Write { hard, snapshot, entries, then });
             self.node.advance_append_async(ready);
             if !waits {
                 self.confirm(self.writes());
             }
-            self.rash += u64::from(rash);
+            self.led_before_durable += u64::from(led_before_durable);
             self.send(messages);
         }
     }
@@ -169,7 +169,7 @@ impl Theirs {
         self.store.0.borrow().disk.durable.hard.term
     }
 
-    /// A single voter that is elected with entries still on their way to the disk panics.
+    /// raft-rs panics if a sole voter is elected with entries that are not yet durable.
     fn sync_if_alone(&mut self) {
         if self.node.raft.prs().conf().voters().ids().len() == 1 {
             self.confirm(self.writes());
@@ -195,7 +195,7 @@ impl Theirs {
         }
     }
 
-    /// The state machine takes what a durable snapshot holds, if that is more than it has.
+    /// Restores the state machine from the durable snapshot, if that is newer.
     fn restore(&mut self) {
         let snapshot = self.store.0.borrow().disk.durable.snapshot.clone();
         if snapshot.last.index.0 > self.machine.len() as u64 {
@@ -228,15 +228,14 @@ impl Theirs {
         self.stop_if_removed();
     }
 
-    /// What a host does with a replica that the configuration no longer lets lead: it goes away,
-    /// and comes back as a follower if at all.
+    /// Restarts a leader or candidate that is no longer a voter as a follower, as a host would.
     fn stop_if_removed(&mut self) {
         let raft = &self.node.raft;
         if raft.promotable() || raft.state == StateRole::Follower {
             return;
         }
-        self.overstayed += u64::from(raft.state == StateRole::Leader);
-        // It would panic at the next completion of its disk.
+        self.led_after_removal += u64::from(raft.state == StateRole::Leader);
+        // It would panic when its next write completes.
         self.crash(self.writes());
     }
 }
@@ -249,7 +248,7 @@ impl Replica for Theirs {
             let (kind, data) = (EntryKind::Normal, data_of(id.index.0));
             their_entry(&raft_core::Entry { id: *id, kind, data })
         };
-        let disk = Disk::new(Platter {
+        let disk = Disk::new(DiskImage {
             hard: start.hard,
             base: start.base,
             entries: start.entries.iter().map(entry).collect(),
@@ -259,7 +258,7 @@ impl Replica for Theirs {
         let commit = start.hard.commit;
         let last = disk.view.id_at(commit).expect("what is committed is in the log");
         let machine = SnapshotMeta { last, conf: start.conf.clone() };
-        let store = Store(Rc::new(RefCell::new(Inside { disk, machine })));
+        let store = Store(Rc::new(RefCell::new(StoreState { disk, machine })));
         let records = history.borrow().prefix(last);
         Self {
             node: open(setup, &store),
@@ -270,8 +269,8 @@ impl Replica for Theirs {
             pending: VecDeque::new(),
             sent: Vec::new(),
             reads: Vec::new(),
-            overstayed: 0,
-            rash: 0,
+            led_after_removal: 0,
+            led_before_durable: 0,
         }
     }
 
@@ -279,7 +278,7 @@ impl Replica for Theirs {
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.leads().is_none() {
             self.sync_if_alone();
         }
-        // Refused are answers of nodes that are no members any more.
+        // Replies from removed members are rejected.
         let _ = self.node.step(message);
         self.turn();
     }
@@ -290,7 +289,7 @@ impl Replica for Theirs {
     }
 
     fn campaign(&mut self) {
-        // The crate asks this only when its own timer fires.
+        // raft-rs checks this only when its own timer fires.
         if self.node.raft.promotable() && self.leads().is_none() {
             self.sync_if_alone();
             let _ = self.node.campaign();
@@ -299,7 +298,7 @@ impl Replica for Theirs {
     }
 
     fn propose(&mut self, command: u64) -> Option<LogId> {
-        // A follower would pass it on.
+        // A follower would forward it.
         let leads = self.node.raft.state == StateRole::Leader;
         let taken = leads && self.node.propose(Vec::new(), data_of(command).to_vec()).is_ok();
         let raft = &self.node.raft;
@@ -310,7 +309,7 @@ impl Replica for Theirs {
 
     fn read(&mut self, read: u64) -> bool {
         let raft = &self.node.raft;
-        // Asked too early it is dropped without a word.
+        // raft-rs silently drops a read that comes before the term's first commit.
         let taken = raft.state == StateRole::Leader && raft.commit_to_current_term();
         if taken {
             self.node.read_index(data_of(read).to_vec());
@@ -327,7 +326,7 @@ impl Replica for Theirs {
         let before = raft.raft_log.last_index();
         let proposed =
             self.node.propose_conf_change(change_bytes(change), their_change(change)).is_ok();
-        // One that is refused becomes an empty entry.
+        // A rejected change becomes an empty entry.
         let taken = proposed && self.node.raft.pending_conf_index > before;
         self.turn();
         taken
@@ -372,8 +371,8 @@ impl Replica for Theirs {
     }
 
     fn compact(&mut self) {
-        let inside = &mut *self.store.0.borrow_mut();
-        inside.disk.compact(&inside.machine);
+        let state = &mut *self.store.0.borrow_mut();
+        state.disk.compact(&state.machine);
     }
 
     fn crash(&mut self, kept: usize) {
@@ -435,13 +434,13 @@ impl Replica for Theirs {
 }
 
 impl Theirs {
-    /// The configuration after a change, which is applied at once; `None` if it cannot be.
+    /// Applies a change immediately and returns the configuration, or `None` if it is invalid.
     pub(crate) fn changed(&mut self, change: &ConfChange) -> Option<ConfState> {
         let conf = self.node.apply_conf_change(&their_change(change)).ok()?;
         Some(our_conf(&conf))
     }
 
-    /// The last change of the members is committed, and keeps the next one from being taken.
+    /// Whether the last membership change is committed but not applied, which blocks the next.
     pub(crate) fn awaits_apply(&self) -> bool {
         let raft = &self.node.raft;
         (raft.raft_log.applied() + 1..=raft.raft_log.committed).contains(&raft.pending_conf_index)

@@ -1,4 +1,4 @@
-//! Messages of `raft-core` as messages of raft-rs, and back.
+//! Converts messages between `raft-core` and raft-rs.
 
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState as TheirConf,
@@ -11,15 +11,15 @@ use raft_core::{
     Transition,
 };
 
-/// What raft-rs writes into a vote request that its leader asked for.
+/// The context with which raft-rs marks the vote request of a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// The bytes of a command; never empty, since raft-rs opens a term with an empty one.
+/// Encodes a command. Never empty, since raft-rs uses an empty entry as its no-op.
 pub(crate) fn data_of(command: u64) -> Bytes {
     Bytes::copy_from_slice(&command.to_le_bytes())
 }
 
-/// The command of these bytes.
+/// Decodes the output of [`data_of`].
 pub(crate) fn command_of(data: &[u8]) -> u64 {
     u64::from_le_bytes(data.try_into().expect("a command"))
 }
@@ -87,8 +87,8 @@ pub(crate) fn their_change(change: &ConfChange) -> ConfChangeV2 {
     theirs
 }
 
-/// A change as the context of its entry: raft-rs hides how it reads its own bytes. What a leader
-/// appends by itself, to leave a joint configuration, has no context.
+/// Encodes a change for its entry's context, because raft-rs does not expose its own decoding. The
+/// entry that a leader appends to leave a joint configuration has no context.
 pub(crate) fn change_bytes(change: &ConfChange) -> Vec<u8> {
     let ConfChange::Steps { steps, transition } = change else {
         return Vec::new();
@@ -105,7 +105,7 @@ pub(crate) fn change_bytes(change: &ConfChange) -> Vec<u8> {
     bytes
 }
 
-/// The change of these bytes.
+/// Decodes the output of [`change_bytes`].
 pub(crate) fn change_of(bytes: &[u8]) -> ConfChange {
     let Some((transition, steps)) = bytes.split_first() else {
         return ConfChange::Leave;
@@ -143,8 +143,8 @@ fn set_last(m: &mut Theirs, last: LogId) {
 pub(crate) fn to_theirs(from: u64, to: u64, message: &Message) -> Theirs {
     let mut m = Theirs { from, to, term: message.term().0, ..Theirs::default() };
     let kind = match message {
-        Message::PreVote(ask) => {
-            set_last(&mut m, ask.last);
+        Message::PreVote(request) => {
+            set_last(&mut m, request.last);
             MessageType::MsgRequestPreVote
         }
         Message::PreVoteReply(reply) => {
@@ -152,9 +152,9 @@ pub(crate) fn to_theirs(from: u64, to: u64, message: &Message) -> Theirs {
             m.term = if reply.granted { reply.asked.0 } else { reply.term.0 };
             MessageType::MsgRequestPreVoteResponse
         }
-        Message::RequestVote(ask) => {
-            set_last(&mut m, ask.last);
-            if ask.transfer {
+        Message::RequestVote(request) => {
+            set_last(&mut m, request.last);
+            if request.transfer {
                 m.context = TRANSFER.into();
             }
             MessageType::MsgRequestVote
@@ -163,10 +163,10 @@ pub(crate) fn to_theirs(from: u64, to: u64, message: &Message) -> Theirs {
             m.reject = !reply.granted;
             MessageType::MsgRequestVoteResponse
         }
-        Message::AppendEntries(ask) => {
-            set_last(&mut m, ask.prev);
-            m.commit = ask.commit.0;
-            m.set_entries(ask.entries.iter().map(their_entry).collect::<Vec<_>>().into());
+        Message::AppendEntries(request) => {
+            set_last(&mut m, request.prev);
+            m.commit = request.commit.0;
+            m.set_entries(request.entries.iter().map(their_entry).collect::<Vec<_>>().into());
             MessageType::MsgAppend
         }
         Message::AppendEntriesReply(reply) => {
@@ -180,14 +180,14 @@ pub(crate) fn to_theirs(from: u64, to: u64, message: &Message) -> Theirs {
             }
             MessageType::MsgAppendResponse
         }
-        Message::Heartbeat(ask) => {
-            m.commit = ask.commit.0;
+        Message::Heartbeat(request) => {
+            m.commit = request.commit.0;
             MessageType::MsgHeartbeat
         }
         Message::HeartbeatReply(_) => MessageType::MsgHeartbeatResponse,
         Message::TimeoutNow(_) => MessageType::MsgTimeoutNow,
-        Message::InstallSnapshot(ask) => {
-            m.set_snapshot(their_snapshot(&ask.snapshot));
+        Message::InstallSnapshot(request) => {
+            m.set_snapshot(their_snapshot(&request.snapshot));
             MessageType::MsgSnapshot
         }
     };
@@ -195,8 +195,7 @@ pub(crate) fn to_theirs(from: u64, to: u64, message: &Message) -> Theirs {
     m
 }
 
-/// The message as `raft-core` would send it, as far as raft-rs says as much: what it leaves out is
-/// zero.
+/// The message as `raft-core` would send it. Fields that raft-rs lacks are zero.
 pub(crate) fn to_ours(m: &Theirs) -> Message {
     let term = Term(m.term);
     let last = LogId::new(Term(m.log_term), Index(m.index));

@@ -1,4 +1,4 @@
-//! A cluster of either implementation: replicas, links, and the laws that hold between them.
+//! A cluster of either implementation: replicas, links, and the invariants across them.
 
 mod schedule;
 mod sync;
@@ -11,8 +11,8 @@ use raft_core::{ConfChange, ConfState, LogId};
 use super::model::{Replica, Setup, SharedHistory, Start};
 pub(crate) use twins::run;
 
-/// Something that happens to a cluster, in words that mean the same for either implementation:
-/// messages are named by their link and their place on it.
+/// An action on a cluster, independent of the implementation. A message is identified by its link
+/// and its position on that link.
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Tick(u64),
@@ -32,7 +32,7 @@ pub(crate) enum Action {
         to: u64,
         place: u64,
     },
-    /// The sender hears that the last message was lost.
+    /// Reports to the sender that the last message was lost.
     ReportLost {
         from: u64,
         to: u64,
@@ -47,7 +47,7 @@ pub(crate) enum Action {
         to: u64,
     },
     Compact(u64),
-    /// All but so many of its writes are lost.
+    /// Crashes a node, keeping only this many pending writes.
     Crash(u64, u64),
     Cut {
         from: u64,
@@ -56,7 +56,6 @@ pub(crate) enum Action {
     Heal,
 }
 
-/// See the module.
 pub(crate) struct Cluster<R: Replica> {
     /// Node `n` is at `n - 1`.
     nodes: Vec<R>,
@@ -64,19 +63,19 @@ pub(crate) struct Cluster<R: Replica> {
     cut: Vec<Vec<bool>>,
     history: SharedHistory,
     leaders: BTreeMap<u64, u64>,
-    /// Commands taken, and where they went.
+    /// The accepted commands, by log ID.
     proposed: BTreeMap<LogId, u64>,
     lost: Vec<LogId>,
-    /// How much was applied somewhere when a read was asked for.
+    /// For each pending read, the highest index applied anywhere when it started.
     reads: BTreeMap<u64, u64>,
-    /// How often only a campaign could bring back who was ahead in terms.
+    /// How often a node with a higher term could rejoin only by campaigning.
     stranded: u64,
 }
 
 impl<R: Replica> Cluster<R> {
     pub(crate) fn new(setup: Setup, size: u64, conf: &ConfState) -> Self {
         let history = SharedHistory::default();
-        // Who is not among the first members begins like them, and is added later.
+        // Nodes outside the initial configuration start from the same state and are added later.
         let start = Start { conf: conf.clone(), ..Start::default() };
         let node = |id| R::boot(Setup { id, ..setup }, &start, history.clone());
         let nodes: Vec<_> = (1..=size).map(node).collect();
@@ -98,7 +97,7 @@ impl<R: Replica> Cluster<R> {
         &mut self.nodes[id as usize - 1]
     }
 
-    /// Does it. Returns whether it was taken, where it can be refused.
+    /// Performs the action. Returns false if it was rejected.
     pub(crate) fn act(&mut self, action: &Action) -> bool {
         let mut taken = true;
         let node = match *action {
@@ -149,7 +148,7 @@ impl<R: Replica> Cluster<R> {
         taken
     }
 
-    /// Does what concerns one node and is never refused. Returns the node.
+    /// Performs a single-node action that cannot be rejected. Returns the node.
     fn act_on_node(&mut self, action: &Action) -> u64 {
         let (Action::Tick(id)
         | Action::Campaign(id)
@@ -190,7 +189,7 @@ impl<R: Replica> Cluster<R> {
         let link = &mut self.links[from as usize - 1][to as usize - 1];
         let place = place.checked_rem(link.len() as u64)?;
         let message = link.remove(place as usize)?;
-        // A host learns of a snapshot that does not arrive; of other messages it need not.
+        // The host reports a lost snapshot. It need not report other lost messages.
         if self.cut[from as usize - 1][to as usize - 1] {
             if R::is_snapshot(&message) {
                 self.node(from).report_lost(to, true);
@@ -201,7 +200,7 @@ impl<R: Replica> Cluster<R> {
         Some(message)
     }
 
-    /// Takes what a replica has put out, and holds it against the laws.
+    /// Collects a replica's output and checks the invariants.
     fn observe(&mut self, id: u64) {
         let node = &mut self.nodes[id as usize - 1];
         for (to, message) in node.take_sent() {
@@ -218,7 +217,7 @@ impl<R: Replica> Cluster<R> {
         }
     }
 
-    /// The laws that look at everything that has happened.
+    /// Checks the invariants over the whole history.
     pub(crate) fn check(&self) {
         let history = self.history.borrow();
         for id in &self.lost {

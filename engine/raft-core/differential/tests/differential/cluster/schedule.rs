@@ -1,4 +1,4 @@
-//! What happens when, drawn without a look at either cluster.
+//! Random schedules, drawn independently of either cluster's state.
 
 use raft_core::{ConfChange, ConfStep, NodeId};
 
@@ -7,11 +7,11 @@ use crate::changes;
 use crate::model::ELECTION_TICKS;
 use crate::random::Random;
 
-/// Names for what is yet to be proposed and read.
+/// Generates unique IDs for commands and reads.
 #[derive(Debug, Default)]
-pub(super) struct Names(u64);
+pub(super) struct IdGenerator(u64);
 
-impl Names {
+impl IdGenerator {
     fn next(&mut self) -> u64 {
         self.0 += 1;
         self.0
@@ -37,8 +37,8 @@ fn traffic(random: &mut Random, size: u64, drops: u64) -> Action {
     }
 }
 
-/// Anything to anybody.
-pub(super) fn chaos(random: &mut Random, size: u64, names: &mut Names) -> Action {
+/// Any action on any node.
+pub(super) fn chaos(random: &mut Random, size: u64, ids: &mut IdGenerator) -> Action {
     let id = random.within(1, size);
     match random.below(100) {
         0..50 => traffic(random, size, 8),
@@ -46,8 +46,8 @@ pub(super) fn chaos(random: &mut Random, size: u64, names: &mut Names) -> Action
         62..70 => Action::Apply(id, random.within(1, 4)),
         70..78 => Action::Tick(id),
         78..81 => Action::Campaign(id),
-        81..88 => Action::Propose(id, names.next()),
-        88..90 => Action::Read(id, names.next()),
+        81..88 => Action::Propose(id, ids.next()),
+        88..90 => Action::Read(id, ids.next()),
         90..92 => Action::Change(id, changes::draw(random, size)),
         92..94 => Action::Transfer { from: id, to: random.within(1, size) },
         94..95 => Action::Compact(id),
@@ -60,8 +60,13 @@ pub(super) fn chaos(random: &mut Random, size: u64, names: &mut Names) -> Action
     }
 }
 
-/// What a leader that nobody wants to depose has to live with.
-pub(super) fn calm(random: &mut Random, size: u64, leader: u64, names: &mut Names) -> Action {
+/// An action under a stable leader: faults, but no campaigns or transfers.
+pub(super) fn stable_phase(
+    random: &mut Random,
+    size: u64,
+    leader: u64,
+    ids: &mut IdGenerator,
+) -> Action {
     let id = random.within(1, size);
     let other = 1 + (leader + random.below(size - 1)) % size;
     match random.below(100) {
@@ -69,9 +74,9 @@ pub(super) fn calm(random: &mut Random, size: u64, leader: u64, names: &mut Name
         50..65 => Action::Sync(id, random.within(1, 3)),
         65..75 => Action::Apply(id, random.within(1, 4)),
         75..78 => Action::Tick(id),
-        78..88 => Action::Propose(leader, names.next()),
-        88..91 => Action::Read(leader, names.next()),
-        91..93 => Action::Change(leader, sparing(random, size, leader)),
+        78..88 => Action::Propose(leader, ids.next()),
+        88..91 => Action::Read(leader, ids.next()),
+        91..93 => Action::Change(leader, change_avoiding_leader(random, size, leader)),
         93..95 => Action::Compact(id),
         95..97 => Action::Crash(other, random.below(4)),
         97..99 => {
@@ -82,7 +87,7 @@ pub(super) fn calm(random: &mut Random, size: u64, leader: u64, names: &mut Name
     }
 }
 
-/// A leader is cut off, and for the others time passes until they no longer count on it.
+/// Partitions the leader and ticks the other nodes until they consider it dead.
 pub(super) fn cut_off(size: u64, leader: u64) -> Vec<Action> {
     let mut actions = Vec::new();
     for other in (1..=size).filter(|id| *id != leader) {
@@ -93,24 +98,29 @@ pub(super) fn cut_off(size: u64, leader: u64) -> Vec<Action> {
     actions
 }
 
-/// What goes on while the old leader is cut off: the others find another, and clients still ask the
-/// old one.
-pub(super) fn exile(random: &mut Random, size: u64, exile: u64, names: &mut Names) -> Action {
-    let other = 1 + (exile + random.below(size - 1)) % size;
+/// An action while the old leader is partitioned. The others elect a new one, and clients still use
+/// the old one.
+pub(super) fn partition_phase(
+    random: &mut Random,
+    size: u64,
+    old_leader: u64,
+    ids: &mut IdGenerator,
+) -> Action {
+    let other = 1 + (old_leader + random.below(size - 1)) % size;
     match random.below(100) {
         0..50 => traffic(random, size, 2),
         50..67 => Action::Sync(other, 3),
         67..77 => Action::Apply(other, 4),
         77..81 => Action::Campaign(other),
-        81..91 => Action::Propose(other, names.next()),
-        91..97 => Action::Read(exile, names.next()),
-        97..99 => Action::Propose(exile, names.next()),
-        _ => Action::Sync(exile, 3),
+        81..91 => Action::Propose(other, ids.next()),
+        91..97 => Action::Read(old_leader, ids.next()),
+        97..99 => Action::Propose(old_leader, ids.next()),
+        _ => Action::Sync(old_leader, 3),
     }
 }
 
-/// A change that mostly leaves the leader alone.
-fn sparing(random: &mut Random, size: u64, leader: u64) -> ConfChange {
+/// A change that usually does not affect the leader.
+fn change_avoiding_leader(random: &mut Random, size: u64, leader: u64) -> ConfChange {
     let mut change = changes::draw(random, size);
     if let ConfChange::Steps { steps, .. } = &mut change {
         if random.percent(90) {

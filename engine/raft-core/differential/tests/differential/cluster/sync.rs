@@ -1,4 +1,4 @@
-//! Points of synchronisation: a cluster comes to rest, with a leader and members of choice.
+//! Synchronisation points: brings a cluster to an idle state with a chosen leader and membership.
 
 use std::collections::BTreeSet;
 
@@ -7,24 +7,24 @@ use raft_core::{ConfChange, ConfState, ConfStep, NodeId, PeerState, Transition};
 use super::{Action, Cluster};
 use crate::model::{ELECTION_TICKS, HEARTBEAT_TICKS, Replica, View};
 
-/// Rounds of anything after which there is no hope.
-const PATIENCE: u64 = 40;
+/// The bound on every retry loop.
+const ATTEMPTS_MAX: u64 = 40;
 
 impl<R: Replica> Cluster<R> {
     pub(super) fn size(&self) -> u64 {
         self.nodes.len() as u64
     }
 
-    /// The leader of the highest term of all, if it still leads.
+    /// The node that leads in the highest term, if any.
     pub(super) fn leader(&self) -> Option<(u64, View)> {
         let leading = (1..=self.size()).filter(|id| self.nodes[*id as usize - 1].leads().is_some());
         let newest = leading.max_by_key(|id| self.nodes[*id as usize - 1].leads())?;
         Some((newest, self.nodes[newest as usize - 1].view()))
     }
 
-    /// Delivers, syncs and applies until nothing is left to do without time.
+    /// Delivers, syncs and applies until the cluster is idle, without advancing time.
     fn drain(&mut self) {
-        for _ in 0..PATIENCE {
+        for _ in 0..ATTEMPTS_MAX {
             let mut busy = false;
             for id in 1..=self.size() {
                 let node = self.node(id);
@@ -45,22 +45,22 @@ impl<R: Replica> Cluster<R> {
         panic!("the messages never end");
     }
 
-    /// Heals everything and lets the leader, if there is one, bring everybody up to date. Returns
-    /// the leader.
+    /// Heals all partitions and lets the leader, if any, bring all members up to date. Returns the
+    /// leader.
     pub(super) fn settle(&mut self) -> Option<u64> {
         self.act(&Action::Heal);
-        for round in 0..PATIENCE {
+        for round in 0..ATTEMPTS_MAX {
             self.drain();
             if let Some((leader, view)) = self.leader() {
                 if self.is_settled(&view) {
                     return Some(leader);
                 }
-                if round >= PATIENCE / 2 && round % 4 == 0 {
+                if round >= ATTEMPTS_MAX / 2 && round % 4 == 0 {
                     self.wake_stranded(leader, view.term);
                     continue;
                 }
                 for (peer, _, _, state) in view.peers {
-                    // It may have died with the snapshot.
+                    // The follower may have crashed and lost the snapshot.
                     if state == PeerState::Snapshot {
                         self.node(leader).report_lost(peer, true);
                         self.observe(leader);
@@ -75,8 +75,8 @@ impl<R: Replica> Cluster<R> {
         None
     }
 
-    /// Who is ahead in terms and is not heard by the leader of the day asks for votes in the end;
-    /// the leader starts again if that does not help.
+    /// Makes a node whose term is ahead of the leader's campaign. Restarts the leader if that does
+    /// not depose it.
     fn wake_stranded(&mut self, leader: u64, term: u64) {
         let ahead = (1..=self.size()).find(|id| self.nodes[*id as usize - 1].view().term > term);
         let Some(ahead) = ahead else {
@@ -91,7 +91,7 @@ impl<R: Replica> Cluster<R> {
         }
     }
 
-    /// Campaigns more than once if need be: who does not know the term has to learn it first.
+    /// Campaigns repeatedly, since a node with a stale term must first learn the current one.
     fn campaign(&mut self, candidate: u64) {
         for _ in 0..3 {
             self.act(&Action::Campaign(candidate));
@@ -99,7 +99,7 @@ impl<R: Replica> Cluster<R> {
         }
     }
 
-    /// Whether all members follow the leader and have applied all that it has.
+    /// Whether all members are in the leader's term and have applied its whole log.
     fn is_settled(&self, leader: &View) -> bool {
         let last = leader.last().index.0;
         let behind = |id: u64| {
@@ -110,14 +110,14 @@ impl<R: Replica> Cluster<R> {
         leader.commit == last && leader.transfer.is_none() && !(1..=self.size()).any(behind)
     }
 
-    /// Time passes everywhere.
+    /// Ticks every node.
     fn tick(&mut self) {
         for id in 1..=self.size() {
             self.act(&Action::Tick(id));
         }
     }
 
-    /// Nothing is heard for so long that nobody counts on a leader any more.
+    /// Drops all messages for long enough that every node considers its leader dead.
     fn silence(&mut self) {
         for _ in 0..=2 * ELECTION_TICKS {
             self.tick();
@@ -125,9 +125,9 @@ impl<R: Replica> Cluster<R> {
         }
     }
 
-    /// Makes this voter the leader of a cluster at rest.
+    /// Makes this voter the leader of an idle cluster.
     pub(super) fn lead(&mut self, target: u64) {
-        for attempt in 0..PATIENCE {
+        for attempt in 0..ATTEMPTS_MAX {
             match self.settle() {
                 Some(leader) if leader == target => return,
                 Some(from) => {
@@ -143,11 +143,11 @@ impl<R: Replica> Cluster<R> {
         panic!("node {target} does not come to lead: {views:?}");
     }
 
-    /// Makes these the members, and the first of them the leader.
+    /// Changes the membership to `target` and makes `leader` the leader.
     pub(super) fn align(&mut self, target: &ConfState, leader: u64) {
-        for attempt in 0..PATIENCE {
+        for attempt in 0..ATTEMPTS_MAX {
             let Some(current) = self.settle() else {
-                self.lead_anybody(attempt);
+                self.elect_any(attempt);
                 continue;
             };
             let conf = self.node(current).view().conf;
@@ -161,7 +161,7 @@ impl<R: Replica> Cluster<R> {
         panic!("the members do not become {target:?}: {views:?}");
     }
 
-    fn lead_anybody(&mut self, attempt: u64) {
+    fn elect_any(&mut self, attempt: u64) {
         self.silence();
         self.campaign(1 + attempt % self.size());
     }

@@ -2,7 +2,7 @@
 
 use raft_core::{ConfChangeError, ConfState, NodeId};
 
-use super::schedule::{self, Names};
+use super::schedule::{self, IdGenerator};
 use super::{Action, Cluster};
 use crate::divergence::{Divergence, Tally};
 use crate::model::{Replica, Setup};
@@ -17,19 +17,19 @@ struct Twins<'a> {
     ours: Cluster<Ours>,
     theirs: Cluster<Theirs>,
     size: u64,
-    names: Names,
+    ids: IdGenerator,
     tally: &'a mut Tally,
     trace: bool,
 }
 
-/// What is known of a time with one leader.
-struct Calm {
+/// The state of a phase with a stable leader.
+struct StablePhase {
     leader: u64,
     marks: [usize; 2],
     terms: [Option<u64>; 2],
-    /// Commands taken by both.
+    /// The commands that both accepted.
     commands: Vec<u64>,
-    /// Both took and refused the same changes.
+    /// Both accepted and rejected the same changes.
     changed_alike: bool,
 }
 
@@ -44,28 +44,28 @@ pub(crate) fn run(seed: u64, tally: &mut Tally) {
         ours: Cluster::new(setup, size, &conf),
         theirs: Cluster::new(setup, size, &conf),
         size,
-        names: Names::default(),
+        ids: IdGenerator::default(),
         tally,
         trace: std::env::var("RAFT_TRACE").is_ok(),
     };
     for _ in 0..3 {
         if random.percent(60) {
             for _ in 0..ACTIONS {
-                let action = schedule::chaos(&mut random, size, &mut twins.names);
+                let action = schedule::chaos(&mut random, size, &mut twins.ids);
                 twins.act(&action);
             }
         }
         let conf = members(&mut random, size);
         let leader = random.pick(&conf.voters).0;
         twins.align(&conf, leader);
-        twins.calm(&mut random, leader);
+        twins.stable_phase(&mut random, leader);
         if random.percent(40) {
-            twins.exile(&mut random, leader);
+            twins.partition_phase(&mut random, leader);
         }
     }
 }
 
-/// The members for a while: three voters at least.
+/// A random membership with at least three voters.
 fn members(random: &mut Random, size: u64) -> ConfState {
     let mut nodes: Vec<_> = (1..=size).map(NodeId).collect();
     let mut conf = ConfState::default();
@@ -88,7 +88,7 @@ impl Twins<'_> {
         (self.ours.act(action), self.theirs.act(action))
     }
 
-    /// Both come to rest with these members and this leader.
+    /// Brings both clusters to an idle state with this membership and leader.
     fn align(&mut self, conf: &ConfState, leader: u64) {
         self.ours.align(conf, leader);
         self.theirs.align(conf, leader);
@@ -106,16 +106,17 @@ impl Twins<'_> {
         (0..stranded).for_each(|_| self.tally.note(Divergence::StaleSenderIsTold));
         for id in 1..=self.size {
             let node = self.theirs.node(id);
-            let overstayed = std::mem::take(&mut node.overstayed);
-            let rash = std::mem::take(&mut node.rash);
-            (0..overstayed).for_each(|_| self.tally.note(Divergence::RemovedLeaderMakesRoom));
-            (0..rash).for_each(|_| self.tally.note(Divergence::OwnVoteIsDurable));
+            let led_after_removal = std::mem::take(&mut node.led_after_removal);
+            let led_before_durable = std::mem::take(&mut node.led_before_durable);
+            (0..led_after_removal)
+                .for_each(|_| self.tally.note(Divergence::RemovedLeaderMakesRoom));
+            (0..led_before_durable).for_each(|_| self.tally.note(Divergence::OwnVoteIsDurable));
         }
     }
 
-    /// A time in which nobody wants another leader: the two histories grow alike.
-    fn calm(&mut self, random: &mut Random, leader: u64) {
-        let mut calm = Calm {
+    /// Runs a phase with a stable leader, in which both histories must grow identically.
+    fn stable_phase(&mut self, random: &mut Random, leader: u64) {
+        let mut stable_phase = StablePhase {
             leader,
             marks: [self.ours.applied(), self.theirs.applied()],
             terms: self.terms(leader),
@@ -123,17 +124,17 @@ impl Twins<'_> {
             changed_alike: true,
         };
         for _ in 0..ACTIONS {
-            let action = schedule::calm(random, self.size, leader, &mut self.names);
+            let action = schedule::stable_phase(random, self.size, leader, &mut self.ids);
             let taken = self.act(&action);
-            if self.terms(leader) != calm.terms {
+            if self.terms(leader) != stable_phase.terms {
                 continue;
             }
             match action {
                 Action::Propose(_, command) => {
                     assert_eq!(taken, (true, true), "both lead and take {command}");
-                    calm.commands.push(command);
+                    stable_phase.commands.push(command);
                 }
-                Action::Change(..) => self.compare_change(taken, &mut calm),
+                Action::Change(..) => self.compare_change(taken, &mut stable_phase),
                 Action::Read(..) => {
                     assert_eq!(taken, (true, true), "both lead and take the read");
                     self.tally.compared("reads of leaders");
@@ -141,16 +142,16 @@ impl Twins<'_> {
                 _ => {}
             }
         }
-        self.compare(&calm);
+        self.compare(&stable_phase);
     }
 
-    /// A time in which an old leader does not know that there may be another.
-    fn exile(&mut self, random: &mut Random, leader: u64) {
+    /// Runs a phase in which the leader is partitioned and may be replaced without knowing it.
+    fn partition_phase(&mut self, random: &mut Random, leader: u64) {
         for action in schedule::cut_off(self.size, leader) {
             self.act(&action);
         }
         for _ in 0..ACTIONS {
-            let action = schedule::exile(random, self.size, leader, &mut self.names);
+            let action = schedule::partition_phase(random, self.size, leader, &mut self.ids);
             let taken = self.act(&action);
             if matches!(action, Action::Read(..)) && taken == (true, true) {
                 self.tally.compared("reads of leaders cut off");
@@ -158,14 +159,14 @@ impl Twins<'_> {
         }
     }
 
-    /// The terms which the node leads in both.
+    /// The term in which the node leads, in each cluster.
     fn terms(&mut self, id: u64) -> [Option<u64>; 2] {
         [self.ours.node(id).leads(), self.theirs.node(id).leads()]
     }
 
-    fn compare_change(&mut self, taken: (bool, bool), calm: &mut Calm) {
-        let refusal = self.ours.node(calm.leader).refusal;
-        let unapplied = self.theirs.node(calm.leader).awaits_apply();
+    fn compare_change(&mut self, taken: (bool, bool), stable_phase: &mut StablePhase) {
+        let refusal = self.ours.node(stable_phase.leader).refusal;
+        let unapplied = self.theirs.node(stable_phase.leader).awaits_apply();
         let divergence = match (taken, refusal) {
             ((true, true), _) => return self.tally.compared("changes taken by leaders"),
             ((false, false), _) => return self.tally.compared("changes refused by leaders"),
@@ -177,34 +178,34 @@ impl Twins<'_> {
                 Some(Divergence::ContradictionIsRefused)
             }
             ((false, true), Some(ConfChangeError::NoVoters)) => Some(Divergence::NoVotersIsRefused),
-            // One of them is further: how many messages it takes is each one's own affair.
+            // One is further ahead, since the implementations need different numbers of messages.
             _ => None,
         };
-        calm.changed_alike = false;
+        stable_phase.changed_alike = false;
         match divergence {
             Some(divergence) => self.tally.note(divergence),
             None => self.tally.compared("changes too early for one"),
         }
     }
 
-    fn compare(&mut self, calm: &Calm) {
+    fn compare(&mut self, stable_phase: &StablePhase) {
         self.ours.settle();
         self.theirs.settle();
         self.check();
-        if self.terms(calm.leader) != calm.terms {
+        if self.terms(stable_phase.leader) != stable_phase.terms {
             return self.tally.compared("leaders lost on the way");
         }
-        let ours = self.ours.node(calm.leader).view();
-        let theirs = self.theirs.node(calm.leader).view();
+        let ours = self.ours.node(stable_phase.leader).view();
+        let theirs = self.theirs.node(stable_phase.leader).view();
         let commands = [
-            self.ours.commands(&ours.conf, calm.marks[0]),
-            self.theirs.commands(&theirs.conf, calm.marks[1]),
+            self.ours.commands(&ours.conf, stable_phase.marks[0]),
+            self.theirs.commands(&theirs.conf, stable_phase.marks[1]),
         ];
         for commands in commands {
-            assert_eq!(commands, calm.commands, "what was taken is there, in order");
+            assert_eq!(commands, stable_phase.commands, "what was taken is there, in order");
         }
         self.tally.compared("histories under one leader");
-        if calm.changed_alike {
+        if stable_phase.changed_alike {
             assert_eq!(ours.conf, theirs.conf, "the same changes have the same outcome");
             self.tally.compared("configurations under one leader");
         }

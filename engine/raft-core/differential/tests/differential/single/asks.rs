@@ -8,7 +8,7 @@ use raft_core::{
     PreVoteReply, RequestVote, RequestVoteReply, Role, SnapshotMeta, Term, TimeoutNow,
 };
 
-use super::{Ask, SELF};
+use super::{Input, SELF};
 use crate::model::{ELECTION_TICKS, Start, View};
 use crate::random::Random;
 use crate::translate::data_of;
@@ -19,28 +19,28 @@ struct Leader {
     log: Vec<LogId>,
 }
 
-/// The world around the replica.
-pub(super) struct Scene {
-    /// The log of the replica, with what it has compacted.
+/// The simulated peers of the replica.
+pub(super) struct Peers {
+    /// The replica's log, including the compacted prefix.
     log: Vec<LogId>,
-    /// The others that lead, by term.
+    /// The simulated leaders, by term.
     leaders: BTreeMap<u64, Leader>,
     /// Terms which the replica itself has led.
     led: BTreeSet<u64>,
     commands: u64,
-    /// Nothing was said so far that no correct member says.
+    /// Every input so far could have come from a correct member.
     pub(super) honest: bool,
-    /// The replica is to lead, and is mostly helped.
-    ambitious: bool,
-    /// What is to come next.
-    plan: VecDeque<Ask>,
+    /// Inputs are biased towards making the replica the leader.
+    favours_replica: bool,
+    /// Inputs that are scheduled next.
+    plan: VecDeque<Input>,
 }
 
 fn at(log: &[LogId], index: u64) -> LogId {
     index.checked_sub(1).map_or(LogId::default(), |place| log[place as usize])
 }
 
-impl Scene {
+impl Peers {
     pub(super) fn new(random: &mut Random, start: &Start) -> Self {
         let before = (1..=start.base.index.0).map(|i| LogId::new(start.base.term, Index(i)));
         let log = before.chain(start.entries.iter().copied()).collect();
@@ -50,17 +50,17 @@ impl Scene {
             led: BTreeSet::new(),
             commands: 1000,
             honest: true,
-            ambitious: random.percent(50),
+            favours_replica: random.percent(50),
             plan: VecDeque::new(),
         }
     }
 
-    /// Takes note of what became of the replica.
+    /// Updates the model from the replica's new state.
     pub(super) fn follow(&mut self, view: &View) {
         let first = view.log[0];
         let base = first.index.0;
         if base > 0 && self.log.get(base as usize - 1) != Some(&first) {
-            // A snapshot brought what the leader has.
+            // A snapshot replaced the log with a prefix of the leader's.
             let leader = self.leaders.get(&view.term).map_or(&[][..], |leader| &leader.log);
             let known = leader.iter().copied().take(base as usize);
             let blank = (1..=base).map(|i| LogId::new(first.term, Index(i)));
@@ -74,54 +74,54 @@ impl Scene {
         }
     }
 
-    pub(super) fn draw(&mut self, random: &mut Random, view: &View) -> Ask {
-        if let Some(ask) = self.plan.pop_front() {
-            return ask;
+    pub(super) fn draw(&mut self, random: &mut Random, view: &View) -> Input {
+        if let Some(input) = self.plan.pop_front() {
+            return input;
         }
-        let ambitious = self.ambitious && random.percent(60);
+        let favours_replica = self.favours_replica && random.percent(60);
         match (view.role, random.below(100)) {
-            (Role::Follower, _) if ambitious => Ask::Campaign,
-            (Role::Candidate | Role::PreCandidate, _) if ambitious => {
-                self.answer_candidate(random, view)
+            (Role::Follower, _) if favours_replica => Input::Campaign,
+            (Role::Candidate | Role::PreCandidate, _) if favours_replica => {
+                self.vote_reply(random, view)
             }
-            (Role::Leader, 60..) if ambitious => self.answer_leader(random, view),
-            (_, 0..6) => Ask::Tick(random.within(1, 4)),
-            (_, 6..8) => Ask::Tick(random.within(8, 12)),
+            (Role::Leader, 60..) if favours_replica => self.replication_reply(random, view),
+            (_, 0..6) => Input::Tick(random.within(1, 4)),
+            (_, 6..8) => Input::Tick(random.within(8, 12)),
             (Role::Leader, 8..20) => {
                 self.commands += 1;
-                Ask::Propose(self.commands)
+                Input::Propose(self.commands)
             }
-            (Role::Leader, 20..24) => Ask::Transfer(random.within(1, 5)),
-            (Role::Leader, 24..34) => Ask::Sync,
-            (Role::Leader, 34..85) => self.answer_leader(random, view),
-            (Role::Follower, 8..16) | (_, 8..12) => Ask::Campaign,
-            (Role::Candidate | Role::PreCandidate, 12..65) => self.answer_candidate(random, view),
+            (Role::Leader, 20..24) => Input::Transfer(random.within(1, 5)),
+            (Role::Leader, 24..34) => Input::Sync,
+            (Role::Leader, 34..85) => self.replication_reply(random, view),
+            (Role::Follower, 8..16) | (_, 8..12) => Input::Campaign,
+            (Role::Candidate | Role::PreCandidate, 12..65) => self.vote_reply(random, view),
             (Role::Follower, 64..67) if view.leader.is_some() => match view.vote {
                 Some(loser) if loser != SELF && view.leader != Some(loser) => {
-                    self.ask_again(view, loser)
+                    self.repeat_vote_request(view, loser)
                 }
-                _ => Ask::Tick(1),
+                _ => Input::Tick(1),
             },
-            (_, 65..80) => Self::of_candidate(random, view),
-            (_, 80..81) => self.untimely(random, view),
-            _ => self.of_leader(random, view),
+            (_, 65..80) => Self::vote_request(random, view),
+            (_, 80..81) => self.faulty_message(random, view),
+            _ => self.leader_message(random, view),
         }
     }
 
-    /// A loser's question comes once more, just before the leader's time is over.
-    fn ask_again(&mut self, view: &View, loser: u64) -> Ask {
+    /// Repeats a losing candidate's vote request before the leader times out.
+    fn repeat_vote_request(&mut self, view: &View, loser: u64) -> Input {
         let (term, last, half) = (Term(view.term), view.last(), ELECTION_TICKS / 2 + 1);
-        let ask = |term| RequestVote { term, last, transfer: false };
+        let request = |term| RequestVote { term, last, transfer: false };
         self.plan = VecDeque::from([
-            Ask::Message(loser, Message::RequestVote(ask(term))),
-            Ask::Tick(half),
-            Ask::Message(loser, Message::RequestVote(ask(term.next()))),
+            Input::Message(loser, Message::RequestVote(request(term))),
+            Input::Tick(half),
+            Input::Message(loser, Message::RequestVote(request(term.next()))),
         ]);
-        Ask::Tick(half)
+        Input::Tick(half)
     }
 
-    /// Somebody else asks for a vote.
-    fn of_candidate(random: &mut Random, view: &View) -> Ask {
+    /// A vote or pre-vote request from another node.
+    fn vote_request(random: &mut Random, view: &View) -> Input {
         let term =
             Term((view.term + random.pick(&[0, 1, 1, 1, 2])).max(1) - random.pick(&[0, 0, 0, 1]));
         let last = view.last();
@@ -136,12 +136,12 @@ impl Scene {
         } else {
             Message::RequestVote(RequestVote { term, last, transfer: random.percent(15) })
         };
-        Ask::Message(random.within(2, 6), message)
+        Input::Message(random.within(2, 6), message)
     }
 
-    /// An answer to the replica's own campaign, or to an older one.
-    fn answer_candidate(&self, random: &mut Random, view: &View) -> Ask {
-        let mut granted = random.percent(if self.ambitious { 92 } else { 70 });
+    /// A reply to the replica's current campaign, or to an older one.
+    fn vote_reply(&self, random: &mut Random, view: &View) -> Input {
+        let mut granted = random.percent(if self.favours_replica { 92 } else { 70 });
         let term = Term(view.term + u64::from(!granted && random.percent(20)));
         let message = if view.role == Role::PreCandidate && random.percent(95) {
             Message::PreVoteReply(PreVoteReply { term, asked: Term(view.term + 1), granted })
@@ -150,18 +150,21 @@ impl Scene {
             granted &= term.0 <= view.term;
             Message::RequestVoteReply(RequestVoteReply { term, granted })
         };
-        Ask::Message(random.within(2, 5), message)
+        Input::Message(random.within(2, 5), message)
     }
 
-    /// An answer to entries or to a heartbeat.
-    fn answer_leader(&self, random: &mut Random, view: &View) -> Ask {
+    /// A reply to an append or a heartbeat.
+    fn replication_reply(&self, random: &mut Random, view: &View) -> Input {
         let from = random.within(2, 5);
         let peer = view.peers.iter().find(|peer| peer.0 == from);
         let (matched, next) = peer.map_or((0, 1), |peer| (peer.1, peer.2));
         let last = view.last().index.0;
         let term = Term((view.term - random.pick(&[0, 0, 0, 0, 0, 1])).max(1));
         if random.percent(15) {
-            return Ask::Message(from, Message::HeartbeatReply(HeartbeatReply { term, round: 0 }));
+            return Input::Message(
+                from,
+                Message::HeartbeatReply(HeartbeatReply { term, round: 0 }),
+            );
         }
         let outcome = if random.percent(65) {
             AppendOutcome::Accepted { matched: Index(random.within(matched, last)) }
@@ -175,11 +178,11 @@ impl Scene {
             AppendOutcome::Rejected { prev: Index(prev), hint, last: Index(index) }
         };
         let reply = AppendEntriesReply { term, outcome };
-        Ask::Message(from, Message::AppendEntriesReply(reply))
+        Input::Message(from, Message::AppendEntriesReply(reply))
     }
 
-    /// The leader of the day sends something.
-    fn of_leader(&mut self, random: &mut Random, view: &View) -> Ask {
+    /// A message from a simulated leader.
+    fn leader_message(&mut self, random: &mut Random, view: &View) -> Input {
         let term = self.elect(random, view);
         let common = self.common(term);
         let leader = self.leaders.get_mut(&term).expect("elected");
@@ -210,7 +213,7 @@ impl Scene {
                 let first = common.saturating_sub(random.below(4));
                 let mut prev = (first + random.below(3)).min(length);
                 if random.percent(90) {
-                    // The two do not agree what to do with one that reaches across commit.
+                    // The implementations differ on appends that span the commit index.
                     prev = prev.max(view.commit.min(length));
                 }
                 let end = (prev + random.below(5)).min(length);
@@ -224,16 +227,16 @@ impl Scene {
                 Message::AppendEntries(AppendEntries { term: Term(term), prev, commit, entries })
             }
         };
-        Ask::Message(id, message)
+        Input::Message(id, message)
     }
 
-    /// How long the replica's log is the leader's.
+    /// The length of the common prefix of the replica's log and the leader's.
     fn common(&self, term: u64) -> u64 {
         let log = &self.leaders[&term].log;
         self.log.iter().zip(log).take_while(|(a, b)| a == b).count() as u64
     }
 
-    /// The term of a leader that may speak now; makes one up if there is none.
+    /// Picks the term of a leader that may send now, and creates the leader if necessary.
     fn elect(&mut self, random: &mut Random, view: &View) -> u64 {
         let free = view.term > 0 && !self.led.contains(&view.term);
         if free && (view.leader.is_some() || random.percent(70)) {
@@ -255,7 +258,8 @@ impl Scene {
             return;
         }
         let last = view.last();
-        // Nobody but its leader makes entries of a term, so who has one has all before.
+        // Only a term's leader creates its entries, so it has this whole log if that ends in its
+        // term.
         let kept = if last.term.0 == term {
             last.index.0
         } else {
@@ -278,11 +282,11 @@ impl Scene {
             }
         }
         self.leaders.insert(term, Leader { id: random.within(2, 5), log });
-        // Older leaders may know nothing of what is committed by now, and are never heard again.
+        // Older leaders may lack entries that are now committed. Their messages are stale.
     }
 
-    /// What no correct member sends.
-    fn untimely(&mut self, random: &mut Random, view: &View) -> Ask {
+    /// A message that no correct member sends.
+    fn faulty_message(&mut self, random: &mut Random, view: &View) -> Input {
         self.honest = false;
         let term = Term(view.term.max(1));
         let commit = Index(view.last().index.0 + random.below(2));
@@ -299,6 +303,6 @@ impl Scene {
                 Message::InstallSnapshot(InstallSnapshot { term, snapshot: Box::new(snapshot) })
             }
         };
-        Ask::Message(random.within(2, 5), message)
+        Input::Message(random.within(2, 5), message)
     }
 }

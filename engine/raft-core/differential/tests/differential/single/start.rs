@@ -16,7 +16,7 @@ fn some(random: &mut Random, most: u64) -> Vec<NodeId> {
     nodes
 }
 
-/// A configuration, mostly plain, with the replica as a voter.
+/// A random configuration, usually non-joint and with the replica as a voter.
 pub(crate) fn conf(random: &mut Random) -> ConfState {
     let size = random.within(1, 5);
     let mut conf = ConfState::of_voters((1..=size).map(NodeId));
@@ -43,7 +43,7 @@ pub(crate) fn conf(random: &mut Random) -> ConfState {
     conf
 }
 
-/// A replica that has seen something of the world: log, term, vote, commit.
+/// Random settings and initial state: log, term, vote and commit index.
 pub(super) fn draw(random: &mut Random) -> (Setup, Start) {
     let setup = Setup { id: SELF, pre_vote: random.percent(60), check_quorum: random.percent(60) };
     let base = if random.percent(50) { 0 } else { random.within(1, 4) };
