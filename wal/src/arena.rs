@@ -1,8 +1,7 @@
-//! Where batches are built, written from and kept for readers: aligned slabs, used in a circle.
+//! A ring of aligned slabs in which batches are built, written and cached.
 //!
-//! A slab is filled with batch after batch. What was written stays readable until its slab is
-//! wanted again, so the memory of the writes is the cache of the newest entries and nothing is
-//! copied between.
+//! Batches are packed into a slab in order. A written batch stays readable until its slab is
+//! reused, so the write buffers double as the cache of the newest entries, without a copy.
 
 use std::collections::VecDeque;
 
@@ -12,34 +11,34 @@ use memmap2::{Advice, MmapMut};
 use crate::op::{SegmentId, Span};
 use crate::record::{BLOCK_BYTES, whole_blocks};
 
-/// A block of memory, aligned as direct I/O wants it.
+/// A block of memory, aligned for direct I/O.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C, align(4096))]
 pub(crate) struct Block([u8; BLOCK_BYTES]);
 
-/// Memory aligned to a block, a whole number of blocks long, zero at first.
+/// A block-aligned, zero-initialized buffer whose length is a whole number of blocks.
 pub struct Blocks(Memory);
 
 enum Memory {
     Small(Vec<Block>),
-    /// Whole huge pages, where the system has them.
+    /// An anonymous mapping, backed by huge pages if they are available.
     Huge(MmapMut),
 }
 
-/// From here on memory is asked for in huge pages, which are as long. A disk takes a write in
-/// pieces, and only so many at once: of small pages each is a piece, and two long writes wait for
-/// each other.
+/// The size of a huge page, and the buffer size from which huge pages are used. A disk accepts a
+/// limited number of scatter-gather elements at once. Each small page takes one, so two large
+/// writes would wait for each other.
 pub const HUGE_BYTES: usize = 2 << 20;
 
 impl Blocks {
-    /// At least `bytes` of memory.
+    /// Allocates at least `bytes` bytes of zeroed memory.
     #[must_use]
     pub fn zeroed(bytes: usize) -> Self {
         let bytes = whole_blocks(bytes);
         let huge = if bytes < HUGE_BYTES { None } else { MmapMut::map_anon(bytes).ok() };
         Self(match huge {
             Some(map) => {
-                // A system without huge pages has small ones.
+                // Without huge page support, the mapping uses small pages.
                 let _ = map.advise(Advice::HugePage);
                 Memory::Huge(map)
             }
@@ -47,7 +46,7 @@ impl Blocks {
         })
     }
 
-    /// The memory.
+    /// Returns the buffer.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         match &self.0 {
@@ -56,7 +55,7 @@ impl Blocks {
         }
     }
 
-    /// The memory, to write.
+    /// Returns the buffer, mutably.
     #[must_use]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match &mut self.0 {
@@ -65,25 +64,25 @@ impl Blocks {
         }
     }
 
-    /// Length in bytes.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes().len()
     }
 
-    /// Whether there is no memory at all.
+    /// Returns whether the length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes().is_empty()
     }
 }
 
-/// How many slabs to keep for when more batches wait again.
+/// The maximum number of unused slabs kept for the next burst of writes.
 const IDLE_MAX: usize = 4;
 
 struct Slab {
     blocks: Blocks,
-    /// Batches in it that are not durable yet: while there are any its memory is the kernel's.
+    /// The number of its batches that are not durable yet. While nonzero, the kernel may read it.
     busy: u32,
 }
 
@@ -98,16 +97,16 @@ pub(crate) struct Arena {
     slab_bytes: usize,
     cache_bytes_max: usize,
     slabs: VecDeque<Slab>,
-    /// The number of the first slab; they count up for ever.
+    /// The number of the first slab. Slab numbers only increase.
     first: u64,
     /// Where the open batch starts in the last slab.
     cursor: usize,
     bytes: usize,
     cached: VecDeque<Cached>,
-    /// Slabs of the usual length that are not in use: memory that the system has given costs
-    /// nothing, other memory a fault for each page.
+    /// Unused slabs of the standard size. Reusing one avoids a page fault per page.
     idle: Vec<Blocks>,
-    /// Where the slabs begin that the ring knows, by their number there. They are never freed.
+    /// The addresses of the slabs registered with the ring, by buffer index. They are kept until
+    /// the arena is dropped.
     fixed: Vec<*const u8>,
 }
 
@@ -126,7 +125,7 @@ impl Arena {
         }
     }
 
-    /// Makes room for an open batch of `len` bytes, `used` of which are written already.
+    /// Makes room for an open batch of `len` bytes, of which `used` are already filled.
     pub(crate) fn reserve(&mut self, used: usize, len: usize) {
         let len = whole_blocks(len);
         if self.slabs.back().is_some_and(|slab| self.cursor + len <= slab.blocks.len()) {
@@ -141,7 +140,8 @@ impl Arena {
         self.cursor = 0;
     }
 
-    /// Memory for a slab: that of the oldest ones when the cache is full, else new.
+    /// Returns memory for a slab of at least `len` bytes. Evicts and reuses the oldest slabs if the
+    /// cache is full.
     fn fresh(&mut self, len: usize) -> Blocks {
         let wanted = len.max(self.slab_bytes);
         while self.bytes + wanted > self.cache_bytes_max {
@@ -155,8 +155,8 @@ impl Arena {
         idle.unwrap_or_else(|| Blocks::zeroed(wanted))
     }
 
-    /// Takes the memory of the oldest batches, unless it is the kernel's or holds the open batch,
-    /// which may still have to be moved out of it.
+    /// Evicts the oldest slab, unless the kernel may still read it or it holds the open batch,
+    /// which may yet have to be copied out.
     fn take_oldest(&mut self) -> Option<Blocks> {
         if self.slabs.len() < 2 || self.slabs.front().is_some_and(|slab| slab.busy > 0) {
             return None;
@@ -174,12 +174,12 @@ impl Arena {
         self.fixed.contains(&blocks.bytes().as_ptr())
     }
 
-    /// How many slabs hold batches.
+    /// Returns the number of slabs that hold batches.
     pub(crate) fn slabs(&self) -> usize {
         self.slabs.len()
     }
 
-    /// Gives back what only readers would use.
+    /// Evicts the slabs that only serve as a read cache.
     pub(crate) fn rest(&mut self) {
         while let Some(blocks) = self.take_oldest() {
             if self.is_fixed(&blocks) {
@@ -188,25 +188,25 @@ impl Arena {
         }
     }
 
-    /// The length of a slab that will be needed next and is not there: the cache still grows. Slabs
-    /// of a log that is not written to, or of one with little memory, are not worth a thought.
+    /// Returns the size of a slab to preallocate, if the cache is still growing and has no unused
+    /// slab. Returns `None` for a WAL that was never written or whose slabs are small.
     pub(crate) fn wants(&self) -> Option<usize> {
         let grows = self.bytes + self.slab_bytes <= self.cache_bytes_max;
         let matters = self.slab_bytes >= HUGE_BYTES && !self.slabs.is_empty();
         (grows && matters && self.idle.is_empty()).then_some(self.slab_bytes)
     }
 
-    /// Takes a slab that [`Arena::wants`] asked for.
+    /// Adds a slab that [`Arena::wanted_slab_bytes`] asked for.
     pub(crate) fn give(&mut self, slab: Blocks) {
         self.idle.push(slab);
     }
 
-    /// How many slabs fit into so much memory, of those that the cache has as a rule.
+    /// Returns how many slabs fit in both `bytes` and the cache, up to [`IDLE_MAX`].
     pub(crate) fn slabs_within(&self, bytes: usize) -> usize {
         (bytes.min(self.cache_bytes_max) / self.slab_bytes).min(IDLE_MAX)
     }
 
-    /// Makes so many slabs for a ring to know: where they begin, and their length.
+    /// Sets aside `slabs` slabs for registration with a ring. Returns their addresses and lengths.
     pub(crate) fn set_fixed(&mut self, slabs: usize) -> Vec<(*const u8, usize)> {
         while self.idle.len() < slabs {
             self.idle.push(Blocks::zeroed(self.slab_bytes));
@@ -216,7 +216,7 @@ impl Arena {
         self.fixed.iter().map(|&at| (at, self.slab_bytes)).collect()
     }
 
-    /// The number of the slab of a batch, if a ring knows it.
+    /// Returns the buffer index of a batch's slab, if that is registered with the ring.
     pub(crate) fn buffer(&self, span: Span) -> Option<u16> {
         let slab = span.slab.checked_sub(self.first).and_then(|i| self.slabs.get(i as usize))?;
         let begins = slab.blocks.bytes().as_ptr();
@@ -224,12 +224,12 @@ impl Arena {
         u16::try_from(at).ok()
     }
 
-    /// The memory of the open batch and what follows it.
+    /// Returns the last slab from the start of the open batch.
     pub(crate) fn open(&self) -> &[u8] {
         self.slabs.back().map_or(&[], |slab| &slab.blocks.bytes()[self.cursor..])
     }
 
-    /// The memory of the open batch, to write.
+    /// Like [`Arena::open`], but mutable.
     #[inline]
     pub(crate) fn open_mut(&mut self) -> &mut [u8] {
         match self.slabs.back_mut() {
@@ -238,7 +238,7 @@ impl Arena {
         }
     }
 
-    /// Ends the open batch after `len` bytes; the next one starts behind it.
+    /// Ends the open batch after `len` bytes. The next batch starts right after it.
     pub(crate) fn take(&mut self, len: usize) -> Span {
         let span = Span {
             slab: self.first + self.slabs.len().saturating_sub(1) as u64,
@@ -253,13 +253,13 @@ impl Arena {
         span
     }
 
-    /// The bytes of a batch; none when its slab is gone.
+    /// Returns the bytes of a batch, or an empty slice if its slab was evicted.
     pub(crate) fn bytes(&self, span: Span) -> &[u8] {
         let slab = span.slab.checked_sub(self.first).and_then(|i| self.slabs.get(i as usize));
         slab.map_or(&[], |slab| &slab.blocks.bytes()[span.start as usize..][..span.len as usize])
     }
 
-    /// The bytes of a batch, to write.
+    /// Like [`Arena::bytes`], but mutable.
     pub(crate) fn bytes_mut(&mut self, span: Span) -> &mut [u8] {
         let first = self.first;
         let slab = span.slab.checked_sub(first).and_then(|i| self.slabs.get_mut(i as usize));
@@ -269,7 +269,7 @@ impl Arena {
         }
     }
 
-    /// Says that a batch is durable at this place of the log: it is now part of the cache.
+    /// Adds a batch to the cache once it is durable at `offset` in `segment`.
     pub(crate) fn release(&mut self, span: Span, segment: SegmentId, offset: u64) {
         let slab = span.slab.checked_sub(self.first).and_then(|i| self.slabs.get_mut(i as usize));
         if let Some(slab) = slab {
@@ -278,8 +278,7 @@ impl Arena {
         self.cached.push_back(Cached { place: (segment, offset), span });
     }
 
-    /// The bytes of the log from `offset` to the end of the batch they are in, if that batch is
-    /// in memory.
+    /// Returns the bytes from `offset` to the end of the enclosing batch, if that batch is cached.
     pub(crate) fn cached(&self, segment: SegmentId, offset: u64) -> Option<&[u8]> {
         let after = self.cached.partition_point(|batch| batch.place <= (segment, offset));
         let batch = self.cached.get(after.checked_sub(1)?)?;
@@ -289,7 +288,7 @@ impl Arena {
         self.bytes(batch.span).get((offset - batch.place.1) as usize..)
     }
 
-    /// Gives the memory up without freeing it, because the kernel may still read it.
+    /// Leaks the slabs in use, because the kernel may still read them.
     pub(crate) fn leak(&mut self) {
         self.cached.clear();
         for slab in self.slabs.drain(..) {

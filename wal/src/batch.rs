@@ -1,4 +1,4 @@
-//! Building a batch record by record, and proving that a batch is what was written.
+//! Builds and verifies batches.
 
 use raft_core::{Entry, GroupId, Index, LogId};
 
@@ -8,23 +8,23 @@ use crate::record::{
     RecordHeader, RecordKind, record_bytes, whole_blocks,
 };
 
-/// What the next batch of a segment must say about itself.
+/// The header fields that the next batch of a segment must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expected {
     /// The salt of the segment.
     pub salt: u64,
     /// The epoch of the segment.
     pub epoch: u64,
-    /// One more than the batch before.
+    /// The previous batch's sequence number plus one.
     pub batch_seq: u64,
-    /// The chain after the batch before.
+    /// The checksum chain after the previous batch.
     pub prev_chain: u32,
 }
 
-/// A batch under construction; its bytes are the caller's.
+/// A batch under construction. The caller owns its buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Builder {
-    /// Bytes used so far, with the header.
+    /// Bytes used so far, including the header.
     pub used: usize,
     /// Records so far.
     pub n_records: u32,
@@ -40,7 +40,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Whether there is no record yet.
+    /// Returns whether the batch has no records.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.n_records == 0
@@ -60,7 +60,7 @@ impl Builder {
         self.push(batch, group, LogId::default(), what, bytemuck::bytes_of(state));
     }
 
-    /// Adds a copy of an entry that lives. `batch` must have room for it.
+    /// Adds a compaction copy of a live entry. `batch` must have room for it.
     pub fn push_copy(&mut self, batch: &mut [u8], group: GroupId, entry: &Entry) {
         let what = (RecordKind::RelocEntry, entry.kind as u8);
         self.push(batch, group, entry.id, what, &entry.data);
@@ -107,7 +107,7 @@ impl Builder {
         let Some((head, body)) = record.split_first_chunk_mut::<RECORD_HEADER_BYTES>() else {
             unreachable!("a record starts with its header");
         };
-        // The checksum is taken of the copy: that is aligned, and near.
+        // Checksum the copy, which is aligned and in the CPU cache.
         let copy = &mut body[..data.len()];
         copy.copy_from_slice(data);
         let header = RecordHeader::unsealed(group, id, kind, flags, data.len());
@@ -125,8 +125,8 @@ impl Builder {
         self.n_records += 1;
     }
 
-    /// Writes the padding and the header; `batch` is exactly the batch. Returns the chain after
-    /// it.
+    /// Writes the padding and the header. `batch` must have exactly the padded length. Returns the
+    /// checksum chain after this batch.
     pub fn seal(&self, batch: &mut [u8], expected: Expected, durable_seq: u64, flags: u16) -> u32 {
         batch[self.used..].fill(0);
         let header = BatchHeader {
@@ -152,32 +152,32 @@ impl Builder {
     }
 }
 
-/// Why bytes are not the batch that should be there.
+/// Why a batch failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The header is not one, or is damaged.
+    /// The header is missing or corrupt.
     Header,
-    /// The header is intact but belongs elsewhere: salt, epoch, sequence number, chain.
+    /// The header is intact but has the wrong salt, epoch, sequence number or chain.
     Foreign,
-    /// The batch does not fit into the room that is left, or its lengths contradict each other.
+    /// The batch exceeds the remaining space, or its length fields are inconsistent.
     Length,
-    /// The record at this offset in the batch is damaged; the identity when it can still be read.
+    /// A record is corrupt.
     Record {
         /// Offset in the batch, in bytes.
         offset: usize,
-        /// Group and index.
+        /// Its group and index, if its header is intact.
         identity: Option<(GroupId, Index)>,
     },
-    /// The record headers do not agree with the batch header.
+    /// The record headers do not match the batch header.
     Body,
     /// The padding is not zero.
     Padding,
 }
 
-/// Proves that `bytes` start with the expected batch: every checksum, every byte of padding.
+/// Verifies that `bytes` starts with the expected batch, including all checksums and padding.
 ///
 /// # Errors
-/// The first [`Fault`] found. Lengths are believed only after the checksum that covers them.
+/// The first [`Fault`] found. A length is trusted only after its checksum is verified.
 pub fn verify(bytes: &[u8], expected: Expected) -> Result<BatchHeader, Fault> {
     let header = BatchHeader::read(bytes).filter(BatchHeader::is_intact).ok_or(Fault::Header)?;
     let place = Expected {
@@ -210,7 +210,7 @@ pub fn verify(bytes: &[u8], expected: Expected) -> Result<BatchHeader, Fault> {
     if is_zero(padding) { Ok(header) } else { Err(Fault::Padding) }
 }
 
-/// Proves the record at `at`; returns where the next one starts.
+/// Verifies the record at `at`. Returns the offset of the next record, and this record's header.
 fn verify_record(body: &[u8], at: usize) -> Result<(usize, RecordHeader), Fault> {
     let lost = Fault::Record { offset: at, identity: None };
     let rest = body.get(at..).ok_or(lost)?;
@@ -227,7 +227,8 @@ fn verify_record(body: &[u8], at: usize) -> Result<(usize, RecordHeader), Fault>
     Ok((at + RECORD_HEADER_BYTES + padded, head))
 }
 
-/// The records of a batch that [`verify`] has proved or that was never out of memory.
+/// Iterates over the offset, header and data of each record. The batch must have passed [`verify`]
+/// or never have left memory.
 pub fn records(batch: &[u8]) -> impl Iterator<Item = (usize, RecordHeader, &[u8])> {
     let n_records = BatchHeader::read(batch).map_or(0, |header| header.n_records);
     let mut at = BATCH_HEADER_BYTES;
@@ -241,7 +242,7 @@ pub fn records(batch: &[u8]) -> impl Iterator<Item = (usize, RecordHeader, &[u8]
     })
 }
 
-/// Whether there is nothing but zeros.
+/// Returns whether all bytes are zero.
 #[must_use]
 pub fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];

@@ -31,7 +31,7 @@ const WAIT_MAX: Duration = Duration::from_millis(100);
 pub struct Driver {
     wal: Wal,
     device: Box<dyn Device>,
-    /// What each completion of a turn carries, and the length of its write.
+    /// The `user_data` and result of each write in the current turn.
     written: Vec<(u64, i32)>,
 }
 
@@ -69,7 +69,7 @@ impl Driver {
         let mut round = Round { device, written, files, failed };
         let taken = self.wal.start(Instant::now(), &mut round);
         round.flush();
-        // The failure first: what else was written in this turn is not acknowledged either.
+        // Report the failure first, so that no other write of this turn is acknowledged.
         if let Some((user_data, result)) = round.failed {
             self.wal.complete(user_data, result);
         }
@@ -123,16 +123,16 @@ impl Driver {
     }
 }
 
-/// What the system does to files; tests put a failing disk in its place.
+/// File I/O, which tests replace to inject faults.
 trait Device {
-    /// Writes some of `bytes`; returns how many.
+    /// Writes a prefix of `bytes` and returns its length.
     fn write_at(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize>;
 
-    /// Makes what was written durable.
+    /// Makes earlier writes durable.
     fn sync(&mut self, file: &File) -> io::Result<()>;
 }
 
-/// The real one.
+/// The real file system.
 struct Disk;
 
 impl Device for Disk {
@@ -145,18 +145,18 @@ impl Device for Disk {
     }
 }
 
-/// The writes of one turn: written when they are taken, durable after the flush at the end.
+/// The writes of one turn. Each is executed when pushed, and is durable after the final flush.
 struct Round<'a> {
     device: &'a mut dyn Device,
     written: &'a mut Vec<(u64, i32)>,
-    /// What to flush, by the descriptor it was written through.
+    /// The files to flush, each with the descriptor that it was written through.
     files: Vec<(RawFd, File)>,
     /// The first failure; nothing is written after it.
     failed: Option<(u64, i32)>,
 }
 
 impl Round<'_> {
-    /// Writes all of it, in as many pieces as the system wants; how much it took in the end.
+    /// Continues after short writes, and returns the total number of bytes written.
     fn write(&mut self, write: &Write<'_>) -> io::Result<usize> {
         let mut done = 0;
         while done < write.bytes.len() {
@@ -175,8 +175,8 @@ impl Round<'_> {
         Ok(done)
     }
 
-    /// Flushes each file once. A failed flush is final: the system may have forgotten what it could
-    /// not write, and a second one would succeed.
+    /// Flushes each file once. A failed flush is fatal: the kernel may have dropped the dirty
+    /// pages, so a retry would falsely succeed.
     fn flush(&mut self) {
         for (_, file) in &self.files {
             if self.failed.is_some() {
@@ -208,13 +208,13 @@ impl Queue for Round<'_> {
         true
     }
 
-    /// Never asked for: a write is done only when the flush at the end of the turn is.
+    /// Never called: a write completes only after the flush at the end of the turn.
     fn flush(&mut self, _user_data: u64, _file: &File) -> bool {
         false
     }
 }
 
-/// The error as a completion of a ring has it.
+/// Returns the negative errno, as in an io_uring completion.
 fn negative(error: &io::Error) -> i32 {
     -error.raw_os_error().unwrap_or(libc::EIO)
 }

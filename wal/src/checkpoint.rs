@@ -1,8 +1,8 @@
-//! A checkpoint in the making: which segments are needed and what is known of each group, in
-//! pieces that ride along with the batches of the log (`FORMAT.md`, section 5).
+//! Writes a checkpoint: the required segments and the state of each group, in chunks within normal
+//! batches (`FORMAT.md`, section 5).
 //!
-//! It costs time, but no group and no append waits for it: a piece says itself up to which batch
-//! it holds, and what comes behind is replayed on top.
+//! No group or append waits for a checkpoint. Each chunk records the last batch that it reflects,
+//! and recovery replays later batches on top.
 
 use raft_core::{GroupId, Index, LogId, Term};
 
@@ -12,14 +12,14 @@ use crate::op::{Mark, SegmentId};
 use crate::record::{CheckpointEnd, GroupState, LiveSegment, RecordKind, record_bytes};
 use crate::segment::Anchor;
 
-/// One piece at most, in bytes: it delays the batch it rides in.
+/// The maximum chunk size in bytes. A chunk delays the batch that carries it.
 pub(crate) const PIECE_BYTES_MAX: usize = 16 << 10;
 
 const ITEM_BYTES: usize = size_of::<LiveSegment>();
 const GROUP_BYTES: usize = record_bytes(size_of::<GroupState>());
 const END_BYTES: usize = record_bytes(size_of::<CheckpointEnd>());
 
-/// What a checkpoint takes, in bytes.
+/// Returns the approximate size of a checkpoint, in bytes.
 pub(crate) const fn cost(groups: usize, segments: usize) -> u64 {
     (groups * GROUP_BYTES + segments * ITEM_BYTES + END_BYTES) as u64
 }
@@ -28,17 +28,17 @@ pub(crate) const fn cost(groups: usize, segments: usize) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Checkpoint {
     anchor: Anchor,
-    /// The segments before `from` that are needed, in ascending order.
+    /// The required segments before `from`, in ascending order.
     live: Vec<LiveSegment>,
     listed: usize,
     visits: Vec<GroupId>,
     groups: u64,
-    /// The newest piece.
+    /// The mark of the latest chunk.
     written: Mark,
     ended: bool,
 }
 
-/// What goes into the next piece.
+/// The contents of the next chunk.
 #[derive(Debug, Default)]
 pub(crate) struct Piece {
     segments: usize,
@@ -58,23 +58,23 @@ impl Checkpoint {
         self.anchor
     }
 
-    /// Whether a segment is older than the checkpoint and not needed by it.
+    /// Returns whether `segment` is older than the checkpoint and not listed in it.
     pub(crate) fn frees(&self, segment: SegmentId) -> bool {
         let listed = self.live.binary_search_by_key(&segment.0, |live| live.segment_id);
         segment < self.anchor.from && listed.is_err()
     }
 
-    /// Whether the next piece may be written: the one before is durable.
+    /// Returns whether another chunk remains and the previous one is durable.
     pub(crate) fn is_due(&self, durable: Mark) -> bool {
         !self.ended && self.written <= durable
     }
 
-    /// Whether all of it is durable.
+    /// Returns whether the whole checkpoint is durable.
     pub(crate) fn is_durable(&self, durable: Mark) -> bool {
         self.ended && self.written <= durable
     }
 
-    /// Decides what goes into the next piece of at most `room` bytes.
+    /// Selects the contents of the next chunk, of at most `room` bytes.
     pub(crate) fn cut(&mut self, index: &mut LogIndex, room: usize) -> Piece {
         let mut piece = Piece::default();
         let left = self.live.len() - self.listed;
@@ -88,7 +88,7 @@ impl Checkpoint {
                 piece.bytes += END_BYTES;
                 break;
             };
-            // One that was deleted meanwhile has nothing to say.
+            // Skip a group that has been deleted since.
             if let Some(log) = index.group(group) {
                 piece.groups.push((group, log.state()));
                 piece.bytes += GROUP_BYTES;
@@ -97,7 +97,7 @@ impl Checkpoint {
         piece
     }
 
-    /// Writes a piece that holds up to the batch `as_of`.
+    /// Encodes a chunk that reflects all batches up to `as_of`.
     pub(crate) fn fill(&self, piece: &Piece, as_of: Mark, open: &mut Builder, batch: &mut [u8]) {
         let Anchor { from, id } = self.anchor;
         let (number, place) = (GroupId(id), LogId::new(Term(as_of.0), Index(from.0)));
@@ -118,7 +118,7 @@ impl Checkpoint {
         }
     }
 
-    /// Says where a piece was written.
+    /// Records that a chunk was appended with the mark `at`.
     pub(crate) fn wrote(&mut self, piece: &Piece, at: Mark) {
         self.listed += piece.segments;
         self.groups += piece.groups.len() as u64;

@@ -54,7 +54,7 @@ impl WalConfig {
             segment_bytes: 64 << 20,
             on_damage: OnDamage::Fail,
             space_bytes_max: u64::MAX,
-            // Many disks take 254 pages at once; what is longer becomes two writes.
+            // Many disks accept at most 254 pages per request, and split a larger write in two.
             batch_bytes_max: 960 << 10,
             depth: SyncMethod::Dsync.depth(),
             sync: SyncMethod::Dsync,

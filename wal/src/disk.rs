@@ -1,4 +1,4 @@
-//! The folder of a log: its lock, its files, how they are opened and read.
+//! The WAL directory: locking it, and opening and reading its files.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -23,21 +23,21 @@ use crate::recover::{Medium, Survey, recover};
 use crate::salvage::{self, BadBlock};
 use crate::uring::Ahead;
 
-/// How long to wait for a process that was killed to let go of its files: the kernel ends its ring,
-/// which holds them, after the process itself, and on a busy machine that takes a while.
+/// How long to wait for a killed process to release the lock. The kernel tears down its ring, which
+/// holds the files, after the process exits, and that can be slow on a busy machine.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 
-/// How much of a segment is read at once in recovery, in bytes.
+/// The maximum size of one read during recovery, in bytes.
 const READ_BYTES: usize = 8 << 20;
 
-/// How many files are open at once to be flushed.
+/// The maximum number of files held open to be flushed together.
 const FLUSHED_TOGETHER: usize = 64;
 
 pub(crate) fn io_error(action: &'static str, path: &Path, source: io::Error) -> OpenError {
     OpenError::Io { action, path: path.to_owned(), source }
 }
 
-/// Makes the folder with all above it, durably: a name lives in the folder above.
+/// Creates the directory and its ancestors, and flushes their parents to make the names durable.
 fn make(dir: &Path) -> Result<(), OpenError> {
     let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
     fs::create_dir_all(dir).map_err(|error| io_error("create", dir, error))?;
@@ -48,7 +48,7 @@ fn make(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes the folder and locks it for as long as the file lives.
+/// Creates the directory and locks it until the returned file is closed.
 pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
     make(dir)?;
     let path = dir.join("LOCK");
@@ -56,7 +56,7 @@ pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
     hold(file.map_err(|error| io_error("create", &path, error))?, dir)
 }
 
-/// Locks the folder through its open `LOCK` for as long as the file lives.
+/// Locks the directory through its open `LOCK` file, until that file is closed.
 pub(crate) fn hold(file: File, dir: &Path) -> Result<File, OpenError> {
     let until = Instant::now() + LOCK_WAIT;
     loop {
@@ -72,10 +72,10 @@ pub(crate) fn hold(file: File, dir: &Path) -> Result<File, OpenError> {
     }
 }
 
-/// What can still be written to the file system that a file or folder is on, in bytes.
+/// Returns the available bytes on the file system of an open file or directory.
 ///
 /// # Errors
-/// What the system says.
+/// The OS error from `fstatvfs`.
 pub fn free_bytes(file: &File) -> io::Result<u64> {
     let found = fstatvfs(file)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
@@ -89,19 +89,19 @@ pub(crate) fn path_of(dir: &Path, segment: SegmentId) -> PathBuf {
     dir.join(segment.to_string())
 }
 
-/// How the files of a log are written.
+/// The I/O mode of segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Past the page cache, each write durable by itself.
+    /// Direct I/O; each write is durable on completion.
     Direct,
-    /// Past the page cache, durable once flushed.
+    /// Direct I/O; writes are durable once flushed.
     Flushed,
-    /// Through the page cache, durable once flushed.
+    /// Buffered I/O; writes are durable once flushed.
     Buffered,
 }
 
 impl Access {
-    /// The flag of the system with which a file is filled or read.
+    /// Returns the `open` flag for zero-filling or reading a file.
     pub(crate) const fn flag(self) -> libc::c_int {
         match self {
             Self::Direct | Self::Flushed => libc::O_DIRECT,
@@ -109,14 +109,14 @@ impl Access {
         }
     }
 
-    /// Opens a file for the writes of a log.
+    /// Opens a file for WAL writes.
     pub(crate) fn open(self, path: &Path) -> io::Result<File> {
         let sync = if self == Self::Direct { libc::O_DSYNC } else { 0 };
         let mut options = OpenOptions::new();
         options.read(true).write(true).custom_flags(self.flag() | sync).open(path)
     }
 
-    /// Past the page cache, with this method.
+    /// Returns the direct I/O mode for a sync method.
     pub(crate) const fn direct(sync: SyncMethod) -> Self {
         match sync {
             SyncMethod::Dsync => Self::Direct,
@@ -124,8 +124,8 @@ impl Access {
         }
     }
 
-    /// What the pure half is to do so that its writes are durable. Plain files are flushed by
-    /// the adapter before it says that they are done.
+    /// Returns the sync method for the I/O-free writer. The blocking backend flushes before it
+    /// reports a completion, so its writes count as `Dsync`.
     pub(crate) const fn sync(self) -> SyncMethod {
         match self {
             Self::Direct | Self::Buffered => SyncMethod::Dsync,
@@ -134,40 +134,39 @@ impl Access {
     }
 }
 
-/// Opens a file through the page cache, but without what the cache holds of it. The caller has
-/// flushed the file, so that nothing is lost.
+/// Opens a file for buffered reads and drops its cached pages. The file must have been flushed.
 pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
-    // Where this does nothing, as in memory, there is no device that could differ.
+    // Where this has no effect, as on tmpfs, there is no device that could differ from the cache.
     let _ = fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(file)
 }
 
-/// Waits until no direct write to the file is under way. A killed process leaves writes behind that
-/// the device still works on. They must end before anything is read, or they change what was
-/// proven; and what they wrote must be flushed before it is believed.
+/// Waits until no direct write to the file is in flight. The writes of a killed process can outlive
+/// it. They must finish before anything is read, or they could change verified data, and they must
+/// be flushed before their data is trusted.
 ///
-/// Whether the file system could wait: without that a file may still change under its next user.
+/// Returns false if the file system cannot wait, in which case the file may still change.
 fn settle(file: &File) -> bool {
-    // Asks for a block that is there already. The file systems with direct writes (ext4, xfs, f2fs)
-    // first let those in flight come to their end; that is all it is for, so a full disk is fine.
+    // Allocates a block that already exists. File systems with direct I/O (ext4, xfs, f2fs) first
+    // wait for writes in flight. That is the only purpose, so a full disk is fine.
     let result = fallocate(file, FallocateFlags::KEEP_SIZE, 0, BLOCK_BYTES as u64);
     matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT))
 }
 
-/// The segment files of a folder. They are read past the page cache, where the log needs that or
-/// the file system can do it, and only after they were settled and flushed: what a killed process
-/// left behind and the device does not have must not be seen (nor lost later).
+/// The segment files of a directory, as read by recovery. Reads use direct I/O, which is optional
+/// only for the blocking backend. Files are first drained of in-flight writes and flushed, so that
+/// recovery never sees data of a killed process that could still be lost.
 pub(crate) struct Folder {
     dir: PathBuf,
     open: Option<(SegmentId, Rc<File>)>,
     settled: bool,
     access: Access,
-    /// What the disk does not give.
+    /// The unreadable blocks found so far.
     bad: Vec<BadBlock>,
-    /// Nothing where there is no ring.
+    /// `None` if io_uring is unavailable.
     ahead: Option<Ahead>,
-    /// What it is to be told of later.
+    /// The segments not yet passed to `ahead`, with the number of bytes to read.
     coming: VecDeque<(SegmentId, u64)>,
 }
 
@@ -177,7 +176,7 @@ impl Folder {
         Self { dir: dir.to_owned(), open, settled: true, access, bad, ahead, coming }
     }
 
-    /// What the log in this folder holds, and what it has lost.
+    /// Recovers the WAL. Also returns the entries lost to corruption.
     pub(crate) fn recover(
         &mut self,
         store: u128,
@@ -199,13 +198,13 @@ impl Folder {
         salvage::judge(self, &dir, &bad, found).map(|survey| (survey, lost))
     }
 
-    /// Whether nothing that an earlier process began can change a file any more.
+    /// Returns whether all writes of earlier processes are known to have finished.
     pub(crate) const fn is_settled(&self) -> bool {
         self.settled
     }
 
-    /// Settles and flushes files, some at a time: to settle one changes its times, and the first
-    /// flush then writes those of all.
+    /// Waits for in-flight writes and flushes the files, several at a time. Waiting updates a
+    /// file's timestamps, and the first flush then commits those of all.
     fn flush(&mut self, segments: &[(SegmentId, u64)]) -> Result<(), OpenError> {
         for some in segments.chunks(FLUSHED_TOGETHER) {
             let mut files = Vec::with_capacity(some.len());
@@ -248,7 +247,8 @@ impl Folder {
 }
 
 impl Folder {
-    /// Reads on what is expected. What cannot be opened says so when it is read.
+    /// Queues read-ahead for the expected segments. A failure to open is reported by the later
+    /// read.
     fn read_ahead(&mut self) {
         while self.ahead.as_ref().is_some_and(Ahead::wants_more) {
             let Some((segment, bytes)) = self.coming.pop_front() else { return };
@@ -280,7 +280,7 @@ impl Medium for Folder {
 
     fn read(&mut self, segment: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError> {
         let ahead = self.ahead.as_mut();
-        // One that failed is done again here, and says why.
+        // A failed read-ahead is repeated below, which reports the error.
         if ahead.is_some_and(|ahead| ahead.read(segment, offset, out).unwrap_or(false)) {
             self.read_ahead();
             return Ok(());
@@ -300,7 +300,7 @@ impl Medium for Folder {
     fn expect(&mut self, segments: &[(SegmentId, u64)]) {
         self.coming = segments.iter().copied().collect();
         if self.ahead.as_mut().is_none_or(|ahead| ahead.forget().is_err()) {
-            // Where there is no ring it goes without.
+            // Without io_uring, there is no read-ahead.
             self.ahead = Ahead::new().ok();
         }
         self.read_ahead();
@@ -311,44 +311,44 @@ impl Medium for Folder {
     }
 }
 
-/// After so many reads a segment is worth reading in pieces of [`crate::HUGE_BYTES`]. One takes as
-/// long from the disk as a dozen single pages, so this costs little when no more reads follow.
+/// The number of reads after which a segment is mapped in pages of [`crate::HUGE_BYTES`]. One huge
+/// page loads as fast as a dozen small ones, so little is lost if no more reads follow.
 const READS_FEW: u32 = 64;
 
-/// A segment as a reader sees it.
+/// A memory-mapped segment.
 struct View {
     map: Mmap,
-    /// Reads so far; not counted beyond [`READS_FEW`].
+    /// Reads so far, saturating at [`HUGE_AFTER_READS`].
     reads: u32,
-    /// Whether it consists of huge pages, as far as the system has them.
+    /// Whether huge pages were requested.
     huge: bool,
 }
 
 impl View {
-    /// A `huge` view begins without what the page cache holds: there is no room for a huge page
-    /// where a small one is. It reads what lies around an entry, too, so nothing may write there.
+    /// A `huge` mapping first drops the file's cached pages, because a small page prevents a huge
+    /// one in its range. It also loads the data around an entry, so the segment must be sealed.
     fn new(path: &Path, bytes_min: u64, huge: bool) -> Option<Self> {
         let file = if huge { open_anew(path) } else { File::open(path) }.ok()?;
         if file.metadata().ok()?.len() < bytes_min {
             return None;
         }
-        // SAFETY: a segment file keeps its length for ever, and a reader only looks at places of
-        // the durable prefix, which no write of ours touches again before the segment is freed and
-        // its map dropped; nobody holds on to a map. The folder is locked against other writers;
-        // damage from outside shows in the checksums, which are taken of a copy.
+        // SAFETY: a segment file never changes its length. A reader accesses only the durable
+        // prefix, which the WAL does not write again until the segment is freed and its map
+        // dropped, and no reader keeps a reference to a map. The directory is locked against other
+        // writers. External corruption is caught by the checksums, which are computed on a copy.
         let map = unsafe { Mmap::map(&file) }.ok()?;
         if huge {
-            // A system without huge pages has small ones, and reads ahead.
+            // Without huge page support, the kernel uses small pages and reads ahead.
             let _ = map.advise(Advice::HugePage);
         } else {
-            // Neighbours of a page may be under a direct write: do not read them ahead.
+            // Disable read-ahead: a direct write to the neighbouring pages may be in flight.
             map.advise(Advice::Random).ok()?;
         }
         Some(Self { map, reads: 0, huge })
     }
 }
 
-/// The segments of an open log, mapped when an entry of theirs is first read.
+/// The segments of an open WAL, each mapped on its first read.
 pub(crate) struct Segments {
     dir: PathBuf,
     views: Vec<Option<View>>,
@@ -361,8 +361,8 @@ impl Segments {
         Self { dir: dir.to_owned(), views: Vec::new(), segment_bytes_min }
     }
 
-    /// The bytes of a segment, for one read; `None` when it cannot be mapped. A segment is `sealed`
-    /// when nothing will be written to it any more.
+    /// Returns the bytes of a segment for one read, or `None` if it cannot be mapped. `sealed`
+    /// means that the segment will not be written again.
     pub(crate) fn map(&mut self, slot: u16, segment: SegmentId, sealed: bool) -> Option<&[u8]> {
         let slot = usize::from(slot);
         if self.views.len() <= slot {
@@ -372,7 +372,7 @@ impl Segments {
         let few = view.take_if(|view| sealed && !view.huge && view.reads == READS_FEW);
         if view.is_none() {
             let huge = few.is_some();
-            // The page cache keeps what is mapped.
+            // Unmap first: the page cache does not drop mapped pages.
             drop(few);
             *view = View::new(&path_of(&self.dir, segment), self.segment_bytes_min, huge);
         }
@@ -381,20 +381,20 @@ impl Segments {
         Some(&view.map)
     }
 
-    /// A segment was freed: its slot and its file will serve others.
+    /// Unmaps a freed segment, whose slot and file will be reused.
     pub(crate) fn forget(&mut self, slot: u16) {
         if let Some(view) = self.views.get_mut(usize::from(slot)) {
             *view = None;
         }
     }
 
-    /// How many segments are seen in huge pages.
+    /// Returns the number of segments mapped with huge pages.
     #[cfg(test)]
     pub(crate) fn huge(&self) -> usize {
         self.views.iter().flatten().filter(|view| view.huge).count()
     }
 
-    /// `len` bytes from `offset` on, from the device itself where the file system can.
+    /// Reads `len` bytes at `offset`, with direct I/O if the file system supports it.
     pub(crate) fn read(&self, segment: SegmentId, offset: u64, len: usize) -> Option<Vec<u8>> {
         let path = path_of(&self.dir, segment);
         let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path);

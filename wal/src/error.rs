@@ -14,7 +14,7 @@ pub const REJOIN: &str = "remove this node from the cluster (`flaredb admin node
                           `node drain` and `node remove`) and only then restart it with an empty \
                           data directory and --join";
 
-/// A WAL could not be opened. Nothing on disk was changed.
+/// A WAL could not be opened. Acknowledged data is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -243,7 +243,7 @@ fn describe_missing(missing: SegmentId, needed_by: SegmentId) -> String {
 }
 
 impl OpenError {
-    /// Whether it is about what the files hold, and not about looking at them.
+    /// Returns whether the files' contents are invalid, as opposed to inaccessible or unsupported.
     pub(crate) const fn is_damage(&self) -> bool {
         !matches!(
             self,
@@ -445,7 +445,7 @@ pub enum ProbeError {
 }
 
 impl ProbeError {
-    /// What a failed call means for a folder that was to be measured.
+    /// Classifies an I/O error from probing `dir`.
     pub(crate) fn of(dir: &Path, source: std::io::Error) -> Self {
         let dir = dir.to_owned();
         match source.raw_os_error() {

@@ -1,9 +1,7 @@
-//! Cold entries on their way into memory: what the ring reads, so that no thread ever waits for a
-//! page of a file.
+//! Asynchronous reads of uncached entries, so that the thread never blocks on a page fault.
 //!
-//! Reads go through the page cache: groups share the blocks of a segment, and the second one that
-//! wants a block finds it there. They end in memory of ours, so looking at an entry neither waits
-//! nor faults, whatever happened to the file.
+//! Reads go through the page cache, because groups share the blocks of a segment. They fill heap
+//! buffers, so accessing an entry neither blocks nor faults, whatever happens to the file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -20,25 +18,25 @@ use crate::log::Log;
 use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, record_bytes};
 
-/// What lies between two entries is read along when it is not more than this, in bytes.
+/// The largest gap between two entries that one read may span, in bytes.
 const GAP_BYTES_MAX: u64 = 16 << 10;
 
-/// One read at most, in bytes, unless a single entry is larger.
+/// The maximum size of one read in bytes, unless a single entry is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
 
-/// What one wish brings in at most, in bytes, unless a single entry is larger.
+/// The maximum bytes fetched per request, unless a single entry is larger.
 const FETCH_BYTES_MAX: u64 = 1 << 20;
 
-/// What was read and is on its way together, in bytes. A larger wish alone is fulfilled as well.
+/// The limit on cached plus pending bytes. A larger request is served when no other is pending.
 const HELD_BYTES_MAX: u64 = 8 << 20;
 
-/// Reads in flight: the ring has other work too.
+/// The maximum number of reads in flight, which leaves room in the ring for other operations.
 const FLYING_MAX: usize = 32;
 
 /// Segments kept open for reading.
 const FILES_MAX: usize = 16;
 
-/// A piece of a segment, in whole blocks.
+/// A block-aligned range of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) segment: SegmentId,
@@ -62,7 +60,7 @@ impl Range {
         (self.segment, self.start)
     }
 
-    /// Both together, if they are worth one read.
+    /// Returns the merged range, if both are close and small enough for one read.
     fn joined(self, next: Self) -> Option<Self> {
         let end = self.end.max(next.end);
         let near = next.segment == self.segment
@@ -73,27 +71,28 @@ impl Range {
     }
 }
 
-/// Where a piece begins.
+/// The segment and offset at which an extent starts.
 type Start = (SegmentId, u64);
 
-/// Bytes of segments that were read. Those of the oldest wishes go first, but only of wishes that
-/// are fulfilled.
+/// The cache of fetched extents. Those of the oldest completed fetch are evicted first; those of a
+/// fetch in progress are never evicted.
 #[derive(Default)]
 pub(crate) struct Fetched {
     pieces: BTreeMap<Start, Piece>,
-    /// The pieces of fulfilled wishes.
+    /// The extents of each completed fetch, oldest first.
     told: VecDeque<(u64, Vec<Start>)>,
     bytes: u64,
 }
 
 struct Piece {
-    /// Nothing when the read failed.
+    /// `None` if the read failed.
     bytes: Option<Vec<u8>>,
     fetch: u64,
 }
 
 impl Fetched {
-    /// The bytes from a place on, at least the whole record. `Some(None)` when they cannot be read.
+    /// Returns the cached bytes from `place` on, which include the whole record. Returns
+    /// `Some(None)` if the read failed.
     pub(crate) fn find(&self, segment: SegmentId, place: Place) -> Option<Option<&[u8]>> {
         let (offset, len) = (place.offset(), record_bytes(place.data_len_min() as usize));
         // The reads of different groups overlap, so a short one may start within a long one.
@@ -116,13 +115,13 @@ impl Fetched {
         self.bytes -= old.map_or(0, |old| old.len());
     }
 
-    /// Bytes that are held.
+    /// Returns the number of cached bytes.
     #[cfg(test)]
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Lets pieces go until no more than `bytes` are held.
+    /// Evicts completed fetches until at most `bytes` are cached.
     fn shrink(&mut self, bytes: u64) {
         while self.bytes > bytes {
             let Some(told) = self.told.pop_front() else { return };
@@ -130,7 +129,7 @@ impl Fetched {
         }
     }
 
-    /// Lets go what was read for a wish that is fulfilled.
+    /// Evicts the extents of one completed fetch.
     fn drop_told(&mut self, fetch: u64) {
         let place = self.told.iter().rposition(|(number, _)| *number == fetch);
         if let Some(told) = place.and_then(|place| self.told.remove(place)) {
@@ -153,7 +152,7 @@ impl Piece {
     }
 }
 
-/// A read that is to start. Bytes and file stay where they are until it completes.
+/// A read to submit. Its buffer and file stay valid until it completes.
 pub(crate) struct Read<'a> {
     pub(crate) id: u64,
     pub(crate) file: &'a File,
@@ -161,7 +160,7 @@ pub(crate) struct Read<'a> {
     pub(crate) offset: u64,
 }
 
-/// Takes a read; `false` when there is no room for it now.
+/// Submits a read. Returns false if the queue is full.
 pub(crate) type ReadQueue<'a> = &'a mut dyn FnMut(Read<'_>) -> bool;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -172,12 +171,12 @@ struct Wish {
     bytes_max: u64,
 }
 
-/// A wish that is being fulfilled.
+/// A request in progress.
 struct Fetch {
-    /// Whom to tell.
+    /// The group to notify; `None` for compaction.
     group: Option<GroupId>,
     todo: VecDeque<Range>,
-    /// What it takes when all of it is there, in bytes.
+    /// The total size of its reads, in bytes.
     bytes: u64,
     flying: usize,
     arrived: Vec<Start>,
@@ -190,7 +189,7 @@ struct Flight {
     file: Rc<File>,
 }
 
-/// What is wanted, what is on its way, and who has it.
+/// Queued requests, fetches in progress and the groups whose fetch has completed.
 pub(crate) struct Fetching {
     dir: PathBuf,
     wishes: VecDeque<Wish>,
@@ -199,7 +198,7 @@ pub(crate) struct Fetching {
     files: VecDeque<(SegmentId, Rc<File>)>,
     ready: VecDeque<GroupId>,
     next: u64,
-    /// The fetch of places that the log asked for last, until it has looked at them.
+    /// The latest fetch for compaction, until its entries have been consumed.
     own: Option<u64>,
 }
 
@@ -223,7 +222,8 @@ impl Fetching {
         }
     }
 
-    /// Brings in the entries of a group from `from` on, as far as `to` or as is sensible at once.
+    /// Queues a request for a group's entries in `from..=to`, limited by `bytes_max` and
+    /// [`FETCH_BYTES_MAX`].
     pub(crate) fn wish(&mut self, group: GroupId, from: Index, to: Index, bytes_max: u64) {
         let wish = Wish { group, from, to, bytes_max: bytes_max.min(FETCH_BYTES_MAX) };
         if !self.wishes.contains(&wish) {
@@ -231,15 +231,15 @@ impl Fetching {
         }
     }
 
-    /// Brings in these places for the log itself.
+    /// Starts fetching the records at `places` for compaction.
     pub(crate) fn places(&mut self, log: &Log, held: &Fetched, places: &[Place]) {
         let todo = plan(log, held, places.iter().copied(), FETCH_BYTES_MAX);
         self.own = Some(self.next);
         self.begin(None, todo);
     }
 
-    /// The log has looked at the places that it asked for last. No wish may ever come that lets
-    /// them go.
+    /// Evicts the latest fetch for compaction once it has been consumed. Otherwise only a group's
+    /// request would evict it, and none may ever come.
     pub(crate) fn drop_places(&mut self, held: &mut Fetched) {
         if let Some(fetch) = self.own.take() {
             held.drop_told(fetch);
@@ -253,34 +253,34 @@ impl Fetching {
         self.next += 1;
     }
 
-    /// Reads in flight.
+    /// Returns the number of reads in flight.
     pub(crate) fn in_flight(&self) -> usize {
         self.flights.len()
     }
 
-    /// Whether a read of the log itself has not ended.
+    /// Returns whether a fetch for compaction is in progress.
     pub(crate) fn is_fetching_places(&self) -> bool {
         self.fetches.values().any(|fetch| fetch.group.is_none())
     }
 
-    /// A group whose wish is fulfilled.
+    /// Returns the next group whose fetch has completed.
     pub(crate) fn take_ready(&mut self) -> Option<GroupId> {
         self.ready.pop_front()
     }
 
-    /// A segment was freed: its file must not be kept from going.
+    /// Closes the file of a freed segment, so that its space can be released.
     pub(crate) fn forget(&mut self, segment: SegmentId) {
         self.files.retain(|(open, _)| *open != segment);
     }
 
-    /// Whether the next turn has something to do though nothing comes to its end before.
+    /// Returns whether the next turn has work that does not wait for a completion.
     pub(crate) fn wants_turn(&self) -> bool {
         let waits = !self.wishes.is_empty() || !self.fetches.is_empty();
         !self.ready.is_empty() || waits && self.flights.is_empty()
     }
 
-    /// Begins the wishes for which there is room. What was read for others goes for them: those
-    /// were told before, and have had a turn to look at it.
+    /// Starts the queued requests that fit within [`HELD_BYTES_MAX`]. Evicts completed fetches to
+    /// make room: their groups have been notified and have had a turn to read them.
     pub(crate) fn admit(&mut self, log: &Log, held: &mut Fetched) {
         while let Some(&Wish { group, from, to, bytes_max }) = self.wishes.front() {
             let entries = log.index().group(group);
@@ -303,7 +303,7 @@ impl Fetching {
         }
     }
 
-    /// Hands reads to the queue while it has room; how many.
+    /// Submits reads until the queue is full, and returns their number.
     pub(crate) fn start(&mut self, held: &mut Fetched, queue: ReadQueue<'_>) -> usize {
         let before = self.flights.len();
         'fetches: for (&number, fetch) in &mut self.fetches {
@@ -332,7 +332,7 @@ impl Fetching {
         self.flights.len() - before
     }
 
-    /// Takes the end of a read: the number of bytes, or a negative error number.
+    /// Processes a read completion. `result` is the number of bytes or a negative errno.
     pub(crate) fn complete(&mut self, id: u64, result: i32, held: &mut Fetched) {
         let Some(Flight { fetch: number, range, bytes, file }) = self.flights.remove(&id) else {
             return;
@@ -347,7 +347,7 @@ impl Fetching {
         self.settle(held);
     }
 
-    /// Those of whom nothing is under way any more are told.
+    /// Completes the fetches that have no reads left, and queues their groups for notification.
     fn settle(&mut self, held: &mut Fetched) {
         self.fetches.retain(|&number, fetch| {
             let over = fetch.todo.is_empty() && fetch.flying == 0;
@@ -362,12 +362,12 @@ impl Fetching {
 
 impl Drop for Fetching {
     fn drop(&mut self) {
-        // The kernel still writes there.
+        // Leak the buffers, because the kernel may still write to them.
         std::mem::take(&mut self.flights).into_values().for_each(std::mem::forget);
     }
 }
 
-/// What to read for these places: nothing for those that are in memory.
+/// Returns the ranges to read for `places`, skipping records that are already in memory.
 fn plan(
     log: &Log,
     held: &Fetched,
@@ -412,7 +412,7 @@ fn open(
         return Ok(Rc::clone(file));
     }
     let file = File::open(path_of(dir, segment))?;
-    // Blocks beyond those asked for may be under a direct write: none are read ahead.
+    // Disable read-ahead: a direct write to the following blocks may be in flight.
     let _ = fadvise(&file, 0, None, Advice::Random);
     let file = Rc::new(file);
     if files.len() >= FILES_MAX {

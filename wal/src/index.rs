@@ -1,5 +1,5 @@
-//! Where every durable entry lies: eight bytes an entry, terms as runs, and which entries change a
-//! configuration.
+//! The in-memory index of durable entries: an eight-byte location per entry, run-length encoded
+//! terms, and the indexes of configuration changes.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -26,11 +26,11 @@ use usage::Usage;
 const CACHED_GROUPS: usize = 256;
 /// The number of groups that are loaded into the CPU cache together.
 const LOADED_AT_ONCE: usize = 32;
-/// A data length that does not fit into a place: read it from the record header.
+/// Marks a data length that does not fit in a [`Place`] and must be read from the record header.
 const LEN_UNKNOWN: u32 = 0xFF_FFFF;
 
-/// Where a record lies: segment slot 16 bits, offset in units of eight 24 bits, data length 24
-/// bits.
+/// The location of a record: the segment slot (16 bits), the offset in units of eight bytes (24
+/// bits) and the data length (24 bits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place(u64);
 
@@ -40,19 +40,20 @@ impl Place {
         Self(u64::from(slot) << 48 | (offset / 8) << 24 | u64::from(data_len.min(LEN_UNKNOWN)))
     }
 
-    /// The slot of the segment.
+    /// Returns the slot of the segment.
     #[must_use]
     pub const fn slot(self) -> u16 {
         (self.0 >> 48) as u16
     }
 
-    /// Offset of the record header in the segment, in bytes.
+    /// Returns the offset of the record header in the segment, in bytes.
     #[must_use]
     pub const fn offset(self) -> u64 {
         (self.0 >> 24 & 0xFF_FFFF) * 8
     }
 
-    /// Length of the data, in bytes; `None` when only the record header knows.
+    /// Returns the data length in bytes, or `None` if it is too large and must be read from the
+    /// record header.
     #[must_use]
     pub const fn data_len(self) -> Option<u32> {
         let len = (self.0 & 0xFF_FFFF) as u32;
@@ -63,13 +64,14 @@ impl Place {
         self.0
     }
 
-    /// Length of the data, in bytes, or 16 MiB when it is not less.
+    /// Returns the data length in bytes, saturating at [`LEN_UNKNOWN`].
     pub(crate) const fn data_len_min(self) -> u32 {
         (self.0 & 0xFF_FFFF) as u32
     }
 }
 
-/// Why a record cannot follow what is there. State of its group undefined; the log does not open.
+/// Why a record cannot be applied to the index. Its group's state is then undefined, and the WAL
+/// fails to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misfit {
     /// Entries between `expected` and `found` are missing.
@@ -78,19 +80,19 @@ pub enum Misfit {
         offset: usize,
         /// The group.
         group: GroupId,
-        /// The index that was due.
+        /// The expected index.
         expected: Index,
         /// The index found.
         found: Index,
     },
-    /// A checkpoint counts an entry that is nowhere.
+    /// An entry listed in a checkpoint is in no segment.
     Lost {
         /// The group.
         group: GroupId,
         /// The index.
         index: Index,
     },
-    /// A kind of record, or of entry, that this version does not know.
+    /// The record kind or entry kind is unknown to this version.
     Unknown {
         /// Offset of the record in the batch, in bytes.
         offset: usize,
@@ -99,11 +101,10 @@ pub enum Misfit {
     },
 }
 
-/// Group numbers are spread by one multiplication; they are ours, so nobody aims at the map.
+/// Hashes a group ID with one multiplication. IDs are trusted, so hash flooding is not a concern.
 #[derive(Debug, Default)]
 pub(crate) struct IdHasher(u64);
 
-/// Makes an [`IdHasher`].
 pub(crate) type IdHash = BuildHasherDefault<IdHasher>;
 
 impl Hasher for IdHasher {
@@ -123,41 +124,41 @@ impl Hasher for IdHasher {
     }
 }
 
-/// All groups of a log.
+/// The index of all groups in a WAL.
 #[derive(Debug, Default)]
 pub struct LogIndex {
-    /// In places of their own: a table with room for more is large, and is copied when it grows.
+    /// Boxed, because the table has spare capacity and is copied when it grows.
     groups: HashMap<GroupId, Box<GroupLog>, IdHash>,
     usage: Usage,
-    /// Groups that came to be, while somebody wants to know.
+    /// The groups created since [`LogIndex::watch`]; `None` while not watching.
     born: Option<Vec<GroupId>>,
 }
 
 impl LogIndex {
-    /// The log of a group, if anything was ever written for it and it was not deleted since.
+    /// Returns the log of a group, or `None` if the group was never written or has been deleted.
     #[must_use]
     pub fn group(&self, group: GroupId) -> Option<&GroupLog> {
         self.groups.get(&group).map(|log| &**log)
     }
 
-    /// All groups, in no order.
+    /// Iterates over all groups, in arbitrary order.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &GroupLog)> {
         self.groups.iter().map(|(&group, log)| (group, &**log))
     }
 
-    /// What of a segment is alive.
+    /// Returns the live data in the segment at `slot`.
     #[must_use]
     pub fn live(&self, slot: u16) -> Live {
         self.usage.of(slot)
     }
 
-    /// What of all segments is alive.
+    /// Returns the live data in all segments.
     #[must_use]
     pub const fn live_total(&self) -> Live {
         self.usage.total()
     }
 
-    /// Memory the index takes, in bytes.
+    /// Returns the memory usage of the index, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let slots = self.groups.capacity() * size_of::<(GroupId, Box<GroupLog>)>();
@@ -166,13 +167,13 @@ impl LogIndex {
         (slots + heaps) as u64
     }
 
-    /// Whether a group is there once all that was appended is durable.
+    /// Returns whether a group will exist once all appends are durable.
     #[must_use]
     pub fn is_appended(&self, group: GroupId) -> bool {
         self.groups.get(&group).is_some_and(|log| !log.appended.gone)
     }
 
-    /// First and next index of a group with what is not durable yet.
+    /// Returns a group's first and next index, including appends that are not durable yet.
     #[must_use]
     #[inline]
     pub fn appended(&self, group: GroupId) -> (Index, Index) {
@@ -180,7 +181,7 @@ impl LogIndex {
         end.map_or((Index(1), Index(1)), |end| (end.first, end.next))
     }
 
-    /// Says how far a group has been appended.
+    /// Sets a group's first and next index after an append.
     #[inline]
     pub fn set_appended(&mut self, group: GroupId, first: Index, next: Index) {
         let appended = Appended { first, next, gone: false };
@@ -196,43 +197,43 @@ impl LogIndex {
         self.groups.entry(group).or_default().appended = appended;
     }
 
-    /// All groups there are; from now on [`LogIndex::born`] tells of new ones.
+    /// Returns all groups, and starts tracking new ones for [`LogIndex::take_created`].
     pub(crate) fn watch(&mut self) -> Vec<GroupId> {
         self.born = Some(Vec::new());
         self.groups.keys().copied().collect()
     }
 
-    /// A group that came to be since [`LogIndex::watch`] and was not told of yet.
+    /// Returns the next group created since [`LogIndex::watch`].
     pub(crate) fn born(&mut self) -> Option<GroupId> {
         self.born.as_mut()?.pop()
     }
 
-    /// Nobody wants to know of new groups any more.
+    /// Stops tracking new groups.
     pub(crate) fn unwatch(&mut self) {
         self.born = None;
     }
 
-    /// Number of groups.
+    /// Returns the number of groups.
     #[must_use]
     pub fn len(&self) -> usize {
         self.groups.len()
     }
 
-    /// Whether there is no group.
+    /// Returns whether there are no groups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
-    /// Says that what was appended up to `mark` replaces entries of a group or deletes it.
+    /// Records that the append with `mark` replaces entries of the group or deletes it.
     pub(crate) fn set_changed(&mut self, group: GroupId, mark: Mark) {
         if let Some(log) = self.groups.get_mut(&group) {
             log.changed = mark;
         }
     }
 
-    /// Whether an entry lies at this place and nothing is appended that changes this, once all up
-    /// to `durable` is applied.
+    /// Returns whether the entry is still at this location, and no append after `durable` replaces
+    /// entries of its group or deletes it.
     pub(crate) fn is_settled(&self, what: &Relocation, durable: Mark) -> bool {
         self.groups.get(&what.group).is_some_and(|log| {
             let here = log.place(what.id.index) == Some(what.place);
@@ -240,18 +241,18 @@ impl LogIndex {
         })
     }
 
-    /// Says that the deletion of a group has been appended.
+    /// Records that the deletion of a group has been appended.
     pub fn set_deleted(&mut self, group: GroupId) {
         if let Some(log) = self.groups.get_mut(&group) {
             log.appended = Appended { first: Index(1), next: Index(1), gone: true };
         }
     }
 
-    /// Takes in a durable batch that lies at `offset` of the segment in `slot`. The same rules
-    /// hold for a batch that was just written and for one that recovery has proved.
+    /// Indexes a durable batch at `offset` of the segment in `slot`. The same rules apply to a
+    /// newly written batch and to one verified by recovery.
     ///
     /// # Errors
-    /// [`Misfit`] when a record does not follow its group's log.
+    /// [`Misfit`] if a record does not continue its group's log, or has an unknown kind.
     pub fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), Misfit> {
         let seq = BatchHeader::read(batch).map_or(0, |header| header.batch_seq);
         if self.groups.len() > CACHED_GROUPS {
@@ -297,7 +298,7 @@ impl LogIndex {
         }
     }
 
-    /// One record of the batch `seq`.
+    /// Applies one record of the batch `seq`.
     pub(crate) fn apply_record(
         &mut self,
         seq: Mark,
@@ -314,7 +315,7 @@ impl LogIndex {
                 self.delete(group, seq);
                 return Ok(());
             }
-            // Says again what is there.
+            // Checkpoint records only repeat what is already indexed.
             RecordKind::CheckpointSegments
             | RecordKind::CheckpointGroup
             | RecordKind::CheckpointEnd => return Ok(()),
@@ -357,9 +358,9 @@ impl LogIndex {
         }
     }
 
-    /// A group that was appended to behind its deletion in the batch `seq` begins anew, any other
-    /// is forgotten. One that will be deleted again is remembered until then: what is appended
-    /// behind that must know of it.
+    /// Applies a deletion in the batch `seq`. The group is removed, unless it was appended to
+    /// afterwards, in which case its log is reset. A group with another deletion pending is also
+    /// kept, so that compaction can see that deletion.
     fn delete(&mut self, group: GroupId, seq: Mark) {
         let Some(log) = self.groups.get_mut(&group) else { return };
         let (appended, changed) = (log.appended, log.changed);
@@ -371,19 +372,19 @@ impl LogIndex {
         }
     }
 
-    /// Takes in a group as a checkpoint describes it.
+    /// Inserts a group as restored from a checkpoint.
     pub(crate) fn restore(&mut self, group: GroupId, found: &Restored) {
         let log = GroupLog::restored(found, &mut self.usage);
         self.groups.insert(group, Box::new(log));
     }
 
-    /// Forgets groups of which nothing is known: a checkpoint mentions also those that were just
-    /// about to come to be.
+    /// Removes groups that have no state. A checkpoint also lists groups whose first append was not
+    /// durable yet.
     pub(crate) fn forget_blank(&mut self) {
         self.groups.retain(|_, log| !log.is_blank());
     }
 
-    /// Takes what is durable as what was appended: the end of recovery.
+    /// Ends recovery by setting each group's appended range to its durable range.
     pub fn settle(&mut self) {
         for log in self.groups.values_mut() {
             log.settle();

@@ -1,9 +1,9 @@
-//! Recovery that gives up single groups: a payload that is damaged costs its group, not the log.
+//! Recovery that confines a corrupt payload to its group instead of failing the whole WAL.
 //!
-//! Only where it is known whose damage it is. The record headers say whose a payload is and have a
-//! checksum of their own, and so has the batch. An entry with a damaged payload is therefore read
-//! as if it were whole, and its group is reported. Any other damage may have been anything of any
-//! group, a vote among it: that still refuses the whole log.
+//! This requires knowing the affected group. Record headers identify it, and they and the batch
+//! header have their own checksums. An entry with a corrupt payload is therefore indexed as if it
+//! were intact, and its group is reported. Any other corruption could affect any record of any
+//! group, including a vote, and still fails recovery.
 
 use std::collections::BTreeSet;
 
@@ -87,14 +87,15 @@ fn is_wanted(survey: &Survey, lost: &LostEntry) -> bool {
     })
 }
 
-/// A medium on which damaged payloads have the checksums that they should have.
+/// A medium that patches corrupt payloads in memory so that they match their checksums.
 struct Mended<'a> {
     medium: &'a mut dyn Medium,
     patches: Vec<(SegmentId, u64, Vec<u8>)>,
 }
 
 impl Mended<'_> {
-    /// Makes the record at this place pass, if only the payload of an entry is damaged.
+    /// Patches the record so that it passes verification. Returns `None` unless it is an entry with
+    /// an intact header and a payload of at least four bytes.
     fn mend(&mut self, damage: &Damage) -> Result<Option<LostEntry>, OpenError> {
         let Some((group, index)) = damage.identity else { return Ok(None) };
         let (segment, offset) = (damage.segment, damage.offset);
@@ -117,7 +118,7 @@ impl Mended<'_> {
         Ok(Some(LostEntry { group, index, segment, offset }))
     }
 
-    /// Some bytes of a segment; `None` where it cannot be so long.
+    /// Reads `len` bytes at `offset`. Returns `None` if they extend past the end of the segment.
     fn bytes(
         &mut self,
         segment: SegmentId,
@@ -165,10 +166,10 @@ impl Medium for Mended<'_> {
     }
 }
 
-/// The four bytes that bring a CRC32C from `from` to `to`.
+/// Returns the four bytes that extend the CRC32C `from` to `to`.
 fn bytes_between(from: u32, to: u32) -> [u8; 4] {
-    // CRC32C is linear: each bit of the four bytes changes the sum in its own way, and the 32 ways
-    // are independent. This is Gauss's elimination over bits.
+    // CRC32C is linear, and the effects of the 32 input bits are linearly independent. Solve for
+    // them by Gaussian elimination over GF(2).
     let base = crc32c::crc32c_append(from, &[0; 4]);
     let mut rows: Vec<(u32, u32)> = (0..32)
         .map(|bit| (crc32c::crc32c_append(from, &(1_u32 << bit).to_le_bytes()) ^ base, 1 << bit))

@@ -1,4 +1,4 @@
-//! A log without its device: the write path and the index together, still pure.
+//! The I/O-free core of a WAL, which combines the write path and the index.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -47,15 +47,16 @@ pub struct Log {
     checkpoint: Option<Checkpoint>,
     sweep: Option<Sweep>,
     freed: VecDeque<Freed>,
-    /// Living bytes when a full disk was last looked through for something to empty.
+    /// The live bytes at the last attempt to start compaction on a full disk.
     swept: Option<u64>,
-    /// At the last switch no other segment was ready, so nothing was emptied: still to be done.
+    /// Compaction was skipped at the last segment switch because no spare was ready.
     sweep_due: bool,
-    /// Living bytes when the dead segments of an idle log were last counted.
+    /// The live bytes when the dead segments of an idle WAL were last counted.
     counted: u64,
-    /// Bytes written when the last piece was copied.
+    /// The total bytes written when compaction last copied a chunk.
     copied_at: u64,
-    /// Groups that should compact, not told of yet, and those that were told.
+    /// The groups that should snapshot and purge, waiting to be reported. `reported` also keeps
+    /// those that the host has taken.
     should_compact: VecDeque<GroupId>,
     told: BTreeSet<GroupId>,
     retiring: retire::Retiring,
@@ -175,7 +176,7 @@ impl Log {
         }
     }
 
-    /// Appends a unit after which the group's log is `first..next`.
+    /// Appends one atomic unit, after which the group's log is `first..next`.
     #[inline(always)]
     fn unit(
         &mut self,
@@ -191,8 +192,8 @@ impl Log {
         if bytes > bytes_max {
             return Err(AppendError::TooLarge { bytes, bytes_max });
         }
-        // What takes no room for good may use the reserve; notes, of which there may be many, only
-        // as far as that leaves enough to free segments.
+        // Hard states and restarts take no lasting space, and may use the reserve. Entries of
+        // `NOTES`, which can be many, may use it only while enough remains to free segments.
         let lasts = restart.is_none() && !entries.is_empty();
         let spared = || {
             let waiting = (self.writer.pending_bytes() + bytes) as u64;
@@ -231,7 +232,7 @@ impl Log {
         self.writer.append(record_bytes(0), fill)
     }
 
-    /// First and next index of a log `first..next` once `entries` are appended.
+    /// Returns the first and next index of the log `first..next` after appending `entries`.
     #[inline(always)]
     fn appended_after(
         &self,

@@ -23,12 +23,13 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// Numbers of segments, batches, epochs and entries stay below this, so that the next one always
-/// exists whatever a file says.
+/// The exclusive bound on segment IDs, batch sequence numbers, epochs and indexes, so that
+/// incrementing a value read from a file never overflows.
 pub(crate) const NUMBER_END: u64 = 1 << 62;
 
 impl SegmentId {
-    /// The number in the name of a file, if it is the name of a segment: from 1 to 2^62 - 1.
+    /// Parses a segment file name. Returns `None` for other names and for IDs outside 1 to 2^62 -
+    /// 1.
     #[must_use]
     pub fn from_file_name(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(".seg")?;
@@ -39,20 +40,20 @@ impl SegmentId {
     }
 }
 
-/// The number of an operation, unique in the life of a writer.
+/// The ID of an operation, unique within one writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// Where the bytes of an operation lie in memory.
+/// The buffer that holds the data of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The block the writer keeps for segment headers.
+    /// The writer's buffer for segment headers.
     Header,
-    /// A piece of the arena.
+    /// A range of the arena.
     Arena(Span),
 }
 
-/// A piece of the arena; stays put until the operation that writes it has completed.
+/// A range of the arena. It does not move until its write has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub(crate) slab: u64,
@@ -60,37 +61,37 @@ pub struct Span {
     pub(crate) len: u32,
 }
 
-/// One write. With [`SyncMethod::Dsync`] it is done when the bytes are on the medium, not before;
-/// with [`SyncMethod::Flush`] a [`SyncOp`] behind it brings them there.
+/// A write. With [`SyncMethod::Dsync`] it is durable on completion; with [`SyncMethod::Flush`] a
+/// later [`SyncOp`] makes it durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteOp {
-    /// Names the operation in its completion.
+    /// Identifies the operation in its completion.
     pub id: OpId,
     /// The file.
     pub segment: SegmentId,
-    /// Where in the file, in bytes.
+    /// The file offset, in bytes.
     pub offset: u64,
-    /// What to write.
+    /// The data to write.
     pub origin: Origin,
-    /// How many bytes.
+    /// The length, in bytes.
     pub len: u32,
 }
 
-/// One flush: what was written to the file before it was issued is durable when it is done.
+/// A flush. On completion, all writes to the file that completed before it was issued are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncOp {
-    /// Names the operation in its completion.
+    /// Identifies the operation in its completion.
     pub id: OpId,
     /// The file.
     pub segment: SegmentId,
 }
 
-/// The end of a [`WriteOp`] or a [`SyncOp`].
+/// The result of a [`WriteOp`] or a [`SyncOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// Which operation.
+    /// The operation.
     pub id: OpId,
-    /// The number of bytes written, zero of a flush, or a negative error number, as a CQE has it.
+    /// The bytes written, zero for a flush, or a negative errno, as in a CQE.
     pub result: i32,
 }
 

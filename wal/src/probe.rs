@@ -22,26 +22,26 @@ use crate::uring::{Driver, DriverError, Wal};
 #[cfg(test)]
 mod tests;
 
-/// How many writes are measured.
+/// The number of writes that [`probe_fsync`] times.
 const WRITES: usize = 21;
 
-/// How long each measurement of [`choose_sync`] takes: of two methods in two rounds a lone batch
-/// and a stream of them.
+/// The duration of each measurement in [`choose_sync`]. Each round measures the latency and the
+/// throughput of both methods.
 const SLICE: Duration = Duration::from_millis(25);
 
-/// The better one of so many rounds counts: what else the disk has to do only makes it slower.
+/// The number of rounds. The best result counts, because other disk activity only slows a round.
 const ROUNDS: usize = 2;
 
-/// What is written in them at most: the segment that is made for it.
+/// The size of the single segment used to measure a method, which bounds the bytes written.
 const SLICE_BYTES: u64 = 8 << 20;
 
-/// Payload of an entry: a small command.
+/// The payload size of an entry in bytes, typical of a small command.
 const PAYLOAD: usize = 256;
 
-/// Who writes at once when many do.
+/// The number of concurrent writers in the throughput measurement.
 const WRITERS: usize = 64;
 
-/// The file that remembers the method, in the folder it was measured in.
+/// The file in the measured directory that stores the chosen method.
 const FILE: &str = "SYNC";
 
 /// The measured speed of one sync method.
@@ -54,7 +54,7 @@ pub struct SyncSpeed {
 }
 
 impl SyncSpeed {
-    /// Slower than any.
+    /// Slower than any measurement.
     const NONE: Self = Self { lone: Duration::MAX, per_second: 0 };
 
     fn better(self, other: Self) -> Self {
@@ -128,7 +128,7 @@ fn remember(dir: &Path, path: &Path, choice: &SyncChoice) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Measures the log itself with a method, in a folder of its own.
+/// Measures a real WAL with the method `sync`, in a temporary subdirectory.
 fn speed(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, ProbeError> {
     let own = dir.join(format!("probe-{}-{sync}.tmp", std::process::id()));
     let measured = run(&own, sync);
@@ -152,7 +152,7 @@ fn run(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, DriverError> {
     let config = WalConfig { segment_bytes: SLICE_BYTES, ..usual };
     let access = Access::direct(sync);
     let mut real = workshop(dir.to_owned(), SLICE_BYTES, access);
-    // One segment and no more: making the next one would be measured too.
+    // Create only one segment, because preparing the next would distort the measurement.
     let mut only = true;
     let one = move |order: Order, signals: &Signals| {
         if std::mem::take(&mut only) {
@@ -172,7 +172,7 @@ fn run(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, DriverError> {
     Ok(SyncSpeed { lone, per_second })
 }
 
-/// Small entries, one after the other.
+/// A generator of small consecutive entries.
 struct Load {
     next: u64,
 }
@@ -186,7 +186,7 @@ impl Load {
         log.wal_mut().append(GroupId(1), None, &[entry]).map_err(refused)
     }
 
-    /// Of one writer.
+    /// Returns the median latency of a single writer.
     fn lone(&mut self, log: &mut Driver) -> Result<Duration, DriverError> {
         let (started, mut times) = (Instant::now(), Vec::new());
         while times.is_empty()
@@ -201,8 +201,8 @@ impl Load {
         Ok(times[times.len() / 2])
     }
 
-    /// Of many writers, each of whom goes on when its entry is durable: what they append meanwhile
-    /// shares a batch, as it does in a server.
+    /// Returns the entries per second of closed-loop writers. Concurrent appends share a batch, as
+    /// in a server.
     fn stream(&mut self, log: &mut Driver) -> Result<u64, DriverError> {
         let (started, first) = (Instant::now(), self.next);
         let mut waiting = VecDeque::new();

@@ -1,5 +1,5 @@
-//! Reading durable entries back: from memory while they are recent or were fetched, else through a
-//! map of their segment by those who may wait, and not at all by those who may not.
+//! Reads durable entries. Recent and fetched entries come from memory. For the others, blocking
+//! reads map the segment, and non-blocking reads report a miss.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::index::{GroupLog, Place};
 use crate::log::Log;
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader};
 
-/// What a log and its readers share.
+/// The state shared by a WAL and its readers.
 pub(crate) struct Shared {
     pub(crate) log: RefCell<Log>,
     pub(crate) segments: RefCell<Segments>,
@@ -186,10 +186,10 @@ impl LogReader {
         (entries.last_id(), places.map(|place| u64::from(place.data_len_min())).sum())
     }
 
-    /// The entry at a place, from memory or from its file.
+    /// Reads the entry at `place` from memory or from its file.
     ///
     /// # Errors
-    /// [`StorageError::Corrupt`] when it is not what was written.
+    /// [`StorageError::Corrupt`] if it fails verification.
     pub(crate) fn read(
         &self,
         log: &Log,
@@ -209,16 +209,15 @@ impl LogReader {
             return Ok(entry);
         }
         drop(segments);
-        // The page cache may hold what a direct write has replaced since; the device has the last
-        // word.
+        // The page cache may be stale after a direct write, so read from the device.
         self.on_device(log, group, id, place).ok_or(StorageError::Corrupt)
     }
 
-    /// The entry at a place if it is in memory.
+    /// Reads the entry at `place` if it is in memory.
     ///
     /// # Errors
-    /// [`StorageError::Pending`] when it is not, [`StorageError::Corrupt`] when it is not what was
-    /// written.
+    /// [`StorageError::Pending`] if it must be fetched, [`StorageError::Corrupt`] if it fails
+    /// verification.
     pub(crate) fn try_read(
         &self,
         log: &Log,
@@ -232,7 +231,8 @@ impl LogReader {
         let segment = log.segment(place.slot()).ok_or(StorageError::Corrupt)?;
         let was_read = self.shared.fetched.borrow().find(segment, place).is_some();
         if was_read || place.data_len().is_none() {
-            // The read failed or brought something else, or nobody knew how long it is.
+            // The fetch failed or returned other data, or the length is not in the index. This
+            // blocks.
             return self.on_device(log, group, id, place).ok_or(StorageError::Corrupt);
         }
         Err(StorageError::Pending)
@@ -275,12 +275,12 @@ fn check(entries: &GroupLog, index: Index) -> Result<(), StorageError> {
     }
 }
 
-/// The entry at the start of `bytes`, which lie at `place`, if it is this one and undamaged. The
-/// checksum is taken of the copy: a map may change between two looks.
+/// Returns the entry at the start of `bytes` if it is intact and has the expected identity. The
+/// checksum is computed on the copy, because a mapping can change between two reads.
 fn parse(bytes: &[u8], place: Place, group: GroupId, id: LogId) -> Option<Entry> {
     let head = || RecordHeader::read(bytes).filter(RecordHeader::is_intact);
-    // The place says how long the data is. Copied before anything depends on the header, both come
-    // from memory at the same time; far away ones take longer than all the rest.
+    // Take the length from the index, so that the copy does not depend on the header and their
+    // cache misses overlap. Those misses dominate the cost of a read.
     let len = place.data_len().or_else(|| head().map(|head| head.data_len))?;
     let data = Bytes::copy_from_slice(bytes.get(RECORD_HEADER_BYTES..)?.get(..len as usize)?);
     let head = head()?;

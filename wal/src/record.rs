@@ -1,15 +1,14 @@
-//! The bytes of a batch and of its records: layout, checksums, nothing else (`FORMAT.md`,
-//! sections 2-4).
+//! The layout and checksums of batches and records (`FORMAT.md`, sections 2-4).
 
 use bytemuck::{Pod, Zeroable};
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
 
 use crate::checksum::{self, Checksum};
 
-/// The unit of every write: offsets and lengths on disk are multiples of it, in bytes.
+/// The block size in bytes. The offset and length of every write are multiples of it.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// First bytes of a batch.
+/// The magic number of a batch.
 pub const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"FWB1");
 
 /// Length of a [`BatchHeader`], in bytes.
@@ -25,9 +24,9 @@ const _: () = assert!(size_of::<GroupState>() == 96);
 const _: () = assert!(size_of::<LiveSegment>() == 32);
 const _: () = assert!(size_of::<CheckpointEnd>() == 16);
 
-/// What a batch is for: the values of [`BatchHeader::flags`].
+/// The kinds of batch: values of [`BatchHeader::flags`].
 pub mod flags {
-    /// Records of groups.
+    /// A batch of records.
     pub const NORMAL: u16 = 0;
     /// Reserved.
     pub const RELOC: u16 = 1;
@@ -35,11 +34,11 @@ pub mod flags {
     pub const CKPT: u16 = 2;
     /// No records; its `durable_seq` proves that everything before it was durable.
     pub const BEACON: u16 = 4;
-    /// No records; the last batch of an orderly shutdown.
+    /// No records; the last batch of a clean shutdown.
     pub const CLOSE: u16 = 8;
 }
 
-/// The head of a batch, at a multiple of [`BLOCK_BYTES`].
+/// The header of a batch, stored at a multiple of [`BLOCK_BYTES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub struct BatchHeader {
@@ -49,7 +48,7 @@ pub struct BatchHeader {
     pub header_crc: u32,
     /// The salt of the segment.
     pub salt: u64,
-    /// Position of this batch in the log, without gaps.
+    /// The sequence number: one more than the previous batch.
     pub batch_seq: u64,
     /// The highest batch known to be durable when this one was built.
     pub durable_seq: u64,
@@ -67,7 +66,7 @@ pub struct BatchHeader {
     pub zero: u8,
     /// CRC32C over all record headers, which hold the checksums of the data.
     pub body_crc: u32,
-    /// The chain up to the batch before this one.
+    /// The checksum chain after the previous batch.
     pub prev_chain: u32,
     /// The epoch of the segment.
     pub epoch: u64,
@@ -81,19 +80,19 @@ impl BatchHeader {
         self
     }
 
-    /// Whether magic and checksum hold: these are the bytes some writer wrote.
+    /// Returns whether the magic number and the checksum are valid.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.magic == BATCH_MAGIC && self.header_crc == self.crc()
     }
 
-    /// The chain after this batch.
+    /// Returns the checksum chain after this batch.
     #[must_use]
     pub fn chain(&self) -> u32 {
         checksum::crc32c_append(self.prev_chain, bytemuck::bytes_of(self))
     }
 
-    /// The header at the start of `bytes`; `None` when there are too few.
+    /// Reads the header at the start of `bytes`. Returns `None` if they are too short.
     #[must_use]
     pub fn read(bytes: &[u8]) -> Option<Self> {
         bytes.get(..BATCH_HEADER_BYTES).map(bytemuck::pod_read_unaligned)
@@ -104,22 +103,21 @@ impl BatchHeader {
     }
 }
 
-/// What a record is. The values not used yet are reserved: a reader that meets one refuses.
+/// The kind of a record. Other values are reserved, and a reader rejects them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RecordKind {
     /// One entry of a group's log.
     Entry = 1,
-    /// What a group knows about itself: a [`GroupState`].
+    /// A group's hard state and index range: a [`GroupState`].
     GroupState = 2,
-    /// The log of a group now begins behind this identity; see [`PURGE_RESTART`].
+    /// Removes a group's entries up to and including this index; see [`PURGE_RESTART`].
     Purge = 3,
-    /// A group and all it had is gone.
+    /// Deletes a group's log and state.
     Delete = 5,
-    /// A copy of an entry that lives: it has only changed its place.
+    /// A copy of a live entry, written by compaction.
     RelocEntry = 6,
-    /// A piece of the list of live segments of a checkpoint: [`LiveSegment`] after
-    /// [`LiveSegment`].
+    /// Part of a checkpoint's list of live segments: an array of [`LiveSegment`].
     CheckpointSegments = 7,
     /// A group in a checkpoint: its [`GroupState`].
     CheckpointGroup = 8,
@@ -127,12 +125,12 @@ pub enum RecordKind {
     CheckpointEnd = 9,
 }
 
-/// The flag of a [`RecordKind::Purge`] with which the whole log goes, not only the prefix: what
-/// it holds was never part of the history that the snapshot at this identity stands for.
+/// The flag of a [`RecordKind::Purge`] that removes the whole log instead of a prefix, because the
+/// log does not match the snapshot at this index and term.
 pub const PURGE_RESTART: u8 = 1;
 
 impl RecordKind {
-    /// The kind a stored byte stands for, if this version knows it.
+    /// Decodes a stored kind. Returns `None` if this version does not know it.
     #[must_use]
     pub const fn from_u8(byte: u8) -> Option<Self> {
         match byte {
@@ -149,45 +147,43 @@ impl RecordKind {
     }
 }
 
-/// The head of a record. Its data follows, padded with zeros to a multiple of eight.
+/// The header of a record. The data follows, zero-padded to a multiple of eight bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub struct RecordHeader {
-    /// The group; of the list and the end of a checkpoint its number.
+    /// The group ID; in CKPT_SEGMENTS and CKPT_END, the checkpoint ID.
     pub group: u64,
-    /// The index of the entry, or the last one that is purged. In the list and the end of a
-    /// checkpoint the segment from which on the log is complete, in a group of one the batch up
-    /// to which its state holds. Else zero.
+    /// The index of the entry, or the last purged index. In CKPT_SEGMENTS and CKPT_END, the segment
+    /// in which the checkpoint starts. In CKPT_GROUP, the last batch that its state reflects.
+    /// Otherwise zero.
     pub index: u64,
-    /// The term of the entry, or of the snapshot a log begins behind. In the list and the end of a
-    /// checkpoint the batch up to which it holds, in a group of one the number of the checkpoint.
-    /// Else zero.
+    /// The term of the entry, or of the snapshot in a restart. In CKPT_SEGMENTS and CKPT_END, the
+    /// last batch that the record reflects. In CKPT_GROUP, the checkpoint ID. Otherwise zero.
     pub term: u64,
     /// Length of the data, without padding.
     pub data_len: u32,
     /// A [`RecordKind`].
     pub kind: u8,
-    /// For an entry and a copy of one its [`EntryKind`], for a purge zero or [`PURGE_RESTART`],
-    /// else zero.
+    /// The [`EntryKind`] of an entry or its copy; zero or [`PURGE_RESTART`] for a purge; otherwise
+    /// zero.
     pub flags: u8,
     /// Zero.
     pub zero: u16,
     /// CRC32C of bytes 0..32 of this header.
     pub hdr_crc: u32,
-    /// CRC32C of the data, continued from `hdr_crc`: the data belongs to this identity and no
-    /// other.
+    /// CRC32C of the data, continued from `hdr_crc`, which binds the data to this header.
     pub data_crc: u32,
 }
 
 impl RecordHeader {
-    /// The header of `data` under this identity.
+    /// Creates the header for `data`, including its checksums.
     #[must_use]
     pub fn new(group: GroupId, id: LogId, kind: RecordKind, flags: u8, data: &[u8]) -> Self {
         let header = Self::unsealed(group, id, kind, flags, data.len());
         checksum::with_fastest(data.len(), |checksum| header.sealed(data, checksum))
     }
 
-    /// A header whose checksums are still zero.
+    /// Creates a header whose checksums are still zero.
     #[inline]
     pub(crate) const fn unsealed(
         group: GroupId,
@@ -200,7 +196,7 @@ impl RecordHeader {
             group: group.0,
             index: id.index.0,
             term: id.term.0,
-            // Callers bound a unit by the segment, which is far below 4 GiB.
+            // Callers limit an append to one segment, which is far below 4 GiB.
             data_len: data_len as u32,
             kind: kind as u8,
             flags,
@@ -218,38 +214,38 @@ impl RecordHeader {
         self
     }
 
-    /// Whether the identity is as written.
+    /// Returns whether the header checksum is valid.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.hdr_crc == self.crc()
     }
 
-    /// Whether `data` is what was written under this identity.
+    /// Returns whether `data` matches this header's length and data checksum.
     #[must_use]
     pub fn holds(&self, data: &[u8]) -> bool {
         data.len() == self.data_len as usize
             && self.data_crc == checksum::crc32c_append(self.hdr_crc, data)
     }
 
-    /// The identity of the entry.
+    /// Returns the term and index.
     #[must_use]
     pub const fn id(&self) -> LogId {
         LogId::new(Term(self.term), Index(self.index))
     }
 
-    /// Whether this is an entry, the first or a later copy of it.
+    /// Returns whether this is an entry or a compaction copy of one.
     #[must_use]
     pub const fn is_entry(&self) -> bool {
         self.kind == RecordKind::Entry as u8 || self.kind == RecordKind::RelocEntry as u8
     }
 
-    /// What the entry is for, if this version knows it.
+    /// Returns the entry kind, or `None` if this version does not know it.
     #[must_use]
     pub const fn entry_kind(&self) -> Option<EntryKind> {
         EntryKind::from_u8(self.flags)
     }
 
-    /// The header at the start of `bytes`; `None` when there are too few.
+    /// Reads the header at the start of `bytes`. Returns `None` if they are too short.
     #[must_use]
     pub fn read(bytes: &[u8]) -> Option<Self> {
         bytes.get(..RECORD_HEADER_BYTES).map(bytemuck::pod_read_unaligned)
@@ -266,15 +262,15 @@ impl RecordHeader {
 pub struct GroupState {
     /// The latest term seen.
     pub term: u64,
-    /// Whom the replica voted for in that term; zero for nobody.
+    /// The node voted for in that term; zero for none.
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The first index of the log after the unit this record ends.
+    /// The first index of the log after the append that this record ends.
     pub first_index: u64,
-    /// The last index of the log after the unit this record ends.
+    /// The last index of the log after the append that this record ends.
     pub last_index: u64,
-    /// In a checkpoint the term of the entry before `first_index`, zero when unknown; else zero.
+    /// In a checkpoint, the term of the entry before `first_index` if known. Otherwise zero.
     pub purged_term: u64,
     /// Reserved: the index of the newest snapshot.
     pub snapshot_index: u64,
@@ -285,7 +281,7 @@ pub struct GroupState {
 }
 
 impl GroupState {
-    /// The state of a replica whose log is `first..=last`.
+    /// Creates the state of a replica whose log is `first..=last`.
     #[must_use]
     pub fn new(hard: HardState, first: Index, last: Index) -> Self {
         Self {
@@ -298,7 +294,7 @@ impl GroupState {
         }
     }
 
-    /// Term, vote and commit.
+    /// Returns the term, vote and commit index.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         HardState {
@@ -308,7 +304,7 @@ impl GroupState {
         }
     }
 
-    /// The state in the data of a record; `None` when the length is wrong.
+    /// Decodes the data of a record. Returns `None` if its length is wrong.
     #[must_use]
     pub fn read(data: &[u8]) -> Option<Self> {
         (data.len() == size_of::<Self>()).then(|| bytemuck::pod_read_unaligned(data))
@@ -319,42 +315,42 @@ impl GroupState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub struct LiveSegment {
-    /// The number of the segment.
+    /// The segment ID.
     pub segment_id: u64,
-    /// Where it ends, in bytes.
+    /// Its end offset, in bytes.
     pub end: u64,
-    /// Its last batch.
+    /// The sequence number of its last batch.
     pub last_seq: u64,
-    /// The chain after that.
+    /// The checksum chain after its last batch.
     pub chain: u32,
     /// Zero.
     pub zero: u32,
 }
 
-/// What a checkpoint consists of, so that a reader knows when it has all of it.
+/// The counts with which a reader checks that a checkpoint is complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub struct CheckpointEnd {
-    /// Segments listed.
+    /// The number of listed segments.
     pub segments: u64,
-    /// Records of groups.
+    /// The number of group records.
     pub groups: u64,
 }
 
-/// The room a record with `data_len` bytes of data takes, in bytes.
+/// Returns the size in bytes of a record with `data_len` bytes of data.
 #[must_use]
 pub const fn record_bytes(data_len: usize) -> usize {
     RECORD_HEADER_BYTES + data_len.next_multiple_of(8)
 }
 
-/// The room a unit takes, in bytes: its entries and, if there is one, its group state.
+/// Returns the size in bytes of an append: its entries and optional group state.
 #[must_use]
 pub fn unit_bytes(has_state: bool, entries: &[Entry]) -> usize {
     let state = if has_state { record_bytes(size_of::<GroupState>()) } else { 0 };
     entries.iter().map(|entry| record_bytes(entry.data.len())).sum::<usize>() + state
 }
 
-/// `bytes` rounded up to whole blocks.
+/// Rounds `bytes` up to whole blocks.
 #[must_use]
 pub const fn whole_blocks(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK_BYTES)

@@ -1,11 +1,10 @@
-//! Recovery by proof: what was acknowledged is found again or its loss is reported, nothing else
-//! is kept.
+//! Recovery: finds all acknowledged data or reports its loss, and discards a torn tail.
 //!
-//! It begins at the newest complete checkpoint: that names the segments which still hold living
-//! entries, and from the segment it lies in the log is complete. Every byte of every batch of these
-//! is verified. A bad batch inside the log is damage. A bad batch at the very end is a write that a
-//! crash cut short, unless something later proves that it had been durable: the header of a
-//! following segment, or a later batch whose `durable_seq` covers it.
+//! Recovery starts at the newest complete checkpoint. That lists the older segments with live
+//! entries, and from its first segment on, the WAL has no gaps. Every byte of every batch in these
+//! segments is verified. An invalid batch within the WAL is corruption. An invalid batch at the end
+//! is a torn write, unless later data proves that it was durable: the header of a following
+//! segment, or a later batch whose `durable_seq` covers it.
 
 use crate::error::OpenError;
 use crate::index::LogIndex;
@@ -23,25 +22,25 @@ use heads::Heads;
 use replay::{Pieces, Replay, last_end};
 use scan::{Scan, misplaced};
 
-/// How much of a segment is read at once, in bytes.
+/// The size of one read from a segment, in bytes.
 pub const READ_BYTES: usize = 1 << 20;
 
-/// Where segments are read from: a folder, or the disk of a simulation.
+/// The source of segments: a directory or a simulated disk.
 pub trait Medium {
-    /// All segment files with their lengths, in any order.
+    /// Returns all segment files with their lengths, in any order.
     ///
     /// # Errors
-    /// As the system says.
+    /// Any error from the underlying storage.
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError>;
 
-    /// Fills `out` from `offset` on; both are whole blocks and lie inside the file.
+    /// Fills `out` from `offset`. The range is block-aligned and within the file.
     ///
     /// # Errors
-    /// As the system says.
+    /// Any error from the underlying storage.
     fn read(&mut self, segment: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError>;
 
-    /// Says which segments will be read next, each from its start to so many bytes, in pieces of
-    /// [`READ_BYTES`]. A medium that can reads ahead.
+    /// Hints that these segments are read next, each from its start up to the given length, in
+    /// chunks of [`READ_BYTES`]. The medium may read ahead.
     fn expect(&mut self, _segments: &[(SegmentId, u64)]) {}
 
     /// Returns the segment last passed to [`crate::log::Log::newest_recorded`], or zero if that is
@@ -56,20 +55,20 @@ pub trait Medium {
 pub struct TornTail {
     /// The segment.
     pub segment: SegmentId,
-    /// Where the log now ends, in bytes.
+    /// The offset at which the WAL now ends, in bytes.
     pub offset: u64,
     /// The first discarded batch.
     pub batch_seq: u64,
 }
 
-/// A file that is not part of the log.
+/// A segment file that is not part of the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leftover {
-    /// Its number.
+    /// The segment ID.
     pub segment: SegmentId,
     /// Its length, in bytes.
     pub bytes: u64,
-    /// Whether it holds nothing but zeros and may serve as the next segment.
+    /// Whether it appears to contain only zeros and can be used as a spare.
     pub clean: bool,
 }
 
@@ -78,23 +77,23 @@ pub struct Leftover {
 pub struct Survey {
     /// Every durable entry and group state.
     pub index: LogIndex,
-    /// The segments of the log, oldest first; the position is the slot in the index.
+    /// The segments of the WAL, oldest first. The position is the slot in the index.
     pub segments: Vec<SegmentId>,
-    /// Where each of them ends.
+    /// The end of each segment.
     pub ends: Vec<LiveSegment>,
-    /// Where the log continues.
+    /// The end of the WAL.
     pub tail: Tail,
     /// The newest complete checkpoint.
     pub anchor: Option<Anchor>,
-    /// The epoch of the newest segment; zero for a new log.
+    /// The epoch of the newest segment; zero for a new WAL.
     pub epoch: u64,
     /// Bytes of all batches.
     pub bytes: u64,
     /// Number of batches.
     pub batches: u64,
-    /// What a crash cut short, if it did.
+    /// The write torn by a crash, if any.
     pub torn_tail: Option<TornTail>,
-    /// Files that are not part of the log, in ascending order.
+    /// Files that are not part of the WAL, in ascending order.
     pub leftovers: Vec<Leftover>,
 }
 
@@ -132,8 +131,8 @@ pub fn recover(medium: &mut dyn Medium, store: u128, core: u32) -> Result<Survey
     finish(scan, &heads, anchor, replay, &log)
 }
 
-/// The newest complete checkpoint: it ends in the newest segment, or that segment's header names
-/// it.
+/// Returns the newest complete checkpoint: the last that ends in the newest segment, or else the
+/// one that its header names.
 fn newest_anchor(scan: &mut Scan<'_>, heads: &Heads) -> Result<Option<Anchor>, OpenError> {
     let Some(newest) = heads.newest() else {
         return Ok(None);
@@ -148,7 +147,7 @@ fn newest_anchor(scan: &mut Scan<'_>, heads: &Heads) -> Result<Option<Anchor>, O
     Ok(anchor)
 }
 
-/// The segments of the complete end of a log, with where they end: the next one says so.
+/// Pairs each segment of `chain` with its end, which its successor's header records.
 fn ends(
     chain: &[SegmentHeader],
 ) -> impl Iterator<Item = (SegmentHeader, Option<LiveSegment>)> + '_ {
@@ -164,7 +163,7 @@ fn ends(
     })
 }
 
-/// The pieces of a checkpoint, from the segment with which it begins on.
+/// Collects the chunks of a checkpoint, starting at its first segment.
 fn collect(
     scan: &mut Scan<'_>,
     anchor: Anchor,
@@ -172,7 +171,7 @@ fn collect(
 ) -> Result<Pieces, OpenError> {
     let mut pieces = Pieces::new(anchor);
     let ends: Vec<_> = ends(chain).collect();
-    // Most often it ends where it begins.
+    // A checkpoint usually ends in the segment in which it starts.
     scan.expect(ends.iter().take(1).map(|(header, end)| (header, end.as_ref())));
     for (header, end) in ends {
         scan.segment(&header, end, &mut |batch| pieces.collect(batch.bytes))?;

@@ -1,7 +1,8 @@
-//! Which living entries to copy out of segments that are mostly dead, so that these become free.
+//! Compaction: selects the live entries to copy out of mostly dead segments, so that those can be
+//! freed.
 //!
-//! The index alone says where they are: a sweep over it, some of it at a time, needs no segment to
-//! be read but for the entries themselves.
+//! An incremental sweep over the index finds the entries, so only the entries themselves are read
+//! from disk.
 
 use std::collections::BTreeSet;
 
@@ -11,37 +12,37 @@ use crate::index::{LogIndex, Place};
 use crate::op::Mark;
 use crate::record::record_bytes;
 
-/// How much is copied at once in a quiet log, in bytes, unless a single entry is larger: it delays
-/// the batch it rides in.
+/// The bytes copied at once under light load, unless a single entry is larger. A chunk delays the
+/// batch that carries it.
 const PIECE_BYTES_MAX: u64 = 16 << 10;
 
-/// As that, at most, and while the log takes more than its budget: room comes first.
+/// The maximum chunk size in bytes. Always used above the budget, where space outweighs latency.
 const URGENT_BYTES_MAX: u64 = 512 << 10;
 
-/// One byte is copied for so many that are written, if that is more than a piece: while the log
-/// grows, what lives in its oldest segments must leave them faster than new ones fill.
+/// One byte is copied per this many bytes written, if that exceeds the minimum chunk. Under load,
+/// compaction must empty old segments faster than new ones fill.
 const GROWTH_PART: u64 = 4;
 
-/// The log grows fast when it does by so much, in bytes, while a piece waits to be durable.
+/// After this many bytes are written, the next chunk no longer waits for the previous one.
 const GROWN_MIN: u64 = 1 << 20;
 
-/// How many places of the index are looked at in one turn.
+/// The maximum number of index entries examined per turn.
 const PLACES_MAX: u64 = 4096;
 
-/// A segment is worth emptying when less than one part in so many is alive: that bounds what is
-/// written again for each byte that becomes free.
+/// A segment is compacted if at most one part in this many is live, which bounds write
+/// amplification.
 const LIVE_PART: u64 = 4;
 
-/// The most segments emptied at once.
+/// The maximum number of segments compacted per round.
 const VICTIMS_MAX: usize = 64;
 
-/// A group with more entries than this in the segments that are to be emptied is asked to compact
-/// first.
+/// A group with more entries than this in the selected segments is first asked to snapshot and
+/// purge.
 const ENTRIES_MAX: usize = 1024;
 
-/// The segments to empty: of `sealed`, living bytes with slots, those of which least lives, so that
-/// all that is copied fits into `room`. If it is urgent they may be alive for the most part, but
-/// those that go must be more than what their copies take.
+/// Selects the slots to compact from `sealed`, a list of live bytes and slots. Takes those with the
+/// least live data, as long as the copies fit in `room`. If `urgent`, mostly live segments qualify
+/// too. Selects nothing unless the net gain is at least half a segment.
 pub(crate) fn victims(
     mut sealed: Vec<(u64, u16)>,
     segment_bytes: u64,
@@ -50,7 +51,7 @@ pub(crate) fn victims(
 ) -> Vec<u16> {
     let live_max = if urgent { segment_bytes } else { segment_bytes / LIVE_PART };
     let mut left = if urgent { room.min(segment_bytes) } else { room };
-    // The older of two is the one in the lower slot, as a rule.
+    // Ties go to the lower slot, which is usually the older segment.
     sealed.sort_unstable();
     let fits =
         |&(bytes, _): &(u64, u16)| match left.checked_sub(bytes).filter(|_| bytes <= live_max) {
@@ -72,40 +73,41 @@ pub(crate) fn victims(
     slots
 }
 
-/// A living entry in a segment that is being emptied.
+/// A live entry in a segment that is being compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Relocation {
     /// The group.
     pub group: GroupId,
     /// The entry.
     pub id: LogId,
-    /// Where it lies.
+    /// Its current location.
     pub place: Place,
 }
 
-/// A pass over the index.
+/// One round of compaction: an incremental pass over the index.
 #[derive(Debug)]
 pub(crate) struct Sweep {
-    /// The slots of the segments to empty, in ascending order.
+    /// The slots of the segments to compact, in ascending order.
     victims: Vec<u16>,
-    /// Groups not looked at yet; the last one from `next` on.
+    /// The groups left to scan. The last one resumes at `next`.
     groups: Vec<GroupId>,
     next: Index,
-    /// Found and not yet copied: a batch with a single small entry would be as dead a place again.
+    /// Entries collected for the next chunk. Copied one by one, small entries would fill mostly
+    /// dead segments again.
     found: Vec<Relocation>,
     bytes: u64,
-    /// The newest copy.
+    /// The mark of the latest copy.
     written: Mark,
-    /// How much is copied at once at least, in bytes.
+    /// The minimum chunk size, in bytes.
     piece_min: u64,
-    /// Whether the group that is looked at is only counted yet, and what was counted.
+    /// Whether the current group is in its counting pass. `entries` is the count.
     counts: bool,
     entries: usize,
     large: Vec<GroupId>,
 }
 
 impl Sweep {
-    /// A sweep over these groups for what lives in these slots.
+    /// Creates a sweep over `groups` for the entries in the slots `victims`.
     pub(crate) fn new(victims: Vec<u16>, groups: Vec<GroupId>, urgent: bool) -> Self {
         let piece_min = if urgent { URGENT_BYTES_MAX } else { PIECE_BYTES_MAX };
         let (next, found, bytes, written) = (Index(0), Vec::new(), 0, Mark(0));
@@ -113,18 +115,18 @@ impl Sweep {
         Self { victims, groups, next, found, bytes, written, piece_min, counts, entries, large }
     }
 
-    /// Groups that were passed over because they should compact.
+    /// Returns the groups that were skipped because they should snapshot and purge.
     pub(crate) fn take_large(&mut self) -> impl Iterator<Item = GroupId> + '_ {
         self.large.drain(..)
     }
 
-    /// Whether everything was looked at and every copy is durable.
+    /// Returns whether all groups have been scanned and every copy is durable.
     pub(crate) fn is_over(&self, durable: Mark) -> bool {
         self.groups.is_empty() && self.found.is_empty() && self.written <= durable
     }
 
-    /// Whether the next piece may be copied: the one before is durable, or the log has grown by so
-    /// many bytes since that it should not wait behind all that does.
+    /// Returns whether the next chunk may be copied: the previous one is durable, or the WAL has
+    /// `grown` so much since that compaction would fall behind.
     pub(crate) fn is_due(&self, durable: Mark, grown: u64) -> bool {
         self.written <= durable || grown >= GROWN_MIN
     }
@@ -133,9 +135,9 @@ impl Sweep {
         self.written = at;
     }
 
-    /// Looks on; adds to `out` what was found when it is worth a piece, which is larger if the log
-    /// has `grown` by much since the one before. A group with very much to copy is passed over
-    /// unless it is among those `told` to compact.
+    /// Continues the scan, and moves the entries found to `out` once they fill a chunk or the scan
+    /// ends. The chunk is larger if the WAL has `grown` much since the previous one. A group with
+    /// many entries to copy is skipped unless it is already in `reported`.
     pub(crate) fn look(
         &mut self,
         index: &LogIndex,
@@ -181,7 +183,7 @@ impl Sweep {
         }
     }
 
-    /// The group was gone through once: to count, then to take what was counted.
+    /// Ends a pass over a group. The first pass counts its entries, and the second collects them.
     fn end_pass(&mut self, group: GroupId, told: &mut BTreeSet<GroupId>) {
         let large = self.entries > ENTRIES_MAX;
         if self.counts && large && told.insert(group) {
@@ -210,7 +212,7 @@ mod tests {
 
     const SEGMENT: u64 = 1 << 20;
 
-    /// T29: what cannot be finished within the free space is not begun.
+    /// A sweep starts only if it can finish within the free space.
     #[test]
     fn a_sweep_never_begins_that_cannot_be_finished() {
         let sealed = || vec![(100_000, 0), (50_000, 1), (900_000, 2), (60_000, 3)];

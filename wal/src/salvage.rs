@@ -1,7 +1,7 @@
-//! Reading from a disk that does not give everything back.
+//! Reads from a disk with unreadable blocks.
 //!
-//! One bad sector must not hide the rest: what cannot be read is told block by block and counts as
-//! damaged, so that recovery and inspection say what is lost, and not only that something is.
+//! One bad sector must not hide the remaining data. Unreadable blocks are recorded individually and
+//! treated as corrupt, so that recovery and inspection can report exactly which data is lost.
 
 use std::io;
 use std::path::Path;
@@ -17,14 +17,14 @@ use crate::recover::{Leftover, Medium, Survey};
 #[cfg(test)]
 mod tests;
 
-/// What stands where nothing could be read: no header has these bytes and no padding.
+/// The fill byte for unreadable blocks. It is valid neither as a header nor as padding.
 const UNREAD: u8 = 0xEB;
 
-/// A block that the disk does not give.
+/// The segment and offset of an unreadable block.
 pub(crate) type BadBlock = (SegmentId, u64);
 
-/// Fills `out` from `offset` on, block by block where the disk has trouble; adds the blocks that
-/// it does not give at all to `bad`.
+/// Fills `out` from `offset`, bisecting the range on media errors. Adds the offsets of unreadable
+/// blocks to `bad`.
 pub(crate) fn read(
     read_at: &mut dyn FnMut(&mut [u8], u64) -> io::Result<()>,
     offset: u64,
@@ -49,13 +49,13 @@ pub(crate) fn read(
     read(read_at, offset + half as u64, back, bad)
 }
 
-/// Whether it is the medium that fails: another block of the same file may be readable.
+/// Returns whether this is a media error, after which other blocks may still be readable.
 fn is_trouble(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ))
 }
 
-/// What recovery has found, in the light of blocks that could not be read: it takes them for
-/// damaged. A torn tail that begins in one of them was not torn.
+/// Adjusts the result of recovery, which saw the `bad` blocks as corrupt data. A tail whose first
+/// batch has an unreadable block is an error, not a torn write.
 pub(crate) fn judge(
     medium: &mut dyn Medium,
     dir: &Path,
@@ -97,10 +97,9 @@ pub(crate) fn judge(
     Ok(survey)
 }
 
-/// Whether a file whose header cannot be read may have been in use behind the end of the log. Its
-/// first batch may have been acknowledged, and nothing else would say so: a crash that cuts a
-/// header short leaves it readable. In a file that was never in use there is nothing behind the
-/// header, or a batch of a segment that was freed.
+/// Returns whether a file with an unreadable header may have continued the WAL. Its first batch may
+/// have been acknowledged with no other evidence, since a header torn by a crash stays readable. In
+/// an unused file, the header is followed by zeros or by a stale batch of a freed segment.
 fn may_have_begun(
     medium: &mut dyn Medium,
     survey: &Survey,

@@ -6,39 +6,39 @@ use crate::error::OpenError;
 use crate::op::{NUMBER_END, SegmentId};
 use crate::record::BLOCK_BYTES;
 
-/// First bytes of a segment file.
+/// The magic number of a segment file.
 pub const SEGMENT_MAGIC: u64 = u64::from_le_bytes(*b"FLAREWAL");
 
-/// The major version this crate reads and writes. Another one is refused.
+/// The major version that this crate reads and writes. Any other is rejected.
 pub const FORMAT_MAJOR: u16 = 1;
 
-/// The minor version this crate writes. Any is read.
+/// The minor version that this crate writes. Any is accepted.
 pub const FORMAT_MINOR: u16 = 2;
 
-/// The largest segment, in bytes: an index entry has 24 bits for an offset in units of eight.
+/// The maximum segment size in bytes. The index stores offsets in 24 bits, in units of eight bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 128 << 20;
 
-/// The smallest segment, in bytes.
+/// The minimum segment size, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
 /// Blocks at the end of a segment that only a BEACON and a CLOSE batch may use, so that neither
 /// ever needs a new segment, not even on a full disk.
 pub const RESERVED_BLOCKS: usize = 2;
 
-/// The bit of [`SegmentHeader::compat`] of a file that had held another segment: what lies behind
-/// its end may be old batches instead of zeros.
+/// The bit of [`SegmentHeader::compat`] that marks a recycled file, which may have stale batches
+/// instead of zeros past its end.
 pub const RECYCLED: u64 = 1;
 
 const _: () = assert!(size_of::<SegmentHeader>() == 144);
 
-/// Where a reader of the log begins: a complete checkpoint.
+/// Identifies a complete checkpoint, at which recovery starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor {
-    /// The segment from which on the log is complete; of the older ones only those that the
-    /// checkpoint lists are needed.
+    /// The segment in which the checkpoint starts. All segments from it on are required, and of the
+    /// older ones only those that the checkpoint lists.
     pub from: SegmentId,
-    /// The number of the checkpoint, above those of all before: a batch that was not full when it
-    /// began.
+    /// The checkpoint ID, higher than all earlier ones: the sequence number of the batch that was
+    /// open when the checkpoint started.
     pub id: u64,
 }
 
@@ -54,61 +54,61 @@ pub struct SegmentHeader {
     pub minor: u16,
     /// CRC32C of the whole block with this field zero.
     pub crc: u32,
-    /// Features without which the segment cannot be read; none exist yet.
+    /// Features required to read the segment. None are defined yet.
     pub incompat: u64,
     /// Features a reader may ignore: [`RECYCLED`].
     pub compat: u64,
-    /// The store the log belongs to.
+    /// The store that owns the WAL.
     pub store: [u8; 16],
-    /// The core the log belongs to.
+    /// The core that owns the WAL.
     pub core: u32,
     /// [`BLOCK_BYTES`].
     pub block_bytes: u32,
     /// Length of the file, in bytes.
     pub segment_bytes: u64,
-    /// The number of this segment.
+    /// The ID of this segment.
     pub segment_id: u64,
-    /// Rises by one each time the log is opened.
+    /// Increases by one with each open that is followed by a write.
     pub epoch: u64,
     /// Random, repeated in each batch.
     pub salt: u64,
     /// The sequence number of the first batch.
     pub base_seq: u64,
-    /// The segment before this one; zero for the first.
+    /// The previous segment; zero for the first.
     pub prev_segment_id: u64,
-    /// Where the segment before this one ends: what lies beyond was never acknowledged.
+    /// The end offset of the previous segment. Data past it was never acknowledged.
     pub prev_end: u64,
-    /// The chain after the last batch of the segment before this one.
+    /// The checksum chain after the last batch of the previous segment.
     pub prev_chain: u32,
     /// Zero.
     pub reserved: u32,
-    /// Unix time in nanoseconds, for people.
+    /// The creation time as Unix time in nanoseconds. Informational.
     pub created: u64,
     /// [`Anchor::from`] of the newest checkpoint that was durable before this header; zero when
     /// there was none.
     pub checkpoint_from: u64,
-    /// [`Anchor::id`] of it.
+    /// [`Anchor::id`] of that checkpoint.
     pub checkpoint_id: u64,
 }
 
-/// What the first block of a file says.
+/// The decoded first block of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Head {
-    /// A header some writer wrote.
+    /// A valid header.
     Valid(SegmentHeader),
-    /// Zeros, or a header that was cut short: the segment was never in use.
+    /// No valid header: the block is zero, torn or corrupt.
     Absent,
 }
 
 impl SegmentHeader {
-    /// The newest checkpoint that was durable before this header.
+    /// Returns the newest checkpoint that was durable before this header.
     #[must_use]
     pub fn anchor(&self) -> Option<Anchor> {
         let (from, id) = (SegmentId(self.checkpoint_from), self.checkpoint_id);
         (id != 0).then_some(Anchor { from, id })
     }
 
-    /// Writes the block.
+    /// Encodes the header into `block`, including its checksum.
     pub fn encode(mut self, block: &mut [u8; BLOCK_BYTES]) {
         self.crc = 0;
         block.fill(0);
@@ -117,11 +117,11 @@ impl SegmentHeader {
         block[12..16].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Reads the block of the file `name`.
+    /// Decodes the first block of the file `name`.
     ///
     /// # Errors
-    /// [`OpenError::Version`] and [`OpenError::Features`] for a format this crate does not know,
-    /// [`OpenError::DamagedHeader`] for fields that contradict each other or the name.
+    /// [`OpenError::Version`] or [`OpenError::Features`] for an unsupported format, and
+    /// [`OpenError::DamagedHeader`] for fields that contradict each other or the file name.
     pub fn decode(name: SegmentId, block: &[u8]) -> Result<Head, OpenError> {
         let Some(head) = block.get(..size_of::<Self>()) else {
             return Ok(Head::Absent);
@@ -130,7 +130,7 @@ impl SegmentHeader {
         if header.magic != SEGMENT_MAGIC || block.len() != BLOCK_BYTES {
             return Ok(Head::Absent);
         }
-        // Before the checksum, which another major version may keep elsewhere.
+        // Check the version first, because another major version may store the checksum elsewhere.
         if header.major > FORMAT_MAJOR {
             return Err(OpenError::Version { segment: name, major: header.major });
         }

@@ -19,7 +19,7 @@ use raft_core::{ConfState, GroupId, Index, LogId, SnapshotMeta, Term};
 const MAGIC: [u8; 8] = *b"FLARSNAP";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 48;
-/// A configuration names nodes in lists of up to 255.
+/// Bounds an encoded configuration, whose lists have at most 255 nodes each.
 const CONF_BYTES_MAX: u64 = 16 << 10;
 const END_MARK: u32 = u32::MAX;
 const END_BYTES: usize = 24;
@@ -179,7 +179,7 @@ impl<R: Read> FileReader<R> {
         if length as usize > PIECE_BYTES_MAX {
             return Err(FileError::Damaged("chunk length exceeds the limit"));
         }
-        // As much as there is, not as much as a damaged length promises.
+        // Grow the buffer with the data actually read, because the length may be corrupt.
         let got = (&mut self.input).take(u64::from(length)).read_to_end(data)?;
         if got != length as usize {
             return Err(FileError::Damaged("unexpected end of file"));
@@ -207,7 +207,7 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// A file that is still arriving: what follows its header is checked as it comes.
+/// Incremental verification of a file that is still being received, after its header.
 impl FileReader<VecDeque<u8>> {
     /// Adds the next bytes of the file and verifies the chunks they complete.
     ///
@@ -229,7 +229,7 @@ impl FileReader<VecDeque<u8>> {
         self.over
     }
 
-    /// Whether the next piece, or the end, is there as a whole, or has no business to be.
+    /// Returns whether the next chunk or the trailer is fully buffered, or has an invalid length.
     fn holds_next(&self) -> bool {
         let mut length = [0; 4];
         length.iter_mut().zip(&self.input).for_each(|(to, from)| *to = *from);
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!(read(&written(&[])).unwrap().2, Vec::<Vec<u8>>::new());
     }
 
-    /// Whether a file that arrives in parts of so many bytes is found to be whole.
+    /// Feeds the file in parts of `part` bytes, and returns whether it was verified completely.
     fn arrives(bytes: &[u8], part: usize) -> Result<bool, FileError> {
         let (head, rest) = bytes.split_at(HEADER_BYTES + meta().conf.encode().len());
         let mut reader = FileReader::new(VecDeque::from(head.to_vec()))?;
@@ -326,7 +326,7 @@ mod tests {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
             assert!(read(&changed).is_err(), "bit {bit}");
-            // A longer piece may still be awaited at the end: then it is not whole.
+            // A corrupt length may leave the reader waiting for more data, which is not success.
             assert!(!matches!(arrives(&changed, 7), Ok(true)), "bit {bit}");
         }
     }

@@ -1,5 +1,4 @@
-//! The next segments, made ready by a thread of their own so that no append waits for a
-//! directory.
+//! Prepares spare segments on a background thread, so that no append waits for file creation.
 
 mod freed;
 
@@ -24,14 +23,14 @@ use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 use crate::uring::{Filler, rest_after};
 
-/// How long to wait after a segment could not be made.
+/// The delay before retrying after a segment could not be created.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// How much is written at once where there is no ring, in bytes.
+/// The size of one zero-fill write without io_uring, in bytes.
 const FILL_BYTES: usize = 1 << 20;
 
-/// How much of a file is removed at once, in bytes. Where the disk is told what is free (the mount
-/// option `discard`), it does nothing else meanwhile: for a whole segment appends would wait long.
+/// The bytes freed per step when removing a file. With the mount option `discard`, the disk serves
+/// nothing else during a discard, so freeing a whole segment at once would stall appends.
 const REMOVE_BYTES: u64 = 4 << 20;
 
 /// A segment file without a header, durable under its final name.
@@ -40,32 +39,32 @@ pub(crate) struct Spare {
     pub(crate) file: File,
     pub(crate) bytes: u64,
     pub(crate) salt: u64,
-    /// Whether it had held another segment; else it is zero.
+    /// Whether the file held another segment before. Otherwise it is zero-filled.
     pub(crate) recycled: bool,
 }
 
-/// What to do to get a segment.
+/// A job for the background thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// Write a new file.
+    /// Create a new file.
     Make(SegmentId),
-    /// Take a file that an earlier process made and never used.
+    /// Use a file that an earlier process created but never used.
     Adopt(SegmentId),
-    /// Take the file of a segment that was freed.
+    /// Reuse the file of a freed segment.
     Recycle {
-        /// The number of the segment that was freed.
+        /// The ID of the freed segment.
         old: SegmentId,
-        /// The number of the new one.
+        /// The ID of the new segment.
         new: SegmentId,
     },
-    /// Remove a file that is not part of the log.
+    /// Remove a file that is not part of the WAL.
     Remove(SegmentId),
 }
 
-/// Carries out an order; a spare, unless it was a removal. Runs on the thread.
+/// Executes a job on the background thread. Returns a spare, or `None` for a removal.
 pub(crate) type Workshop = Box<dyn FnMut(Order, &Signals) -> io::Result<Option<Spare>> + Send>;
 
-/// What the log says to the thread while that works.
+/// The flags with which the WAL controls a running job.
 pub(crate) struct Signals {
     stop: AtomicBool,
     hurry: AtomicBool,
@@ -82,18 +81,18 @@ impl Signals {
         }
     }
 
-    /// Whether nobody wants the segment any more.
+    /// Returns whether the thread must stop.
     pub(crate) fn is_over(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Whether appends wait for the segment, or soon will.
+    /// Returns whether appends are waiting for the segment, or soon will be.
     pub(crate) fn is_urgent(&self) -> bool {
         self.hurry.load(Ordering::Relaxed)
     }
 }
 
-/// The thread and the two channels to it.
+/// The handle of the background thread, with its job and result channels.
 pub(crate) struct Spares {
     orders: Option<Sender<Order>>,
     results: Receiver<io::Result<Spare>>,
@@ -106,8 +105,8 @@ pub(crate) struct Spares {
 }
 
 impl Spares {
-    /// Starts the thread. `adopt` are clean files to use first; new ones are numbered from `next`
-    /// on.
+    /// Starts the thread. The clean files in `adopt` are used first, and new segments get IDs from
+    /// `next` on.
     pub(crate) fn start(
         workshop: Workshop,
         remove: Vec<SegmentId>,
@@ -116,7 +115,7 @@ impl Spares {
     ) -> io::Result<Self> {
         let (orders, inbox) = channel();
         let (outbox, results) = channel();
-        // Who opens a log waits for its first segment.
+        // Start as urgent, because opening a WAL waits for its first segment.
         let signals = Arc::new(Signals::new(false, true));
         let heard = Arc::clone(&signals);
         let work = move || run(workshop, &inbox, &outbox, &heard);
@@ -129,22 +128,22 @@ impl Spares {
         Ok(Self { orders, results, signals, thread, adopt, freed, next, ordered: 0 })
     }
 
-    /// Says whether appends wait for the next segment, or soon will.
+    /// Sets whether appends are waiting for the next segment, or soon will be.
     pub(crate) fn hurry(&self, urgent: bool) {
         self.signals.hurry.store(urgent, Ordering::Relaxed);
     }
 
-    /// Raises the size of the segments that are made from now on.
+    /// Raises the size of the segments created from now on.
     pub(crate) fn set_bytes_min(&self, bytes: u64) {
         self.signals.bytes_min.store(bytes, Ordering::Relaxed);
     }
 
-    /// Segments ordered and not delivered yet.
+    /// Returns the number of segments requested but not yet delivered.
     pub(crate) const fn ordered(&self) -> usize {
         self.ordered
     }
 
-    /// Orders one more segment.
+    /// Requests one more segment.
     pub(crate) fn order(&mut self, now: Instant) {
         let order = match self.adopt.pop_front() {
             Some(segment) => Order::Adopt(segment),
@@ -160,25 +159,24 @@ impl Spares {
         }
     }
 
-    /// Takes the file of a segment that was freed, to serve again. The disk has room for so many
-    /// others.
+    /// Keeps the file of a freed segment for recycling. `room` is the free disk space, in segments.
     pub(crate) fn take_back(&mut self, segment: SegmentId, room: usize, now: Instant) {
         self.freed.add(segment, room, now);
     }
 
-    /// Removes the freed files that are not worth their space.
+    /// Removes the freed files that are not worth keeping.
     pub(crate) fn trim(&mut self, is_full: bool, now: Instant) {
         while let Some(segment) = self.freed.take_unwanted(is_full, now) {
             self.remove(segment);
         }
     }
 
-    /// When [`Spares::trim`] has something to do.
+    /// Returns when [`Spares::trim`] is next due.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.freed.next_deadline()
     }
 
-    /// Has a file removed that is not part of the log.
+    /// Queues the removal of a file that is not part of the WAL.
     pub(crate) fn remove(&self, segment: SegmentId) {
         if let Some(orders) = &self.orders {
             // The thread lives as long as this value, so the channel is open.
@@ -186,8 +184,8 @@ impl Spares {
         }
     }
 
-    /// A segment that has become ready, or why the oldest order failed, once for each reason; it is
-    /// tried again.
+    /// Returns a finished spare, or the error of the oldest job. A failed job is retried, and the
+    /// same error is not reported twice in a row.
     pub(crate) fn poll(&mut self) -> Option<io::Result<Spare>> {
         match self.results.try_recv() {
             Ok(result) => Some(self.delivered(result)),
@@ -195,7 +193,7 @@ impl Spares {
         }
     }
 
-    /// As [`Spares::poll`], but waits.
+    /// Like [`Spares::poll`], but blocks.
     pub(crate) fn wait(&mut self) -> Option<io::Result<Spare>> {
         self.results.recv().ok().map(|result| self.delivered(result))
     }
@@ -211,7 +209,7 @@ impl Drop for Spares {
         self.signals.stop.store(true, Ordering::Relaxed);
         self.orders = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there has been printed; there is nothing to add.
+            // A panic of the thread has already been printed.
             let _ = thread.join();
         }
     }
@@ -238,8 +236,7 @@ fn run(
                     }
                     break;
                 }
-                // A file that cannot be removed costs space, nothing else; the next opening tries
-                // again.
+                // A failed removal only wastes space, and the next open retries it.
                 Err(_) if matches!(order, Order::Remove(_)) => break,
                 Err(error) => {
                     let reason = Some((error.kind(), error.raw_os_error()));
@@ -247,7 +244,7 @@ fn run(
                         return;
                     }
                     told = reason;
-                    // A file that goes may be what makes room for the one that is wanted.
+                    // Run removals first, because they may free the space that this job needs.
                     while let Ok(next) = orders.try_recv() {
                         match next {
                             Order::Remove(_) => drop(workshop(next, signals)),
@@ -261,7 +258,7 @@ fn run(
     }
 }
 
-/// Waits for the next attempt, in pieces so that a shutdown need not wait for all of it.
+/// Sleeps until the next attempt, in short steps so that a shutdown is not delayed.
 fn pause(signals: &Signals) {
     for _ in 0..10 {
         if !signals.is_over() {
@@ -270,7 +267,7 @@ fn pause(signals: &Signals) {
     }
 }
 
-/// The workshop for real folders.
+/// Returns the worker for a real directory.
 pub(crate) fn workshop(dir: PathBuf, segment_bytes: u64, access: Access) -> Workshop {
     let mut maker = Maker { dir, segment_bytes, access, filler: None };
     Box::new(move |order, signals| maker.carry_out(order, signals))
@@ -280,7 +277,7 @@ struct Maker {
     dir: PathBuf,
     segment_bytes: u64,
     access: Access,
-    /// Nothing before it was needed, and where there is no ring.
+    /// `None` until first needed, and without io_uring.
     filler: Option<Filler>,
 }
 
@@ -298,7 +295,7 @@ impl Maker {
                 if recycle(&self.dir, old, new, bytes, self.access).is_ok() {
                     return spare(&self.dir, new, self.access, true).map(Some);
                 }
-                // Whatever is wrong with it, a new file is as good.
+                // Whatever the error, fall back to a new file.
                 let _ = fs::remove_file(path_of(&self.dir, old));
                 self.make(new, signals)?;
                 new
@@ -311,19 +308,18 @@ impl Maker {
         spare(&self.dir, id, self.access, false).map(Some)
     }
 
-    /// Makes a new file.
+    /// Creates a new zero-filled segment file, durably.
     fn make(&mut self, segment: SegmentId, signals: &Signals) -> io::Result<()> {
         let path = path_of(&self.dir, segment);
         if let Err(error) = self.write(&path, signals) {
-            // Half a file is worth nothing and takes space.
+            // A partial file is useless and takes space.
             let _ = fs::remove_file(&path);
             return Err(error);
         }
         sync_dir(&self.dir)
     }
 
-    /// Writes a file of zeros: real blocks, so that a later write changes no metadata of the file
-    /// system.
+    /// Writes real zero blocks, so that later writes change no file system metadata.
     fn write(&mut self, path: &Path, signals: &Signals) -> io::Result<()> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).custom_flags(self.access.flag());
@@ -345,8 +341,8 @@ fn spare(dir: &Path, id: SegmentId, access: Access, recycled: bool) -> io::Resul
     Ok(Spare { id, bytes: file.metadata()?.len(), file, salt: random()?, recycled })
 }
 
-/// Turns the file of a segment that was freed into one that has no header, and only then gives it
-/// its new name: under neither name can it be taken for a segment in use.
+/// Erases the header of a freed segment and only then renames its file, so that it cannot be
+/// mistaken for a segment in use under either name.
 fn recycle(
     dir: &Path,
     old: SegmentId,
@@ -361,24 +357,24 @@ fn recycle(
     }
     file.write_all_at(Blocks::zeroed(BLOCK_BYTES).bytes(), 0)?;
     file.sync_data()?;
-    // Pages that a reader of the old segment has left in memory.
+    // Drop the pages cached by readers of the old segment.
     let _ = fadvise(&file, 0, None, Advice::DontNeed);
     fs::rename(from, to)?;
     sync_dir(dir)
 }
 
-/// Removes the file of a segment, part by part from its end, unhurried unless somebody waits.
+/// Removes a segment file, freeing it in steps from its end. Throttled unless a spare is urgent.
 fn remove(path: &Path, signals: &Signals) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut rest = file.metadata()?.len();
     while rest > REMOVE_BYTES {
         if signals.is_over() {
-            // The next opening removes what is left.
+            // The next open removes the rest.
             return Err(io::ErrorKind::Interrupted.into());
         }
         let begun = Instant::now();
         rest -= REMOVE_BYTES;
-        // Unless it is flushed, the file system may gather the parts and free them at once.
+        // Without a flush, the file system may batch the steps and free them all at once.
         if free(&file, rest, REMOVE_BYTES).and_then(|()| file.sync_all()).is_err() {
             break;
         }
@@ -389,13 +385,13 @@ fn remove(path: &Path, signals: &Signals) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// Gives back the blocks of a part of a file, which keeps its length: an opening that finds it sees
-/// a segment that was freed, not one that was cut short.
+/// Deallocates a range but keeps the file length, so that recovery sees a freed segment and not a
+/// truncated one.
 fn free(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, bytes)?)
 }
 
-/// Writes zeros where there is no ring, unhurried unless somebody waits.
+/// Zero-fills a file without io_uring. Throttled unless the spare is urgent.
 fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
     let zeros = Blocks::zeroed(FILL_BYTES.min(bytes as usize));
     let mut at = 0;
@@ -408,7 +404,7 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
         file.write_all_at(&zeros.bytes()[..len], at)?;
         at += len as u64;
         if at < bytes && !signals.is_urgent() {
-            // Else all of it would go to the disk at once, in the end.
+            // Otherwise all the data would be written back in one burst at the end.
             file.sync_data()?;
             thread::sleep(rest_after(begun.elapsed()));
         }
@@ -416,8 +412,8 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
     Ok(())
 }
 
-/// Claims the room: a disk that is full says so here, before it was filled to the last block over
-/// and over again.
+/// Allocates the space up front, so that a full disk fails here instead of being filled to its last
+/// block by every retry.
 fn claim(file: &File, bytes: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::empty(), 0, bytes) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
@@ -464,7 +460,7 @@ mod tests {
         let held = || file.metadata().unwrap().blocks() * 512;
         free(&file, bytes - REMOVE_BYTES, REMOVE_BYTES).unwrap();
         let mut real = workshop(dir.path().to_owned(), bytes, Access::Direct);
-        // Who ends does not wait for it.
+        // A shutdown does not wait for the removal.
         assert!(real(Order::Remove(segment), &Signals::new(true, false)).is_err());
         assert!(file.metadata().unwrap().len() == bytes && held() < 3 * REMOVE_BYTES);
         assert_eq!(std::fs::read(&path).unwrap()[..4096], [7; 4096]);

@@ -1,29 +1,29 @@
-//! The segments of a log: their slots in the index and where each one ends.
+//! The segment table: each segment's slot in the index, and its end.
 
 use crate::error::WalError;
 use crate::op::SegmentId;
 use crate::record::LiveSegment;
 use crate::writer::Tail;
 
-/// A segment of the log.
+/// A segment of the WAL.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     segment: SegmentId,
-    /// Where it ends; not yet known of the segment in use and of those to come.
+    /// Its end; `None` for the active segment and the spares.
     end: Option<LiveSegment>,
-    /// Whether it was begun since the log was opened.
+    /// Whether it was added since the WAL was opened.
     ours: bool,
 }
 
-/// A segment that is no part of the log any more: nothing durable needs it.
+/// A segment that is no longer part of the WAL, because nothing durable refers to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freed {
-    /// Its number.
+    /// The segment ID.
     pub segment: SegmentId,
     /// The slot it had in the index.
     pub slot: u16,
-    /// Whether its file may serve again: an earlier process or version may have left others in a
-    /// state that nobody knows.
+    /// Whether its file may be recycled. Files of an earlier process or version may not, because
+    /// their state is unknown.
     pub reusable: bool,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// The segments that recovery found, in the order of their slots.
+    /// Creates the table from the recovered segments, given in slot order.
     pub(crate) fn new(found: &[LiveSegment]) -> Self {
         let row = |end: &LiveSegment| {
             Some(Row { segment: SegmentId(end.segment_id), end: Some(*end), ours: false })
@@ -43,7 +43,7 @@ impl Table {
         Self { rows: found.iter().map(row).collect(), vacant: Vec::new() }
     }
 
-    /// A slot for a segment that is to come.
+    /// Allocates a slot for a spare segment.
     pub(crate) fn add(&mut self, segment: SegmentId) -> Result<u16, WalError> {
         let row = Some(Row { segment, end: None, ours: true });
         if let Some(slot) = self.vacant.pop() {
@@ -65,12 +65,12 @@ impl Table {
         slot.map(|slot| slot as u16)
     }
 
-    /// Number of segments, those to come among them.
+    /// Returns the number of segments, including spares.
     pub(crate) fn len(&self) -> usize {
         self.rows.len() - self.vacant.len()
     }
 
-    /// Nothing is written to the segment in use any more.
+    /// Seals the active segment at `tail`.
     pub(crate) fn seal(&mut self, tail: &Tail) {
         let row = self.rows.iter_mut().flatten().find(|row| row.segment == tail.segment);
         if let Some(row) = row {
@@ -78,13 +78,13 @@ impl Table {
         }
     }
 
-    /// The segments that are written to the end, with their slots.
+    /// Iterates over the sealed segments, with their slots.
     pub(crate) fn sealed(&self) -> impl Iterator<Item = (u16, LiveSegment)> {
         let row = |(slot, row): (usize, &Option<Row>)| Some((slot as u16, row.as_ref()?.end?));
         self.rows.iter().enumerate().filter_map(row)
     }
 
-    /// Takes a segment out of the log.
+    /// Removes a segment from the WAL.
     pub(crate) fn free(&mut self, slot: u16) -> Option<Freed> {
         let row = self.rows.get_mut(usize::from(slot))?.take()?;
         self.vacant.push(slot);

@@ -46,13 +46,13 @@ pub use support::{REQUIREMENTS, check_support};
 /// Idle time after which a BEACON proves the last batch.
 pub const BEACON_AFTER: Duration = Duration::from_millis(10);
 
-/// How often to look for a segment that a batch waits for.
+/// The polling interval for a spare segment while a batch is waiting for one.
 const SPARE_POLL: Duration = Duration::from_millis(2);
 
-/// While the next segment is not ready, appends are refused when more bytes than this wait.
+/// While the next segment is not ready, appends are rejected above this many pending bytes.
 pub const STARVED_BYTES_MAX: usize = 8 << 20;
 
-/// Low bits of `user_data`: the number of the operation.
+/// The low bits of `user_data`, which hold the operation ID.
 const OP_MASK: u64 = (1 << 56) - 1;
 
 /// The WAL of one core, driven through an io_uring that the caller owns.
@@ -69,27 +69,27 @@ pub struct Wal {
     shared: Rc<Shared>,
     tag: u8,
     access: Access,
-    /// The segment in use and the spares behind it, in ascending order.
+    /// The active segment and the spares, in ascending order.
     files: VecDeque<(SegmentId, File)>,
     spares: Spares,
     segment_bytes: u64,
     /// The segment size that appends have asked for; `None` if the size is fixed.
     segment_bytes_wanted: Option<u64>,
     grow: grow::Grow,
-    /// Why the last attempt to make a segment failed, until one succeeds.
+    /// The errno of the last failed attempt to create a segment, until one succeeds.
     no_spare: Option<i32>,
-    /// How often no segment could be made.
+    /// The number of reported failures to create a segment.
     full: u64,
-    /// When each batch that is not durable was submitted, and how long those before took.
+    /// The submission time of each batch that is not durable yet. `durable` holds the latencies.
     submitted: VecDeque<(Mark, Instant)>,
     durable: Durations,
     now: Option<Instant>,
     beacon_at: Option<Instant>,
     poisoned: Option<WalError>,
-    /// What is being copied; it may wait for reads.
+    /// The entries that compaction is copying, which may be waiting for reads.
     relocations: Vec<Relocation>,
     fetching: Fetching,
-    /// The files that the ring knows, if it was asked to.
+    /// The registered file table, if [`Wal::register`] was called.
     fixed: Option<fixed::Fixed>,
     /// `None` if the disk had no room for the file.
     newest: Option<newest::Newest>,
@@ -200,7 +200,7 @@ impl Wal {
         }
     }
 
-    /// Hands the writes that may start now to `queue`, while it has room; returns how many.
+    /// Pushes ready writes and a due flush while `queue` has room, and returns their number.
     pub(crate) fn start(&mut self, now: Instant, queue: &mut dyn Queue) -> usize {
         self.now = Some(now);
         self.stock(now);
@@ -262,7 +262,7 @@ impl Wal {
         }
     }
 
-    /// Hands the flush that is due to `queue`, if it has room.
+    /// Pushes the next flush if one is due and `queue` has room. Returns whether it did.
     fn flush(&self, log: &mut Log, queue: &mut dyn Queue) -> bool {
         if !queue.has_room() {
             return false;
@@ -299,7 +299,7 @@ impl Wal {
         }
     }
 
-    /// Orders segments ahead of need and takes those that are ready.
+    /// Collects finished spares, releases freed segments and requests new spares ahead of need.
     fn stock(&mut self, now: Instant) {
         while let Some(result) = self.spares.poll() {
             match result {
@@ -309,7 +309,7 @@ impl Wal {
         }
         let mut log = self.shared.log.borrow_mut();
         while let Some(freed) = log.take_freed() {
-            // Nothing may look at the file under its old name any more.
+            // Drop every reference to the file under its old name.
             self.shared.segments.borrow_mut().forget(freed.slot);
             self.fetching.forget(freed.segment);
             self.scrubbable.0.remove(freed.segment);
@@ -326,8 +326,8 @@ impl Wal {
         self.grow.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();
         self.spares.hurry(writer.is_short());
-        // One is enough until the log is written to; then one in reserve for what makes room on a
-        // full disk, one for the next switch and one in the making.
+        // One spare is enough until the first write. After that, keep one in reserve for freeing
+        // space on a full disk, one for the next switch and one in preparation.
         let target = if writer.has_segment() { 3 } else { 1 };
         let have = writer.spares() + self.spares.ordered();
         if writer.poisoned().is_none() && !writer.is_closed() {
@@ -395,7 +395,8 @@ impl Drop for Wal {
         let mut log = self.shared.log.borrow_mut();
         if log.writer().in_flight() > 0 {
             log.writer_mut().leak();
-            // Nor may the numbers of these files go to others before the kernel has looked at them.
+            // Leak the descriptors too, so that they are not reused before the kernel resolves
+            // them.
             std::mem::take(&mut self.files).into_iter().for_each(std::mem::forget);
         }
     }

@@ -1,5 +1,5 @@
-//! The write path as a state machine: an open batch, full batches, batches in flight, the durable
-//! prefix.
+//! The write path as a state machine. A batch is open, then full, then in flight, and finally part
+//! of the durable prefix.
 
 use std::collections::VecDeque;
 
@@ -17,57 +17,56 @@ mod view;
 
 use flight::{Flight, Load, State};
 
-/// While a batch is in flight the next one waits for this many bytes: that is the group commit.
+/// The group commit threshold: while a batch is in flight, the next one waits for this many bytes.
 pub const PENDING_BYTES_MIN: usize = 64 << 10;
 
-/// The first batch of a log with nothing in flight may always grow to this many bytes.
+/// With nothing in flight, the open batch is not split below this many bytes.
 const FIRST_BYTES_MIN: usize = 128 << 10;
 
-/// The most batches that may be in flight, whatever the configuration says. Recovery counts on
-/// it.
+/// The hard limit on batches in flight, regardless of the configuration. Recovery relies on it.
 pub const IN_FLIGHT_MAX: usize = 64;
 
-/// What does not change in the life of a writer.
+/// The settings of a writer.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    /// The store the log belongs to.
+    /// The store that owns the WAL.
     pub store: u128,
-    /// The core the log belongs to.
+    /// The core that owns the WAL.
     pub core: u32,
-    /// One more than the last opening's.
+    /// The recovered epoch plus one.
     pub epoch: u64,
-    /// Length of a segment, in bytes.
+    /// The size of new segments, in bytes.
     pub segment_bytes: u64,
-    /// What all segments together should not exceed, in bytes; more is no failure.
+    /// Soft limit on total segment bytes. Exceeding it is not an error.
     pub space_bytes_max: u64,
-    /// A batch grows no further than this, unless a single unit is larger.
+    /// The maximum batch size in bytes, unless a single append is larger.
     pub batch_bytes_max: usize,
-    /// The most batches that are not durable yet and given to the device.
+    /// The maximum number of batches that are submitted but not durable.
     pub depth: usize,
-    /// How they become durable.
+    /// How writes are made durable.
     pub sync: SyncMethod,
     /// Bytes of written batches to keep in memory.
     pub tail_cache_bytes_max: usize,
 }
 
 impl Setup {
-    /// The longest batch a segment can hold, in bytes.
+    /// Returns the size of the largest batch that fits in a segment, in bytes.
     #[must_use]
     pub const fn batch_room(&self) -> usize {
         self.segment_bytes as usize - (1 + RESERVED_BLOCKS) * BLOCK_BYTES
     }
 }
 
-/// Where the log ends: what the next segment continues.
+/// The end of the WAL, from which the next segment continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tail {
     /// The last segment in use; zero when there is none.
     pub segment: SegmentId,
-    /// Where it ends, in bytes.
+    /// Its end offset, in bytes.
     pub end: u64,
-    /// The chain after its last batch.
+    /// The checksum chain after its last batch.
     pub chain: u32,
-    /// The last batch.
+    /// The sequence number of the last batch.
     pub batch_seq: u64,
 }
 
@@ -79,10 +78,10 @@ impl Tail {
     }
 }
 
-/// A file that is ready to become a segment.
+/// A spare: a file that is ready to become a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreshSegment {
-    /// Its number, above those of all segments before.
+    /// Its ID, higher than those of all earlier segments.
     pub id: SegmentId,
     /// Its slot in the index.
     pub slot: u16,
@@ -90,18 +89,18 @@ pub struct FreshSegment {
     pub salt: u64,
     /// Unix time in nanoseconds.
     pub created: u64,
-    /// Whether it had held another segment; else it is zero.
+    /// Whether the file held another segment before. Otherwise it is zero-filled.
     pub recycled: bool,
 }
 
-/// A batch that is durable, as is everything before it.
+/// A batch in the durable prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Durable {
     /// Its segment.
     pub segment: SegmentId,
     /// The slot of its segment.
     pub slot: u16,
-    /// Where it starts, in bytes.
+    /// Its offset in the segment, in bytes.
     pub offset: u64,
     /// Its bytes.
     pub span: Span,
@@ -118,7 +117,7 @@ struct Current {
     is_corrupt: bool,
 }
 
-/// A batch that takes no more records and has no place yet.
+/// A batch that accepts no more records and has not been assigned an offset yet.
 struct Full {
     span: Span,
     builder: Builder,
@@ -133,7 +132,7 @@ enum Closing {
     Closed,
 }
 
-/// The write path of one log.
+/// The write path of one WAL.
 pub struct Writer {
     setup: Setup,
     arena: Arena,
@@ -142,11 +141,11 @@ pub struct Writer {
     open_seq: u64,
     full: VecDeque<Full>,
     full_bytes: usize,
-    /// Lengths of the first two batches since nothing was on its way.
+    /// The lengths of the first two batches since the pipeline was last empty.
     lately: [usize; 2],
-    /// Everything that is not durable, in order.
+    /// The submitted writes that have not been acknowledged, in order.
     flying: VecDeque<Flight>,
-    /// The flush under way.
+    /// The flush in flight.
     syncing: Option<SyncOp>,
     current: Option<Current>,
     fresh: VecDeque<FreshSegment>,
@@ -158,22 +157,22 @@ pub struct Writer {
     durable_seq: u64,
     appended: Mark,
     next_op: u64,
-    /// Batches became durable that no later batch proves.
+    /// No later batch proves that the last batch is durable, so a BEACON is needed.
     unproven: bool,
     written: bool,
     starved: bool,
-    /// No segment can be made at the moment.
+    /// Segments cannot be created at the moment.
     full_disk: bool,
     closing: Closing,
     poisoned: Option<WalError>,
 }
 
 impl Writer {
-    /// A writer that continues at `tail`, in a segment still to be offered, which names this
-    /// checkpoint.
+    /// Creates a writer that continues from `tail` in the first segment offered to it. That
+    /// segment's header will name the checkpoint `anchor`.
     #[must_use]
     pub fn new(mut setup: Setup, tail: Tail, anchor: Option<Anchor>) -> Self {
-        // A batch that fits into no segment would never be written.
+        // A batch larger than a segment could never be written.
         setup.batch_bytes_max = setup.batch_bytes_max.min(setup.batch_room());
         let is_large = setup.tail_cache_bytes_max >= 4 * HUGE_BYTES;
         let slab = setup.batch_bytes_max.max(if is_large { HUGE_BYTES } else { 0 });
@@ -205,8 +204,8 @@ impl Writer {
         }
     }
 
-    /// Appends one unit of `bytes` bytes, which must fit into [`Setup::batch_room`] with the
-    /// batch header; `fill` adds its records.
+    /// Appends one atomic unit of `bytes` bytes, whose records `fill` adds. Together with a batch
+    /// header it must fit in [`Setup::batch_room`].
     #[inline(always)]
     pub(crate) fn append(
         &mut self,
@@ -226,8 +225,8 @@ impl Writer {
         self.appended
     }
 
-    /// How far the open batch may grow. With nothing on its way it is the first of two that will be
-    /// written side by side, and should be half of what comes: as much as last time, as a rule.
+    /// Returns the size limit of the open batch. With an empty pipeline, a burst is split into two
+    /// concurrent writes, so the limit is half the size of the previous burst.
     #[inline]
     fn open_bytes_max(&self) -> usize {
         let half = self.lately.iter().sum::<usize>() / 2;
@@ -236,7 +235,7 @@ impl Writer {
         bytes_max.min(self.setup.batch_bytes_max)
     }
 
-    /// Whether nothing is on its way before the open batch.
+    /// Returns whether no write is queued or in flight ahead of the open batch.
     fn is_first(&self) -> bool {
         self.flying.is_empty() && self.full.is_empty()
     }
@@ -255,7 +254,7 @@ impl Writer {
         self.open_seq += 1;
     }
 
-    /// The next write, if the rules of group commit and of the segment switch allow one now.
+    /// Returns the next write, if group commit and segment switching allow one now.
     pub fn next_op(&mut self) -> Option<WriteOp> {
         if self.poisoned.is_some() {
             return None;
@@ -315,9 +314,9 @@ impl Writer {
         Some(self.fly(segment, durable.offset, origin, full.span.len, load))
     }
 
-    /// Begins the next segment. Its header says where the old one ends, so nothing of the old one
-    /// may be in flight any more. For entries the last one that is ready is not touched while
-    /// another may come; what was taken before the disk was known to be full is still written.
+    /// Starts the next segment. Its header records the end of the old one, so no write may be in
+    /// flight. A batch with entries does not use the last spare, but waits for another. Once the
+    /// disk is known to be full, entries that were already accepted may use it.
     fn switch_segment(&mut self, entries: bool) -> Option<WriteOp> {
         if !self.flying.is_empty() {
             return None;
@@ -399,7 +398,7 @@ impl Writer {
         }
     }
 
-    /// Writes a BEACON if the log is idle and its last batch is not proven by a later one.
+    /// Queues a BEACON if the WAL is idle and no later batch proves that its last batch is durable.
     pub fn beacon(&mut self) {
         if self.wants_beacon() {
             self.end_batch(flags::BEACON);
@@ -407,7 +406,7 @@ impl Writer {
         }
     }
 
-    /// Refuses appends from now on and ends the log with a CLOSE batch once the rest is durable.
+    /// Rejects further appends, and ends the WAL with a CLOSE batch once all others are durable.
     pub fn close(&mut self) {
         if self.closing == Closing::No {
             let untouched = self.is_idle() && !self.written;

@@ -1,4 +1,4 @@
-//! The adapter over a disk that fails, writes in pieces, lies about a flush, or is full.
+//! The blocking backend with failed writes, short writes, failed flushes and a full disk.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -34,15 +34,15 @@ fn append(log: &mut Driver, index: u64, len: usize) -> Mark {
     log.wal_mut().append(GroupId(1), None, &[entry]).unwrap()
 }
 
-/// What a [`Faulty`] disk was asked to do and what it does.
+/// The call counts and injected faults of a [`Faulty`] disk.
 #[derive(Default)]
 struct Script {
-    /// Calls so far, and the error of each that fails.
+    /// The number of calls so far. The maps below give the errno of each call that fails.
     writes: u64,
     syncs: u64,
     write_errors: BTreeMap<u64, i32>,
     sync_errors: BTreeMap<u64, i32>,
-    /// Most bytes of one write; zero takes nothing. No limit if there is none.
+    /// The maximum bytes per write, which may be zero. `None` for no limit.
     piece: Option<usize>,
 }
 
@@ -69,7 +69,7 @@ impl Device for Faulty {
     }
 }
 
-/// A log with one durable batch on a disk that does what the script says.
+/// Returns a WAL with one durable batch, on a disk that follows the returned script.
 fn scripted(dir: &TempDir) -> (Driver, Rc<RefCell<Script>>, Mark) {
     let (mut log, _) = Driver::open(config(dir)).unwrap();
     let script = Rc::new(RefCell::new(Script::default()));
@@ -80,7 +80,7 @@ fn scripted(dir: &TempDir) -> (Driver, Rc<RefCell<Script>>, Mark) {
     (log, script, mark)
 }
 
-/// The log stays stopped with this error and asks nothing of the disk any more.
+/// Asserts that the WAL stays stopped and issues no more I/O. Returns its error.
 fn assert_stopped(mut log: Driver, script: &Rc<RefCell<Script>>, durable: Mark) -> WalError {
     let error = *log.wal().poisoned().unwrap();
     let asked = (script.borrow().writes, script.borrow().syncs);
@@ -106,7 +106,7 @@ fn a_failed_write_is_final() {
             script.borrow_mut().write_errors.insert(failing, error);
             (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
             assert!(log.turn().is_err());
-            // A write that went well beside it was not flushed and is not acknowledged.
+            // A successful write of the same turn is neither flushed nor acknowledged.
             assert_eq!(script.borrow().writes, failing);
             let found = assert_stopped(log, &script, first);
             let offset = (failing - 1) * 4096;
@@ -156,7 +156,7 @@ fn several_batches_share_a_flush() {
     let last = (1..9).map(|index| append(&mut log, index, 3000)).last().unwrap();
     assert_eq!((log.turn(), log.wal().durable()), (Ok(8), Mark(last.0 - 1)));
     assert_eq!((script.borrow().writes, script.borrow().syncs), (8, 1));
-    // The newest batch might have grown meanwhile.
+    // The newest batch was held back so that it could grow.
     assert_eq!((log.turn(), log.wal().durable()), (Ok(1), last));
 }
 
@@ -170,7 +170,7 @@ fn a_ring_gets_nothing_that_it_could_not_make_durable() {
     log.run_until(mark).unwrap();
 }
 
-/// A workshop that fails with this error number while it is not zero.
+/// Returns a worker that fails with the errno in `error` while that is nonzero.
 fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Workshop {
     let error = Arc::clone(error);
     let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Buffered);

@@ -1,4 +1,4 @@
-//! What a killed process leaves behind, and folders that were not there.
+//! In-flight writes of a killed process, and directory creation.
 
 use std::os::fd::AsRawFd;
 
@@ -16,7 +16,7 @@ const PIECE: usize = 512 << 10;
 const PIECES: usize = 8;
 const FILE: &str = "WAL_SETTLE_FILE";
 
-/// A control group in which this disk is slow: what is begun there takes half a second.
+/// A cgroup that throttles the disk, so that the test's writes take half a second.
 struct Slow(PathBuf);
 
 impl Slow {
@@ -37,7 +37,7 @@ impl Drop for Slow {
     }
 }
 
-/// Begins a few writes and dies.
+/// Submits a few writes and kills this process.
 fn child(path: &Path) {
     if let Some(group) = std::env::var_os("WAL_SETTLE_GROUP") {
         fs::write(Path::new(&group).join("cgroup.procs"), std::process::id().to_string()).unwrap();
@@ -48,7 +48,7 @@ fn child(path: &Path) {
     for piece in 0..PIECES {
         let (fd, at) = (types::Fd(file.as_raw_fd()), (piece * PIECE) as u64);
         let write = opcode::Write::new(fd, bytes.bytes().as_ptr(), PIECE as u32).offset(at);
-        // SAFETY: the process ends without freeing the bytes.
+        // SAFETY: the process exits without freeing the buffer.
         unsafe { ring.submission().push(&write.build()) }.unwrap();
     }
     ring.submit().unwrap();
@@ -56,7 +56,7 @@ fn child(path: &Path) {
     unsafe { libc::kill(libc::getpid(), libc::SIGKILL) };
 }
 
-/// The death of a process does not stop the writes it has begun.
+/// Submitted writes continue after their process is killed.
 #[test]
 fn writes_of_a_killed_process_end_before_anything_is_read() {
     if let Some(path) = std::env::var_os(FILE) {

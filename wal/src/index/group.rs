@@ -1,4 +1,4 @@
-//! The durable log of one group: where its entries lie, in chunks of eight bytes an entry.
+//! The index of one group's durable log, with an eight-byte location per entry.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use super::usage::Usage;
 use crate::op::{Mark, NUMBER_END};
 use crate::record::GroupState;
 
-/// How far a group has been appended, with what is not durable yet.
+/// A group's index range, including appends that are not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Appended {
     pub(super) first: Index,
     pub(super) next: Index,
-    /// Nothing was appended, or only what its deletion took away.
+    /// The group was never appended to, or its last append is a deletion.
     pub(super) gone: bool,
 }
 
-/// What a checkpoint and the records before it say of a group. `places` and `terms` are those of
-/// all its entries.
+/// A group's state, as restored from a checkpoint and the records before it. `places` and `terms`
+/// have one element per entry.
 #[derive(Debug)]
 pub(crate) struct Restored {
     pub(crate) state: GroupState,
@@ -29,7 +29,7 @@ pub(crate) struct Restored {
     pub(crate) confs: BTreeSet<u64>,
 }
 
-/// The durable log of one group, and how far it has been appended.
+/// The index of one group's durable log, and the range of its appended entries.
 #[derive(Debug)]
 // The fields that every append touches come first, so that they share cache lines.
 #[repr(C)]
@@ -44,10 +44,10 @@ pub struct GroupLog {
     terms: Vec<(u64, u64)>,
     /// The entries that are [`EntryKind::ConfChange`], in ascending order.
     confs: Vec<u64>,
-    /// The term of the entry before the first; zero when nobody knows.
+    /// The term of the entry before the first; zero if unknown.
     purged_term: u64,
-    /// The newest append that replaces entries or deletes the group. A purge does no harm to a copy
-    /// behind it: what is below the first index stays there.
+    /// The latest append that replaces entries or deletes the group. Purges do not count, because
+    /// replay ignores a copy of a purged entry.
     pub(super) changed: Mark,
 }
 
@@ -69,7 +69,7 @@ impl Default for GroupLog {
 }
 
 impl GroupLog {
-    /// The log that recovery has put together.
+    /// Builds the log from a recovered checkpoint.
     pub(super) fn restored(found: &Restored, usage: &mut Usage) -> Self {
         let mut log = Self {
             hard: found.state.hard_state(),
@@ -91,7 +91,7 @@ impl GroupLog {
         log
     }
 
-    /// What a checkpoint says of this log.
+    /// Returns the state to record in a checkpoint.
     pub(crate) fn state(&self) -> GroupState {
         let state = GroupState::new(self.hard, self.first(), self.last());
         GroupState { purged_term: self.purged_term, ..state }
@@ -102,12 +102,12 @@ impl GroupLog {
         self.first ^ self.places.last_chunk().len() as u64
     }
 
-    /// Reads the place of the last entry, for prefetching.
+    /// Reads the location of the last entry, for prefetching.
     pub(super) fn place_word(&self) -> u64 {
         self.places.last_chunk().last().map_or(0, |place| place.0)
     }
 
-    /// Starts loading how far the group has been appended.
+    /// Prefetches the appended range into the CPU cache.
     pub(crate) fn prefetch_appended(&self, cache: Prefetcher) {
         cache.load(&self.appended);
     }
@@ -116,45 +116,45 @@ impl GroupLog {
         self.state() == Self::default().state()
     }
 
-    /// Term, vote and commit.
+    /// Returns the term, vote and commit index.
     #[must_use]
     pub const fn hard_state(&self) -> HardState {
         self.hard
     }
 
-    /// The first index; one past the last when the log is empty.
+    /// Returns the first index, or the last index plus one if the log is empty.
     #[must_use]
     pub const fn first(&self) -> Index {
         Index(self.first)
     }
 
-    /// The last index; one before the first when the log is empty.
+    /// Returns the last index, or the first index minus one if the log is empty.
     #[must_use]
     pub const fn last(&self) -> Index {
         Index(self.first + self.places.len() as u64 - 1)
     }
 
-    /// The last entry. When the log is empty the one before its first: what a snapshot holds, or
-    /// term zero when nothing is known of it.
+    /// Returns the ID of the last entry. For an empty log, returns the entry before the first
+    /// index, with term zero if unknown.
     #[must_use]
     pub fn last_id(&self) -> LogId {
         let term = if self.places.len() == 0 { self.purged_term() } else { self.term(self.last()) };
         LogId::new(term.unwrap_or_default(), self.last())
     }
 
-    /// The term of the entry before the first; `None` when nothing is known of it.
+    /// Returns the term of the entry before the first index, if known.
     #[must_use]
     pub fn purged_term(&self) -> Option<Term> {
         (self.purged_term != 0).then_some(Term(self.purged_term))
     }
 
-    /// Where the entry at `index` lies.
+    /// Returns the location of the entry at `index`.
     #[must_use]
     pub fn place(&self, index: Index) -> Option<Place> {
         self.places.get(usize::try_from(index.0.checked_sub(self.first)?).ok()?)
     }
 
-    /// The term of the entry at `index`.
+    /// Returns the term of the entry at `index`.
     #[must_use]
     pub fn term(&self, index: Index) -> Option<Term> {
         if self.places.len() == 0 || index < self.first() || index > self.last() {
@@ -164,20 +164,21 @@ impl GroupLog {
         self.terms.get(run).map(|&(_, term)| Term(term))
     }
 
-    /// The entries from `from` on that change the configuration, in ascending order.
+    /// Iterates over the indexes of configuration changes from `from` on, in ascending order.
     pub fn confs(&self, from: Index) -> impl ExactSizeIterator<Item = Index> + '_ {
         let before = self.confs.partition_point(|&index| index < from.0);
         self.confs[before..].iter().copied().map(Index)
     }
 
-    /// Memory this log takes outside of itself, in bytes.
+    /// Returns the heap memory of this log, in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.places.heap_bytes()
             + self.confs.capacity() * size_of::<u64>()
             + self.terms.capacity() * size_of::<(u64, u64)>()
     }
 
-    /// Takes in an entry; it replaces what is there from its index on.
+    /// Appends an entry, replacing the suffix from its index on. On a gap, returns the expected
+    /// index.
     #[inline(always)]
     pub(super) fn push(
         &mut self,
@@ -202,7 +203,7 @@ impl GroupLog {
     fn prepare(&mut self, id: LogId, kind: EntryKind, usage: &mut Usage) -> Result<(), Index> {
         let index = id.index.0;
         let due = self.last().next();
-        // Only a log of which nothing is known may begin anywhere.
+        // Only a log that was never written may start at any index.
         let unborn = self.places.len() == 0 && self.first == 1;
         if !(1..NUMBER_END).contains(&index) || index > due.0 && !unborn {
             return Err(due);
@@ -232,7 +233,7 @@ impl GroupLog {
             self.places.pop_back().into_iter().for_each(|place| usage.remove(place));
         }
         if self.places.len() == 0 {
-            // The run of the first entry may begin before it, and what comes next before the run.
+            // The first run may start before the first index, and the next entry before that run.
             self.terms.clear();
             self.confs.clear();
             return;
@@ -245,7 +246,7 @@ impl GroupLog {
         self.confs.truncate(confs);
     }
 
-    /// An entry that is there now lies at another place; any other one is of no interest.
+    /// Moves an entry to a new location. Does nothing if the log has no entry with this ID.
     pub(super) fn relocate(&mut self, id: LogId, place: Place, usage: &mut Usage) {
         if self.term(id.index) != Some(id.term) {
             return;
@@ -257,18 +258,18 @@ impl GroupLog {
         }
     }
 
-    /// Takes what is durable as what was appended.
+    /// Sets the appended range to the durable range.
     pub(super) fn settle(&mut self) {
         self.appended = Appended { first: self.first(), next: self.last().next(), gone: false };
     }
 
-    /// Drops everything; the log now begins at `first`.
+    /// Removes all entries and restarts the log at `first`.
     pub(super) fn restart(&mut self, first: u64, purged_term: u64, usage: &mut Usage) {
         self.truncate(0, usage);
         (self.first, self.purged_term) = (first, purged_term);
     }
 
-    /// Drops the entries up to `last`, which is one of them.
+    /// Removes the entries up to and including `last`, which must be in the log.
     pub(super) fn purge(&mut self, last: Index, usage: &mut Usage) {
         let term = self.term(last).unwrap_or_default().0;
         if last >= self.last() {

@@ -1,4 +1,4 @@
-//! The places of a group's consecutive entries, in chunks so that no step copies all of them.
+//! The locations of a group's consecutive entries, in chunks so that growing never copies them all.
 
 use std::collections::VecDeque;
 use std::mem;

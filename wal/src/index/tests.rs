@@ -1,4 +1,4 @@
-//! What the index knows of appends that are not durable yet.
+//! How the index tracks appends that are not durable yet.
 
 use raft_core::{Entry, LogId, Term};
 
@@ -7,8 +7,8 @@ use crate::batch::{Builder, Expected};
 
 const G: GroupId = GroupId(7);
 
-/// The batch `seq`: a deletion, if `delete`, and an entry of this term at index one, if there is
-/// one.
+/// Builds the batch `seq`, with a deletion if `delete`, then an entry at index one if `term` is
+/// given.
 fn batch(seq: u64, delete: bool, term: Option<u64>) -> Vec<u8> {
     let (mut bytes, mut builder) = (vec![0; 4096], Builder::default());
     if delete {
@@ -41,7 +41,7 @@ fn a_copy_waits_for_every_deletion_before_it() {
     appended(&mut index);
     index.apply(0, 4096, &batch(1, false, Some(1))).unwrap();
     assert!(index.is_settled(&relocation(&index).unwrap(), Mark(1)));
-    // Deleted and begun again in batch 2, deleted in batch 3, begun again in batch 4.
+    // Deleted and recreated in batch 2, deleted in batch 3, recreated in batch 4.
     deleted(&mut index, 2);
     assert!(!index.is_settled(&relocation(&index).unwrap(), Mark(1)));
     appended(&mut index);

@@ -1,12 +1,12 @@
-//! How much of each segment is still wanted, kept from the index alone.
+//! The amount of live data in each segment, derived from the index alone.
 
 use super::Place;
 use crate::record::record_bytes;
 
-/// What of a segment is alive.
+/// The live data in a segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Live {
-    /// Entries in the index that lie there.
+    /// The number of indexed entries in the segment.
     pub entries: u64,
     /// Bytes of their records, with headers. A record of 16 MiB or more counts as 16 MiB.
     pub bytes: u64,
@@ -24,7 +24,7 @@ impl Live {
     }
 }
 
-/// The living part of each segment, by slot, and of all together.
+/// The live data of each segment by slot, and the total.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     slots: Vec<Live>,

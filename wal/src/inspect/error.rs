@@ -10,7 +10,7 @@ use crate::error::OpenError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum InspectError {
-    /// The log does not open, or its files cannot be read. State unchanged.
+    /// The WAL fails to open, or its files cannot be read. State unchanged.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The directory contains no segments. State unchanged.
@@ -23,7 +23,7 @@ pub enum InspectError {
         /// The directory.
         dir: PathBuf,
     },
-    /// Nothing was ever written for the group. State unchanged.
+    /// The group is not in the WAL. State unchanged.
     #[error("group {group} is not in this WAL; `stat` lists its groups")]
     NoGroup {
         /// The group.

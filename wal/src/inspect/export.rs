@@ -1,4 +1,4 @@
-//! What a log that opens holds of its groups: their state and their entries.
+//! Reads the state and entries of groups from a recoverable WAL.
 
 use std::borrow::BorrowMut;
 
@@ -14,25 +14,24 @@ use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, RECORD_HEADER_BYTES, RecordHeader};
 use crate::recover::{Medium, Survey};
 
-/// So much is read at once: the next entry of the group is often not far.
+/// The minimum read size in bytes, because the group's next entry is often nearby.
 const WINDOW_BYTES: u64 = 64 << 10;
 
-/// A log, as a node would find it.
+/// A WAL as a starting node would recover it.
 pub struct Export<F> {
     files: F,
     survey: Survey,
-    /// The lengths of its files.
+    /// The length of each segment file.
     lengths: Vec<(SegmentId, u64)>,
-    /// What was read last, and where it began.
+    /// The segment, offset and data of the last read.
     window: Option<(SegmentId, u64, Blocks)>,
 }
 
 impl<F: BorrowMut<Files>> Export<F> {
-    /// Verifies the log. Entries that are damaged are passed over, as far as it is known whose they
-    /// are.
+    /// Verifies the WAL. Corrupt entries are tolerated if their group can be identified.
     ///
     /// # Errors
-    /// [`InspectError::Open`] when it does not open.
+    /// [`InspectError::Open`] if recovery fails.
     pub fn open(mut files: F) -> Result<Self, InspectError> {
         let medium = files.borrow_mut();
         let (store, core) = medium.identity()?;
@@ -41,12 +40,12 @@ impl<F: BorrowMut<Files>> Export<F> {
         Ok(Self { files, survey, lengths, window: None })
     }
 
-    /// The groups in it, in no order.
+    /// Iterates over the groups, in arbitrary order.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.survey.index.groups().map(|(group, _)| group)
     }
 
-    /// What there is of a group.
+    /// Returns the log of a group.
     ///
     /// # Errors
     /// [`InspectError::NoGroup`].
@@ -54,9 +53,11 @@ impl<F: BorrowMut<Files>> Export<F> {
         self.survey.index.group(group).ok_or(InspectError::NoGroup { group })
     }
 
-    /// The entries of a group that follow one, or from the first that there is, up to one that
-    /// cannot be read. None if the log has another entry in its place: a node can end between
-    /// taking a snapshot from its leader and dropping the log that this replaces.
+    /// Iterates over a group's entries after `behind`, or from its first index if that is later. An
+    /// unreadable entry yields an error.
+    ///
+    /// Yields nothing if the log has a different term at that index: a node can crash after
+    /// installing a snapshot from its leader and before discarding the log that it replaces.
     pub fn entries(
         &mut self,
         group: GroupId,
@@ -68,10 +69,10 @@ impl<F: BorrowMut<Files>> Export<F> {
         indices.map_while(move |index| self.entry(group, Index(index)).transpose())
     }
 
-    /// The entry of a group at `index`; `None` when the log does not have it.
+    /// Returns a group's entry at `index`, or `None` if it is not in the log.
     ///
     /// # Errors
-    /// [`InspectError::Open`] when it is damaged.
+    /// [`InspectError::Open`] if the entry is corrupt or unreadable.
     pub fn entry(&mut self, group: GroupId, index: Index) -> Result<Option<Entry>, InspectError> {
         let log = self.survey.index.group(group);
         let found = log.and_then(|log| Some((log.place(index)?, log.term(index)?)));
@@ -89,7 +90,7 @@ impl<F: BorrowMut<Files>> Export<F> {
         Ok(Some(entry.ok_or(OpenError::Corrupt(damage))?))
     }
 
-    /// So many bytes of a file, or as many as there are.
+    /// Returns at least `bytes` bytes from `offset`, or fewer at the end of the file.
     fn read(
         &mut self,
         segment: SegmentId,

@@ -1,4 +1,4 @@
-//! The segment files of a folder, to be read only.
+//! Read-only access to the segment files of a directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -16,39 +16,38 @@ use crate::recover::{Medium, Survey, recover};
 use crate::salvage::{self, BadBlock};
 use crate::segment::{Head, SEGMENT_BYTES_MAX, SegmentHeader};
 
-/// The files of a log that nobody writes to, or of one that somebody may be writing to.
+/// The files of a stopped or running WAL.
 ///
-/// They are read past the page cache where the file system can do that. Nothing is written, made
-/// or flushed.
+/// Reads use direct I/O if the file system supports it. Nothing is written, created or flushed.
 #[derive(Debug)]
 pub struct Files {
     dir: PathBuf,
     open: Option<(SegmentId, File)>,
     live: bool,
     lock: Option<File>,
-    /// What the disk does not give.
+    /// The unreadable blocks found so far.
     bad: Vec<BadBlock>,
 }
 
 impl Files {
-    /// The files of a stopped log, locked against every writer for as long as this value lives.
+    /// Opens the files of a stopped WAL, and locks out writers until this value is dropped.
     ///
     /// # Errors
-    /// [`OpenError::Locked`] when the log is in use, [`InspectError::NoLog`].
+    /// [`OpenError::Locked`] if the WAL is in use, or [`InspectError::NoLog`].
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, InspectError> {
         let mut files = Self::live(dir)?;
         files.live = false;
         let path = files.dir.join("LOCK");
         match File::open(&path) {
             Ok(file) => files.lock = Some(hold(file, &files.dir)?),
-            // Who opens a log makes this file first: without it nobody has.
+            // Opening a WAL creates this file first, so the WAL is not open.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error("open", &path, error).into()),
         }
         Ok(files)
     }
 
-    /// The files of a log that may be in use: what is read may be half written, or gone.
+    /// Opens the files of a WAL that may be in use. Reads may see partial writes or removed files.
     ///
     /// # Errors
     /// [`InspectError::NoLog`], [`OpenError::Io`].
@@ -61,20 +60,20 @@ impl Files {
         Ok(files)
     }
 
-    /// The folder.
+    /// Returns the directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Whether somebody may be writing to the log.
+    /// Returns whether the WAL may be in use.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         self.live
     }
 
-    /// Makes sure that nobody else writes, also to a folder that nobody has ever locked, and lets
-    /// go of the files: their names may go to others.
+    /// Locks the directory, even if it had no `LOCK` file. Also closes the cached file, whose name
+    /// may be about to refer to another file.
     pub(super) fn take_over(&mut self) -> Result<(), OpenError> {
         self.open = None;
         if self.lock.is_none() {
@@ -83,7 +82,7 @@ impl Files {
         Ok(())
     }
 
-    /// What a node would find that starts now.
+    /// Runs recovery as a starting node would.
     pub(super) fn recover(&mut self, store: u128, core: u32) -> Result<Survey, OpenError> {
         self.bad.clear();
         let found = recover(self, store, core);
@@ -94,14 +93,14 @@ impl Files {
         salvage::judge(self, &dir, &bad, found)
     }
 
-    /// The segments in ascending order, with the lengths of their files in bytes.
+    /// Returns the segments in ascending order, with their file lengths in bytes.
     pub(super) fn sorted(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
         let mut files = self.segments()?;
         files.sort_unstable();
         Ok(files)
     }
 
-    /// What the first block of a file says.
+    /// Reads and decodes the header of a segment file.
     pub(super) fn head(&mut self, segment: SegmentId, bytes: u64) -> Result<Head, OpenError> {
         if bytes < BLOCK_BYTES as u64 {
             return Ok(Head::Absent);
@@ -111,7 +110,7 @@ impl Files {
         SegmentHeader::decode(segment, block.bytes())
     }
 
-    /// The whole blocks of a file, as many as a segment may have.
+    /// Reads all whole blocks of a file, up to the maximum segment size.
     pub(super) fn load(&mut self, segment: SegmentId, bytes: u64) -> Result<Blocks, OpenError> {
         let whole = bytes.min(SEGMENT_BYTES_MAX) as usize / BLOCK_BYTES * BLOCK_BYTES;
         let mut blocks = Blocks::zeroed(whole);
@@ -119,8 +118,8 @@ impl Files {
         Ok(blocks)
     }
 
-    /// Store and core of the newest segment that can be read; zero when there is none. Whether the
-    /// others agree, recovery finds out.
+    /// Returns the store and core of the newest segment with a valid header, or zeros if there is
+    /// none. Recovery checks that the other segments match.
     pub(super) fn identity(&mut self) -> Result<(u128, u32), OpenError> {
         for (segment, bytes) in self.sorted()?.into_iter().rev() {
             match self.head(segment, bytes) {

@@ -1,4 +1,4 @@
-//! What would be left of a damaged log: recovery on files as they will be, before any is touched.
+//! Plans a quarantine by running recovery on a simulated result, without changing any file.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::record::BLOCK_BYTES;
 use crate::recover::{Medium, Survey, recover};
 use crate::segment::{Head, SegmentHeader};
 
-/// A segment that loses what lies from `offset` on: zeros stand there.
+/// A segment whose contents from `offset` on are replaced with zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cut {
     pub(super) segment: SegmentId,
@@ -20,7 +20,7 @@ pub(super) struct Cut {
     pub(super) bytes: u64,
 }
 
-/// Files without those that are to be moved, and with one of them cut.
+/// A view of the files that hides the segments to be moved and cuts at most one other.
 pub(super) struct Plan<'a> {
     pub(super) files: &'a mut Files,
     listed: Vec<(SegmentId, u64)>,
@@ -31,15 +31,15 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// A plan that changes nothing yet.
+    /// Creates a plan with no changes.
     pub(super) fn new(files: &'a mut Files) -> Result<Self, OpenError> {
         let listed = files.sorted()?;
         let newest = files.newest_segment();
         Ok(Self { files, listed, moved: BTreeSet::new(), cut: None, newest })
     }
 
-    /// Takes away the least that makes the log open; what is left, and the first damage, if there
-    /// is any.
+    /// Removes the minimum needed for recovery to succeed. Returns the recovered state and the
+    /// first corruption found, if any.
     pub(super) fn settle(&mut self) -> Result<(Survey, Option<OpenError>), InspectError> {
         let (store, core) = self.files.identity()?;
         let mut first = None;
@@ -78,7 +78,7 @@ impl<'a> Plan<'a> {
         self.cut = self.cut.filter(|cut| cut.segment < first);
     }
 
-    /// Cuts a segment before the batch in which `offset` lies, and all that follows it.
+    /// Cuts a segment before the batch that contains `offset`, and drops all later segments.
     fn cut(&mut self, segment: SegmentId, offset: u64) -> Result<(), OpenError> {
         let listed = self.listed.iter().find(|&&(listed, _)| listed == segment);
         let bytes = listed.map_or(0, |&(_, bytes)| bytes);
@@ -95,7 +95,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Where the batch begins in which `offset` lies, or the first one that is not valid before it.
+/// Returns the offset of the batch that contains `offset`, or of an earlier invalid batch.
 fn batch_at(bytes: &[u8], header: &SegmentHeader, offset: u64) -> u64 {
     let (mut at, mut expected) = (BLOCK_BYTES, first_batch(header));
     while let Some(Ok(batch)) = bytes.get(at..).map(|rest| verify(rest, expected)) {

@@ -1,4 +1,4 @@
-//! Taking away what is damaged, so that the rest opens. Nothing is deleted or overwritten.
+//! Moves corrupt data out of a WAL so that the rest opens. Nothing is deleted or overwritten.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -18,10 +18,10 @@ use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, RecordKind};
 use crate::writer::Tail;
 
-/// The folder beside the segments that takes what is moved.
+/// The subdirectory that receives the moved segments.
 const FOLDER: &str = "quarantine";
 
-/// What can still be read of what is taken away.
+/// The readable part of the data that a quarantine removes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     /// Intact batches.
@@ -32,11 +32,11 @@ pub struct Lost {
     pub groups: BTreeSet<GroupId>,
 }
 
-/// A plan to shorten a damaged log to what lies before the damage.
+/// A plan to truncate a corrupt WAL before its first corruption.
 ///
-/// The damaged segment and all later ones go to the folder `quarantine`, as they are; what the
-/// damaged one holds before the damage stays, in a copy. A node that starts on what is left has
-/// forgotten entries, terms and votes that it had acknowledged.
+/// The corrupt segment and all later ones move unchanged to the directory `quarantine`. The valid
+/// prefix of the corrupt segment stays in the WAL as a copy. A node that starts on the result has
+/// lost entries, terms and votes that it acknowledged.
 pub struct Quarantine<'a> {
     plan: Plan<'a>,
     reason: OpenError,
@@ -46,12 +46,12 @@ pub struct Quarantine<'a> {
 }
 
 impl<'a> Quarantine<'a> {
-    /// Finds out what would have to go. `None` when the log opens as it is; so does one with a torn
-    /// tail.
+    /// Determines what must be removed. Returns `None` if the WAL opens as it is, which includes a
+    /// WAL with a torn tail.
     ///
     /// # Errors
-    /// [`InspectError::Open`] when the files cannot be read, or are in use;
-    /// [`InspectError::Mixed`].
+    /// [`InspectError::Open`] if the files are unreadable or in use, or if truncation cannot repair
+    /// the WAL; [`InspectError::Mixed`].
     pub fn plan(files: &'a mut Files) -> Result<Option<Self>, InspectError> {
         if files.is_live() {
             return Err(OpenError::Locked { dir: files.dir().to_owned() }.into());
@@ -64,46 +64,46 @@ impl<'a> Quarantine<'a> {
         Ok(Some(Self { plan, reason, tail: left.tail, lost }))
     }
 
-    /// The first damage.
+    /// Returns the first corruption found.
     #[must_use]
     pub const fn reason(&self) -> &OpenError {
         &self.reason
     }
 
-    /// The segments that go as a whole, oldest first.
+    /// Iterates over the segments that are moved whole, oldest first.
     pub fn moved(&self) -> impl Iterator<Item = SegmentId> + '_ {
         self.plan.moved.iter().copied()
     }
 
-    /// The segment that keeps its beginning, and where it is cut, in bytes.
+    /// Returns the segment whose prefix is kept, and the offset of the cut in bytes.
     #[must_use]
     pub fn cut(&self) -> Option<(SegmentId, u64)> {
         self.plan.cut.map(|cut| (cut.segment, cut.offset))
     }
 
-    /// The last batch that stays; zero when none does.
+    /// Returns the sequence number of the last batch kept, or zero if none is.
     #[must_use]
     pub const fn last_batch(&self) -> u64 {
         self.tail.batch_seq
     }
 
-    /// What can still be read of what goes.
+    /// Returns the readable part of the data to be removed.
     #[must_use]
     pub const fn lost(&self) -> &Lost {
         &self.lost
     }
 
-    /// The folder that takes what goes.
+    /// Returns the directory that receives the moved segments.
     #[must_use]
     pub fn folder(&self) -> PathBuf {
         self.plan.files.dir().join(FOLDER)
     }
 
-    /// Does it. At every moment, also after a crash, the folder holds either a log that does not
-    /// open or what was to stay.
+    /// Executes the plan. At any moment, even after a crash, the WAL either fails to open or holds
+    /// exactly the data to be kept.
     ///
     /// # Errors
-    /// [`InspectError::Move`]; [`InspectError::Open`] when the log has come into use meanwhile.
+    /// [`InspectError::Move`], or [`InspectError::Open`] if the WAL has been opened since.
     pub fn carry_out(self) -> Result<(), InspectError> {
         let folder = self.folder();
         let Plan { files, moved, cut, .. } = self.plan;
@@ -115,7 +115,7 @@ impl<'a> Quarantine<'a> {
             }
             _ => sync_dir(&dir).map_err(failed("flush", &dir))?,
         }
-        // The newest first: a later one without the damaged one would be missed.
+        // Newest first, so that no remaining segment refers to a moved one.
         for &segment in moved.iter().rev() {
             let path = path_of(&dir, segment);
             fs::rename(&path, free(&folder, segment)).map_err(failed("move", &path))?;
@@ -137,7 +137,7 @@ fn failed<'a>(
     move |source| InspectError::Move { action, path: path.to_owned(), source }
 }
 
-/// A name in the quarantine that nothing has yet.
+/// Returns an unused path for `segment` in the quarantine directory.
 fn free(folder: &Path, segment: SegmentId) -> PathBuf {
     let mut path = path_of(folder, segment);
     let mut number = 0_u64;
@@ -148,7 +148,7 @@ fn free(folder: &Path, segment: SegmentId) -> PathBuf {
     path
 }
 
-/// Puts a copy of the beginning in the place of a segment, which itself goes to the quarantine.
+/// Replaces a segment with a copy of its prefix, and moves the original to the quarantine.
 fn shorten(dir: &Path, folder: &Path, cut: Cut) -> Result<(), InspectError> {
     let path = path_of(dir, cut.segment);
     let copy = dir.join(format!("{}.tmp", cut.segment));
@@ -166,7 +166,7 @@ fn shorten(dir: &Path, folder: &Path, cut: Cut) -> Result<(), InspectError> {
         file.sync_all()
     };
     write().map_err(failed("write", &copy))?;
-    // A second name first, then the copy in one step: the segment is never without a file.
+    // Hard-link the original, then rename the copy over it, so that the segment always has a file.
     fs::hard_link(&path, free(folder, cut.segment)).map_err(failed("move", &path))?;
     sync_dir(folder).map_err(failed("flush", folder))?;
     fs::rename(&copy, &path).map_err(failed("replace", &path))?;

@@ -1,4 +1,4 @@
-//! How much of what a log holds.
+//! Statistics about the contents of a WAL.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -10,12 +10,12 @@ use super::{Files, InspectError};
 use crate::op::SegmentId;
 use crate::record::{BATCH_HEADER_BYTES, RecordKind, flags, record_bytes};
 
-/// One segment.
+/// Statistics of one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentStat {
-    /// Its number.
+    /// The segment ID.
     pub segment: SegmentId,
-    /// The opening that wrote it.
+    /// The epoch in which it was written.
     pub epoch: u64,
     /// Length of the file, in bytes.
     pub bytes: u64,
@@ -23,27 +23,27 @@ pub struct SegmentStat {
     pub used: u64,
     /// Number of batches.
     pub batches: u64,
-    /// When it was begun, Unix time in ns.
+    /// The creation time, as Unix time in nanoseconds.
     pub created: u64,
 }
 
-/// Batches by what they are for.
+/// Batch counts by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchCounts {
-    /// With records of groups.
+    /// Batches with records.
     pub normal: u64,
-    /// Written when the log fell idle.
+    /// BEACON batches, written when the WAL became idle.
     pub beacon: u64,
-    /// Written at an orderly shutdown.
+    /// CLOSE batches, written at a clean shutdown.
     pub close: u64,
-    /// Of another kind.
+    /// Batches of any other kind.
     pub other: u64,
 }
 
-/// Records of one kind.
+/// Statistics of one record kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KindStat {
-    /// How many.
+    /// Number of records.
     pub records: u64,
     /// Bytes of their data.
     pub data_bytes: u64,
@@ -51,42 +51,42 @@ pub struct KindStat {
     pub bytes: u64,
 }
 
-/// Records of one group, replaced ones among them.
+/// Statistics of one group's records, including replaced ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupStat {
-    /// How many.
+    /// Number of records.
     pub records: u64,
     /// Bytes with headers and padding.
     pub bytes: u64,
-    /// The last entry written; zero when none is.
+    /// The ID of the last entry written; zero if there is none.
     pub last: LogId,
 }
 
-/// What a log holds. Of a damaged one, what can be read.
+/// Statistics of a WAL. If it is corrupt, they cover the readable part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stat {
     /// The segments, oldest first.
     pub segments: Vec<SegmentStat>,
     /// Files without a valid header.
     pub unused: u64,
-    /// Length of these, in bytes.
+    /// Total length of the files without a valid header, in bytes.
     pub unused_bytes: u64,
-    /// Batches.
+    /// Batch counts by kind.
     pub batches: BatchCounts,
     /// Bytes of all batches.
     pub bytes: u64,
-    /// Bytes of these that are headers of batches or records.
+    /// Bytes of batch headers and records, excluding the padding of batches.
     pub record_bytes: u64,
-    /// By kind of record.
+    /// Statistics by record kind.
     pub kinds: BTreeMap<u8, KindStat>,
-    /// By group.
+    /// Statistics by group.
     pub groups: BTreeMap<GroupId, GroupStat>,
-    /// Where no valid batch is.
+    /// The regions without a valid batch.
     pub gaps: Vec<Gap>,
 }
 
 impl Stat {
-    /// Which part of the bytes of all batches is not padding, 0 to 1.
+    /// Returns the fraction of batch bytes that is not padding, from 0 to 1.
     #[must_use]
     pub fn fill(&self) -> f64 {
         if self.bytes == 0 { 0.0 } else { self.record_bytes as f64 / self.bytes as f64 }
@@ -124,7 +124,7 @@ impl Stat {
     }
 }
 
-/// Counts what is in the folder.
+/// Collects statistics over all segment files.
 ///
 /// # Errors
 /// As [`walk`](fn@walk).

@@ -1,4 +1,4 @@
-//! The newest batches of a log.
+//! Lists and follows the newest batches of a WAL.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -12,18 +12,18 @@ use crate::record::{BLOCK_BYTES, BatchHeader};
 use crate::recover::Medium;
 use crate::segment::{Head, SEGMENT_BYTES_MAX};
 
-/// A batch at the end of a log.
+/// A batch near the end of a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TailBatch {
     /// The segment.
     pub segment: SegmentId,
-    /// Where it starts, in bytes.
+    /// Its offset in the segment, in bytes.
     pub offset: u64,
     /// Its header.
     pub header: BatchHeader,
-    /// How many groups it has records of.
+    /// The number of groups with records in it.
     pub groups: u64,
-    /// Whether damage or a torn tail lies before it in its segment.
+    /// Whether corruption or a torn tail precedes it in its segment.
     pub behind_gap: bool,
 }
 
@@ -38,8 +38,8 @@ impl TailBatch {
     }
 }
 
-/// The last `n` batches, oldest first, and the places among and behind them where no valid batch
-/// is. Reads no more segments than it needs.
+/// Returns the last `n` batches, oldest first, and the gaps between and after them. Older segments
+/// are read only if the newer ones hold too few batches.
 ///
 /// # Errors
 /// As [`super::walk`](fn@super::walk).
@@ -56,7 +56,7 @@ pub fn tail(files: &mut Files, n: usize) -> Result<(Vec<TailBatch>, Vec<Gap>), I
     }
 }
 
-/// The last `n` batches of these files, and whether these files hold as many.
+/// Returns the last `n` batches of these files, the gaps, and whether `n` batches were found.
 fn last_of(
     files: &mut Files,
     listed: &[(SegmentId, u64)],
@@ -84,7 +84,7 @@ fn last_of(
     Ok((found.into(), gaps, seen >= n))
 }
 
-/// Sees the batches that are added to a log in use.
+/// A cursor over the batches appended to a running WAL.
 #[derive(Clone, Copy, Debug)]
 pub struct Follow {
     segment: SegmentId,
@@ -93,7 +93,7 @@ pub struct Follow {
 }
 
 impl Follow {
-    /// What comes behind this batch.
+    /// Creates a cursor positioned after `batch`.
     #[must_use]
     pub fn behind(batch: &TailBatch) -> Self {
         let TailBatch { segment, offset, header, .. } = *batch;
@@ -106,11 +106,11 @@ impl Follow {
         Self { segment, offset: offset + u64::from(header.total_len), expected }
     }
 
-    /// The next batch, if it is there and whole. To be asked again until there is none, and again
-    /// some time later. Reads little more than that batch.
+    /// Returns the next batch if it is completely written. Call it until it returns `None`, then
+    /// poll again later. Reads little more than that batch.
     ///
     /// # Errors
-    /// [`InspectError::Open`] when a file cannot be read.
+    /// [`InspectError::Open`] if a file cannot be read.
     pub fn next(&mut self, files: &mut Files) -> Result<Option<TailBatch>, InspectError> {
         let listed = files.sorted()?;
         loop {
@@ -152,7 +152,7 @@ impl Follow {
         Ok(Some(batch))
     }
 
-    /// Goes on in the segment that continues where this one ends, if there is one.
+    /// Moves to the segment that continues from the current position. Returns whether there is one.
     fn switch(
         &mut self,
         files: &mut Files,

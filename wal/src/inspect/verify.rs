@@ -1,4 +1,4 @@
-//! Whether a log is whole, by the rules by which a node would open it.
+//! Verifies a WAL with the same rules as recovery.
 
 use std::ops::ControlFlow;
 
@@ -6,46 +6,46 @@ use super::{Files, Gap, InspectError, Item, walk};
 use crate::error::OpenError;
 use crate::recover::TornTail;
 
-/// What a log is.
+/// The condition of a WAL.
 #[derive(Debug)]
 pub enum Verdict {
-    /// Every byte is as it was written.
+    /// All data is intact.
     Sound,
-    /// Sound up to a write that a crash cut short. It was never acknowledged; the next opening
-    /// leaves it out.
+    /// Intact up to a write torn by a crash. That write was never acknowledged, and the next open
+    /// discards it.
     Torn(TornTail),
-    /// Something that was acknowledged is damaged or missing: the log does not open.
+    /// Acknowledged data is corrupt or missing, and the WAL fails to open.
     Damaged(OpenError),
 }
 
-/// The result of verifying a log.
+/// The result of verifying a WAL.
 #[derive(Debug)]
 pub struct Report {
-    /// What the log is.
+    /// The condition of the WAL.
     pub verdict: Verdict,
-    /// The store the log belongs to.
+    /// The store that owns the WAL.
     pub store: u128,
-    /// The core the log belongs to.
+    /// The core that owns the WAL.
     pub core: u32,
-    /// Segments of the log; those before the damage count too when it is damaged.
+    /// Number of segments. For a corrupt WAL, the number of files with a valid header.
     pub segments: u64,
-    /// Batches that verified.
+    /// Number of valid batches.
     pub batches: u64,
-    /// Their length, in bytes.
+    /// Total length of the valid batches, in bytes.
     pub bytes: u64,
-    /// Groups; zero when the log is damaged.
+    /// Number of groups; zero if the WAL is corrupt.
     pub groups: u64,
-    /// Files that are no part of the log; zero when it is damaged.
+    /// Number of files that are not part of the WAL; zero if it is corrupt.
     pub unused: u64,
-    /// All places where no valid batch is, when the log is damaged. The tail is among them.
+    /// For a corrupt WAL, all regions without a valid batch, including a torn tail.
     pub gaps: Vec<Gap>,
 }
 
-/// Verifies every byte of a stopped log. Nothing is written.
+/// Verifies every byte of a stopped WAL. Nothing is written.
 ///
 /// # Errors
-/// [`InspectError::Open`] when the files cannot be read or are of a later format: nothing is known
-/// then. Damage is no error but a [`Verdict`].
+/// [`InspectError::Open`] if the files cannot be read or have a newer format; the condition of the
+/// WAL is then unknown. Corruption is reported as a [`Verdict`], not as an error.
 pub fn verify(files: &mut Files) -> Result<Report, InspectError> {
     let (store, core) = files.identity()?;
     match files.recover(store, core) {

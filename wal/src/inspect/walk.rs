@@ -1,4 +1,4 @@
-//! Every batch that is there, oldest first, also behind damage.
+//! Visits every valid batch, oldest first, including those after a corrupt region.
 
 use std::fmt;
 use std::io;
@@ -13,45 +13,45 @@ use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, BatchHeader, RecordHeader};
 use crate::segment::{Head, RECYCLED, SegmentHeader};
 
-/// What lies in a folder, in the order of the log.
+/// An item found in a WAL directory. Items are visited in WAL order.
 #[derive(Debug)]
 pub enum Item<'a> {
-    /// A segment with a valid header begins.
+    /// The start of a segment with a valid header.
     Segment(SegmentHeader),
-    /// A batch whose every byte was verified.
+    /// A fully verified batch.
     Batch(Batch<'a>),
-    /// A place where a batch was due and none is.
+    /// A region where a batch was expected but no valid one was found.
     Gap(Gap),
-    /// A file without a valid header: one that was never in use, or whose header is damaged.
+    /// A file without a valid header: either unused, or with a corrupt header.
     Headless {
         /// The segment.
         segment: SegmentId,
         /// Length of the file.
         bytes: u64,
-        /// Whether it holds nothing but zeros.
+        /// Whether it contains only zeros.
         zero: bool,
     },
 }
 
-/// A batch and where it lies.
+/// A batch and its location.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch<'a> {
     /// The segment.
     pub segment: SegmentId,
-    /// Where it starts, in bytes.
+    /// Its offset in the segment, in bytes.
     pub offset: u64,
     /// Its header.
     pub header: BatchHeader,
-    /// Whether damage or a torn tail lies before it in this segment: it counts only if the gap is
-    /// damage, and a log with damage does not open.
+    /// Whether a gap precedes it in this segment. Recovery never uses such a batch: it is discarded
+    /// after a torn tail, and after corruption the WAL fails to open.
     pub behind_gap: bool,
     bytes: &'a [u8],
 }
 
-/// A record and where it lies.
+/// A record and its location.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
-    /// Where it starts in the segment, in bytes.
+    /// Its offset in the segment, in bytes.
     pub offset: u64,
     /// Its header.
     pub header: RecordHeader,
@@ -69,7 +69,7 @@ impl<'a> Batch<'a> {
         Self { segment, offset, header, behind_gap: false, bytes }
     }
 
-    /// Its records.
+    /// Iterates over the batch's records.
     pub fn records(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
         let start = self.offset;
         records(self.bytes).map(move |(at, header, data)| Record {
@@ -80,25 +80,25 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// A place where a batch was due and none is.
+/// A region where a batch was expected but no valid one was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// The segment.
     pub segment: SegmentId,
-    /// Where it starts, in bytes.
+    /// Its offset in the segment, in bytes.
     pub offset: u64,
-    /// How far it is to the next intact batch of the segment, or to the end, in bytes.
+    /// The distance to the next intact batch header or the end of the segment, in bytes.
     pub bytes: u64,
-    /// The batch that was due.
+    /// The sequence number of the expected batch.
     pub batch_seq: u64,
-    /// Why what is there is not that batch.
+    /// Why verification failed.
     pub fault: Fault,
-    /// Whether no later segment follows: then it may be a torn tail.
+    /// Whether this is the newest segment, in which case the gap may be a torn tail.
     pub newest: bool,
 }
 
 impl Gap {
-    /// The group and the index of the first damaged record, when its header is readable.
+    /// Returns the group and index of the first corrupt record, if its header is intact.
     #[must_use]
     pub const fn identity(&self) -> Option<(GroupId, Index)> {
         match self.fault {
@@ -129,7 +129,7 @@ impl fmt::Display for Gap {
     }
 }
 
-/// The name of a kind of record, as `FORMAT.md` has it.
+/// Returns the name of a record kind, as in `FORMAT.md`.
 #[must_use]
 pub const fn kind_name(kind: u8) -> &'static str {
     match kind {
@@ -147,13 +147,13 @@ pub const fn kind_name(kind: u8) -> &'static str {
     }
 }
 
-/// Shows everything in the folder to `see`, until it breaks.
+/// Calls `see` for each item in the directory, until it returns `Break`.
 ///
-/// Of a log in use, what is being written shows as a gap at the very end, and files that go away
-/// meanwhile are left out.
+/// In a running WAL, a write in progress appears as a gap at the end, and files removed during the
+/// walk are skipped.
 ///
 /// # Errors
-/// [`InspectError::Open`] when a file cannot be read or is of a later format.
+/// [`InspectError::Open`] if a file cannot be read or has a newer format.
 pub fn walk(
     files: &mut Files,
     see: &mut dyn FnMut(Item<'_>) -> ControlFlow<()>,
@@ -162,7 +162,7 @@ pub fn walk(
     walk_listed(files, &listed, see)
 }
 
-/// As [`walk`], but only these files.
+/// Like [`walk`], but visits only the files in `listed`.
 pub(super) fn walk_listed(
     files: &mut Files,
     listed: &[(SegmentId, u64)],
@@ -208,7 +208,7 @@ fn walk_segment(
 ) -> ControlFlow<()> {
     let segment = SegmentId(header.segment_id);
     see(Item::Segment(*header))?;
-    // What lies beyond the end that the successor states was never acknowledged.
+    // Data past the successor's `prev_end` was never acknowledged.
     let end = later.filter(|later| later.prev_segment_id == header.segment_id);
     let end = end.map_or(bytes.len(), |later| bytes.len().min(later.prev_end as usize));
     let mut expected = first_batch(header);
@@ -242,8 +242,8 @@ fn walk_segment(
     ControlFlow::Continue(())
 }
 
-/// Whether nothing was written to the end of a segment: it is zero, or, in a file that had held
-/// another one, without a batch of this.
+/// Returns whether the rest of a segment is unwritten: all zeros or, in a recycled file, without
+/// any batch of this segment.
 fn is_unwritten(bytes: &[u8], segment: &SegmentHeader, expected: Expected) -> bool {
     if segment.compat & RECYCLED == 0 {
         return is_zero(bytes);
@@ -253,7 +253,7 @@ fn is_unwritten(bytes: &[u8], segment: &SegmentHeader, expected: Expected) -> bo
     !ours && next_intact(bytes, 0, expected).is_none()
 }
 
-/// What the first batch of a segment must say about itself.
+/// Returns the header fields that the first batch of a segment must have.
 pub(super) fn first_batch(header: &SegmentHeader) -> Expected {
     Expected {
         salt: header.salt,
@@ -263,8 +263,8 @@ pub(super) fn first_batch(header: &SegmentHeader) -> Expected {
     }
 }
 
-/// The next batch behind `at` with an intact header of this segment; the inside of a batch is
-/// skipped when its own header is intact, for its payload may be a copy of anything.
+/// Finds the next intact batch header of this segment after `at`. If the header at `at` is intact,
+/// its body is skipped, because a payload may look like a batch header.
 fn next_intact(bytes: &[u8], at: usize, expected: Expected) -> Option<(usize, BatchHeader)> {
     let read = |at: usize| BatchHeader::read(bytes.get(at..)?).filter(BatchHeader::is_intact);
     let inside = read(at).map_or(0, |header| header.total_len as usize);

@@ -1,4 +1,4 @@
-//! Whose damage it is, and whose it is not.
+//! Which corruption can be confined to one group.
 
 use std::os::unix::fs::FileExt;
 
@@ -27,7 +27,7 @@ fn append(log: &mut Driver, group: u64, index: u64) -> Mark {
     log.wal_mut().append(GroupId(group), Some(hard), &[entry]).unwrap()
 }
 
-/// Groups 1 to 3 with ten entries each, a unit of each in every batch.
+/// Writes ten entries each to groups 1 to 3, with one append per group in every batch.
 fn written(dir: &TempDir) {
     let (mut log, _) = Driver::open(config(dir)).unwrap();
     for index in 1..=10 {
@@ -37,7 +37,7 @@ fn written(dir: &TempDir) {
     log.close().unwrap();
 }
 
-/// Changes a byte of the payload of an entry, by where its record is.
+/// Corrupts the byte at offset `at` of the record at `place`.
 fn damage(dir: &TempDir, place: crate::index::Place, at: u64) {
     let path = dir.path().join(SegmentId(1).to_string());
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
@@ -81,7 +81,7 @@ fn a_damaged_entry_costs_its_group_and_no_other() {
     }
     let fails = WalConfig { on_damage: OnDamage::Fail, ..config(&dir) };
     assert!(matches!(refused(fails), OpenError::Corrupt(_)));
-    // It stays so over restarts, writes and checkpoints: the damage is found again each time.
+    // The corruption is found again after restarts, writes and checkpoints.
     for round in 0..4 {
         let (mut log, found) = Driver::open(config(&dir)).unwrap();
         let lost: Vec<_> = found.lost.iter().map(|lost| (lost.group.0, lost.index.0)).collect();
@@ -117,7 +117,7 @@ fn a_damaged_entry_costs_its_group_and_no_other() {
 
 #[test]
 fn damage_that_may_be_anybodys_refuses() {
-    // A record header, the header of a batch, a state: nobody knows what else was there.
+    // Corruption of a record header or a group state cannot be attributed to one entry.
     for at in [0, 9, 31] {
         let dir = folder();
         written(&dir);
@@ -126,7 +126,7 @@ fn damage_that_may_be_anybodys_refuses() {
     }
     let dir = folder();
     written(&dir);
-    // Behind the entry of three thousand and four bytes comes the state of the same unit.
+    // The 3004-byte entry is followed by the group state of the same append.
     damage(&dir, place(&dir, 2, 4), 40 + 3008 + 40 + 8);
     assert!(matches!(refused(config(&dir)), OpenError::Corrupt(_)));
 }

@@ -1,4 +1,4 @@
-//! When to write a checkpoint, and which segments it frees.
+//! Decides when to checkpoint and compact, and frees segments.
 
 use raft_core::{Entry, GroupId};
 
@@ -12,7 +12,7 @@ use crate::segment::Anchor;
 use crate::table::Freed;
 use crate::writer::Setup;
 
-/// So many dead segments of an idle log are freed at once.
+/// The number of dead segments at which an idle WAL starts a checkpoint.
 const DEAD_MAX: usize = 4;
 
 impl Log {
@@ -52,13 +52,14 @@ impl Log {
     /// up the last spare are rejected, reserving it for the records that free space.
     pub fn set_full(&mut self, full: bool) {
         if full && !self.writer.is_full_disk() {
-            // It counted on segments that entries may take now. One begins that does not.
+            // Compaction relied on spares that appends may now use up. Restart it without those.
             self.sweep = None;
         }
         self.writer.set_full_disk(full);
     }
 
-    /// The disk may be full: what can be freed is wanted now, not at the next switch.
+    /// Reclaims space without waiting for the next segment switch, if the disk may be full, many
+    /// segments are dead or compaction was deferred.
     pub(super) fn make_room(&mut self) {
         if self.writer.is_full_disk() || self.writer.spares() == 0 || self.has_died() {
             self.begin_checkpoint(self.writer.tail().segment);
@@ -69,7 +70,7 @@ impl Log {
                 self.begin_sweep();
             }
         } else if self.sweep.is_none() && self.checkpoint.is_none() {
-            // Looked through once for each change of what lives.
+            // Try once per change in live bytes.
             let living = self.index.live_total().bytes;
             if self.swept.replace(living) != Some(living) {
                 self.begin_sweep();
@@ -77,8 +78,8 @@ impl Log {
         }
     }
 
-    /// Whether so much of an idle log is dead that it should not wait for the next switch, which
-    /// may be days away: a group was deleted. Counted once for each change of what lives.
+    /// Returns whether an idle WAL has many dead segments, as after a group is deleted. The next
+    /// segment switch may be days away. Counts once per change in live bytes.
     fn has_died(&mut self) -> bool {
         let living = self.index.live_total().bytes;
         let is_new =
@@ -86,20 +87,20 @@ impl Log {
         is_new && self.dead_segments() >= DEAD_MAX
     }
 
-    /// What the checkpoint takes that frees segments, and one piece that is copied before it.
+    /// Returns the bytes needed to free segments: a checkpoint and one compaction chunk.
     pub(super) fn room_to_free(&self) -> u64 {
         cost(self.index.len(), self.table.len()) + PIECE_BYTES_MAX as u64
     }
 
-    /// Whether the log takes more than its budget.
+    /// Returns whether the segments exceed `space_bytes_max`.
     fn is_over_budget(&self) -> bool {
         let Setup { segment_bytes, space_bytes_max, .. } = *self.writer.setup();
         self.table.len() as u64 * segment_bytes > space_bytes_max
     }
 
-    /// Begins to empty segments that are mostly dead; above the budget those of which least lives.
-    /// Only if all that is copied, and the checkpoint that frees them, fits into what is ready, and
-    /// not while the next segment is just being made.
+    /// Starts compacting mostly dead segments or, above the budget, those with the least live data.
+    /// The copies and the checkpoint that follows must fit in the allocated space. Deferred while
+    /// the next spare is being prepared.
     pub(super) fn begin_sweep(&mut self) {
         let soon = self.writer.spares() == 0 && !self.writer.is_full_disk();
         self.sweep_due = soon;
@@ -112,7 +113,7 @@ impl Log {
         let urgent = self.is_over_budget();
         let after = self.room_to_free();
         let ready = self.writer.ready_bytes();
-        // What entries may still take of a full disk is not counted on.
+        // On a full disk, count only on the reserve, because appends may use the rest.
         let sure = if self.writer.is_full_disk() {
             self.writer.setup().batch_room() as u64
         } else {
@@ -142,7 +143,7 @@ impl Log {
         if stopped || self.sweep.as_ref().is_some_and(|sweep| sweep.is_over(durable)) {
             self.sweep = None;
         }
-        // A batch that waits for a segment is not made longer.
+        // Do not add to a batch that is waiting for a segment.
         let starved = self.writer.is_starved();
         let grown = self.stats.bytes - self.copied_at;
         let is_due = |sweep: &&mut Sweep| !starved && sweep.is_due(durable, grown);
@@ -154,7 +155,7 @@ impl Log {
             let before = self.should_compact.len();
             self.should_compact.extend(sweep.take_large());
             if self.should_compact.len() > before {
-                // There is more to copy at the next round.
+                // The skipped groups are copied in the next round.
                 self.swept = None;
             }
         }
@@ -164,7 +165,7 @@ impl Log {
     pub fn relocate(&mut self, what: &Relocation, entry: &Entry) {
         let bytes = record_bytes(entry.data.len());
         let fits = bytes + BATCH_HEADER_BYTES <= self.writer.setup().batch_room();
-        // A copy must not come behind the end of what it is a copy of.
+        // A copy must not follow a record that replaces or deletes the original.
         let settled = self.index.is_settled(what, self.writer.durable());
         if let Some(sweep) = self.sweep.as_mut().filter(|_| fits && settled) {
             let fill = |open: &mut Builder, batch: &mut [u8]| {
@@ -176,14 +177,14 @@ impl Log {
         }
     }
 
-    /// Begins a checkpoint while `from` is the segment in use, if that frees enough.
+    /// Starts a checkpoint in the active segment `from`, if it would free enough space.
     pub(super) fn begin_checkpoint(&mut self, from: SegmentId) {
         let dead = self.dead_segments();
         let (segments, groups) = (self.table.len() - dead, self.index.len());
         let segment_bytes = self.writer.setup().segment_bytes;
         let (cost, gain) = (cost(groups, segments), dead as u64 * segment_bytes);
-        // A checkpoint fills segments which the next one frees. It must gain more than that, or an
-        // idle log would go on for ever.
+        // A checkpoint fills segments that the next one frees. It must free more than that, or an
+        // idle WAL would checkpoint forever.
         let worth = if cost < segment_bytes / 4 { 1 } else { 2 * (cost + segment_bytes) };
         if self.checkpoint.is_some() || gain < worth && !self.has_empty_corrupt_segment() {
             return;
@@ -193,7 +194,7 @@ impl Log {
         self.checkpoint = Some(Checkpoint::new(anchor, live, self.index.watch()));
     }
 
-    /// Segments without a living entry, the one in use and those to come aside.
+    /// Returns the number of sealed segments without live entries.
     fn dead_segments(&self) -> usize {
         self.table.sealed().count() - self.living().count()
     }
@@ -203,7 +204,7 @@ impl Log {
         self.table.sealed().filter(alive).map(|(_, end)| end)
     }
 
-    /// Adds the next piece to the open batch, when the one before is durable.
+    /// Adds the next checkpoint chunk to the open batch, once the previous chunk is durable.
     pub(super) fn continue_checkpoint(&mut self) {
         let Some(checkpoint) = &mut self.checkpoint else { return };
         let durable = self.writer.durable();
@@ -223,7 +224,7 @@ impl Log {
         self.index.unwatch();
     }
 
-    /// Frees what a checkpoint does not need, once all of it is durable.
+    /// Once the whole checkpoint is durable, frees the segments that it does not need.
     pub(super) fn end_checkpoint(&mut self) {
         let durable = self.writer.durable();
         let Some(checkpoint) = self.checkpoint.take_if(|check| check.is_durable(durable)) else {

@@ -1,4 +1,4 @@
-//! What a log counts.
+//! WAL statistics.
 
 use std::time::Duration;
 

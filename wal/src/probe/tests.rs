@@ -1,4 +1,4 @@
-//! The choice, that it is remembered, and that the probe leaves nothing else behind.
+//! Choosing and saving the sync method, without leaving other files behind.
 
 use tempfile::TempDir;
 
@@ -37,7 +37,7 @@ fn the_choice_is_measured_once_and_remembered() {
     assert_eq!(files(), [FILE], "nothing else is left behind");
     let again = choose_sync(dir.path()).unwrap();
     assert_eq!(again, SyncChoice { measured: None, ..first });
-    // What an operator wrote is obeyed; what cannot be read is measured again.
+    // A method set by an operator is used; an invalid file causes a new measurement.
     for method in [SyncMethod::Flush, SyncMethod::Dsync] {
         fs::write(dir.path().join(FILE), method.name()).unwrap();
         assert_eq!(choose_sync(dir.path()).unwrap(), SyncChoice { method, measured: None });

@@ -1,4 +1,4 @@
-//! A map of the segment that is being written shows what was written, at once.
+//! The mapping of a segment reflects writes immediately.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use super::*;
 use crate::uring::Driver;
 use crate::{SegmentId, WalConfig};
 
-/// Touches every page of all segments again and again, so that the page cache holds what was there
-/// before a write, or is reading it at that very moment.
+/// Repeatedly touches every page of all segments, so that the page cache holds old data during a
+/// write, or is loading it.
 fn touch(dir: &std::path::Path, stop: &AtomicBool) -> u64 {
     let (mut segments, mut sum) = (Segments::new(dir), 0_u64);
     while !stop.load(Ordering::Relaxed) {
@@ -51,7 +51,7 @@ fn the_map_of_the_segment_in_use_is_never_stale() {
             } else {
                 log.turn(Duration::ZERO).unwrap();
             }
-            // Not through the cache of the newest batches: straight from the map.
+            // Read the mapping directly, bypassing the cache of recent batches.
             let inner = reader.shared.log.borrow();
             let Some(found) = inner.index().group(group) else { continue };
             let last = found.last();
@@ -71,7 +71,7 @@ fn the_map_of_the_segment_in_use_is_never_stale() {
     });
 }
 
-/// Each segment is read often, then freed, and its file serves again while others are read.
+/// Each segment is read often and then freed, and its file is recycled while others are read.
 #[test]
 fn segments_that_are_read_often_show_what_they_hold_now() {
     let exe = std::env::current_exe().unwrap();

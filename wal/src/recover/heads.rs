@@ -1,4 +1,4 @@
-//! The headers of a folder: which segments belong to the log, and in which order.
+//! Reads the segment headers, and determines which segments form the WAL and in which order.
 
 use super::Medium;
 use crate::arena::Blocks;
@@ -7,7 +7,7 @@ use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, LiveSegment};
 use crate::segment::{Head, SegmentHeader};
 
-/// The files of a folder with their headers, in ascending order.
+/// The segment files with their headers, in ascending order.
 pub(super) struct Heads {
     files: Vec<(SegmentId, u64)>,
     heads: Vec<Head>,
@@ -55,8 +55,8 @@ impl Heads {
         }
     }
 
-    /// The complete end of the log, oldest first: from the newest header back to the segment
-    /// `from`, or to the first one of all when that is zero.
+    /// Returns the chain of segments from `from` to the newest, oldest first. If `from` is zero,
+    /// the chain starts at the first segment of the WAL.
     pub(super) fn chain(&self, from: SegmentId) -> Result<Vec<SegmentHeader>, OpenError> {
         let mut chain: Vec<SegmentHeader> = Vec::new();
         let Some(newest) = self.newest() else {
@@ -99,7 +99,7 @@ impl Heads {
         live.iter().map(one).collect()
     }
 
-    /// Files that are not among these segments: with their lengths, and whether they have a header.
+    /// Iterates over the files not in `ours`, with their lengths and whether they have a header.
     pub(super) fn others(
         &self,
         ours: &[SegmentId],
@@ -110,7 +110,7 @@ impl Heads {
             .map(|(&(segment, bytes), head)| (segment, bytes, *head != Head::Absent))
     }
 
-    /// The error for a segment of the log that has no valid header.
+    /// Returns the error for a required segment that has no valid header.
     fn absent(&self, wanted: u64, needed_by: Option<&SegmentHeader>) -> OpenError {
         let missing = SegmentId(wanted);
         if self.files.iter().any(|&(segment, _)| segment == missing) {

@@ -1,8 +1,8 @@
-//! What the log is, put together from a checkpoint and what lies before and behind its pieces.
+//! Rebuilds the index from a checkpoint and the records before and after it.
 //!
-//! Before the batch up to which a checkpoint describes a group, only the newest copy of each entry
-//! that it counts is wanted: whatever else happened there is in its description. Behind it every
-//! record has its full effect.
+//! Up to the batch `as_of` of a group's checkpoint record, only the newest copy of each entry in
+//! the recorded range matters, because the checkpoint reflects all other records. Every later
+//! record takes full effect.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -18,19 +18,19 @@ use crate::record::{
 };
 use crate::segment::Anchor;
 
-/// What a checkpoint says of a group.
+/// A group's checkpoint record, and the entries found for it so far.
 struct Target {
     as_of: u64,
     found: Restored,
 }
 
-/// The pieces of a checkpoint.
+/// The collected chunks of a checkpoint.
 pub(super) struct Pieces {
     anchor: Anchor,
     pub(super) live: Vec<LiveSegment>,
     groups: BTreeMap<GroupId, (u64, GroupState)>,
     records: u64,
-    /// The batch up to which a group that is not mentioned does not exist.
+    /// The `as_of` of the end record. Unlisted groups do not exist as of that batch.
     end: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl Pieces {
         Self { anchor, live: Vec::new(), groups: BTreeMap::new(), records: 0, end: None }
     }
 
-    /// Takes the pieces out of a batch.
+    /// Collects the checkpoint's records from a batch.
     pub(super) fn collect(&mut self, batch: &[u8]) -> Result<(), Misfit> {
         for (offset, head, data) in records(batch) {
             let unknown = Misfit::Unknown { offset, kind: head.kind };
@@ -75,30 +75,29 @@ impl Pieces {
     }
 }
 
-/// The newest checkpoint that ends in a batch.
+/// Returns the newest checkpoint that ends in `batch`.
 pub(super) fn last_end(batch: &[u8]) -> Option<Anchor> {
     let is_end = |head: &RecordHeader| head.kind == RecordKind::CheckpointEnd as u8;
     let ends = records(batch).filter(|(_, head, _)| is_end(head));
     ends.last().map(|(_, head, _)| Anchor { from: SegmentId(head.index), id: head.group })
 }
 
-/// The log so far.
+/// The state of the replay.
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) index: LogIndex,
-    /// The groups that are mentioned; nothing any more of those that are behind the batch up to
-    /// which their description holds.
+    /// The groups in the checkpoint; `None` once a group has been restored to the index.
     targets: HashMap<GroupId, Option<Target>, IdHash>,
-    /// Those of whom something is left, in ascending order.
+    /// The groups that have not been restored yet.
     open: BTreeSet<GroupId>,
     end: u64,
 }
 
 impl Replay {
-    /// Begins with a checkpoint, in a log of at most `bytes`.
+    /// Starts from a checkpoint, in a WAL of at most `bytes` bytes.
     pub(super) fn new(pieces: Pieces, bytes: u64) -> Result<Self, OpenError> {
         let refused = OpenError::Checkpoint { segment: pieces.anchor.from };
-        // What a log holds bounds what is made room for, whatever a record says.
+        // Bound allocations by the size of the WAL, whatever the records claim.
         let mut room = bytes / record_bytes(0) as u64;
         let (mut targets, mut open) = (HashMap::default(), BTreeSet::new());
         for (group, (as_of, state)) in pieces.groups {
@@ -116,7 +115,7 @@ impl Replay {
         Ok(Self { targets, open, end, ..Self::default() })
     }
 
-    /// Takes in a batch of the segment in `slot`.
+    /// Replays a batch of the segment in `slot`.
     pub(super) fn batch(&mut self, slot: u16, batch: &Proved<'_>) -> Result<(), Misfit> {
         if batch.seq > self.end {
             self.settle_groups()?;
@@ -146,7 +145,7 @@ impl Replay {
             _ => {}
         }
         let group = GroupId(head.group);
-        // Not mentioned: whatever it was, it is gone.
+        // A group that is not in the checkpoint has been deleted.
         let Some(target) = self.targets.get_mut(&group) else { return Ok(()) };
         match target {
             Some(target) if seq <= target.as_of => target.take(kind, head, place).ok_or(unknown),
@@ -170,7 +169,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Everything that the checkpoint counts has been seen.
+    /// Restores all remaining groups. Call it once all batches covered by the checkpoint are seen.
     pub(super) fn settle_groups(&mut self) -> Result<(), Misfit> {
         while let Some(&group) = self.open.first() {
             self.settle_group(group)?;
@@ -188,7 +187,7 @@ impl Replay {
 }
 
 impl Target {
-    /// Keeps the newest copy of an entry that counts.
+    /// Records the newest copy of an entry in the recorded range. `None` for an unknown entry kind.
     fn take(&mut self, kind: RecordKind, head: &RecordHeader, place: Place) -> Option<()> {
         if !matches!(kind, RecordKind::Entry | RecordKind::RelocEntry) {
             return Some(());

@@ -1,4 +1,4 @@
-//! Reading segments batch by batch and proving every byte of them.
+//! Reads segments batch by batch and verifies every byte.
 
 use super::window::Window;
 use super::{Leftover, Medium, READ_BYTES, TornTail};
@@ -11,28 +11,27 @@ use crate::record::{BLOCK_BYTES, BatchHeader, LiveSegment, flags};
 use crate::segment::{RECYCLED, SegmentHeader};
 use crate::writer::{IN_FLIGHT_MAX, Tail};
 
-/// A batch that has been proved.
 pub(super) struct Proved<'a> {
     pub(super) offset: u64,
     pub(super) seq: u64,
     pub(super) bytes: &'a [u8],
 }
 
-/// Takes in one batch after the other.
+/// Receives each verified batch in order.
 pub(super) type Sink<'a> = &'a mut dyn FnMut(Proved<'_>) -> Result<(), Misfit>;
 
-/// A reader of segments. It stands behind the last batch it has proved.
+/// A segment reader, positioned after the last verified batch.
 pub(super) struct Scan<'a> {
     medium: &'a mut dyn Medium,
     window: Window,
-    /// The newest segment, which is read first and wanted again last.
+    /// The newest segment, which is read first and needed again last.
     kept: Window,
     pub(super) tail: Tail,
     pub(super) epoch: u64,
     pub(super) bytes: u64,
     pub(super) batches: u64,
     pub(super) torn_tail: Option<TornTail>,
-    /// What the last batch was for.
+    /// The flags of the last batch.
     flags: u16,
 }
 
@@ -51,12 +50,12 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Counts batches from here on.
+    /// Resets the byte and batch counters.
     pub(super) fn restart(&mut self) {
         (self.bytes, self.batches) = (0, 0);
     }
 
-    /// Says what will be proved next, each with its end.
+    /// Hints which segments are verified next, each with its end.
     pub(super) fn expect<'h>(
         &mut self,
         segments: impl Iterator<Item = (&'h SegmentHeader, Option<&'h LiveSegment>)>,
@@ -69,14 +68,14 @@ impl<'a> Scan<'a> {
         self.medium.expect(&segments.collect::<Vec<_>>());
     }
 
-    /// Keeps the last segment of the log, if that was read last, for when it is wanted again.
+    /// Keeps the newest segment in memory for later, if it was the last one read.
     pub(super) fn keep(&mut self) {
         if self.window.whole().is_some() {
             self.kept = std::mem::replace(&mut self.window, Window::none());
         }
     }
 
-    /// Makes a segment the one that is looked at.
+    /// Points the window at `segment`.
     fn load(&mut self, segment: SegmentId, bytes: u64, slides: bool) {
         if self.kept.whole() == Some(segment) {
             self.window = std::mem::replace(&mut self.kept, Window::none());
@@ -84,7 +83,8 @@ impl<'a> Scan<'a> {
         self.window.load(segment, bytes, slides);
     }
 
-    /// Proves one segment to its `end`; the last one of the log, which has none, as far as it goes.
+    /// Verifies a segment up to `end`. The last segment has no `end`, and is verified up to its
+    /// first invalid batch.
     pub(super) fn segment(
         &mut self,
         header: &SegmentHeader,
@@ -107,7 +107,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Takes in batches up to `end`; the fault that ended it earlier, if one did.
+    /// Verifies batches up to `end` and passes them to `sink`. Returns the first fault, if any.
     fn batches(
         &mut self,
         header: &SegmentHeader,
@@ -127,7 +127,7 @@ impl<'a> Scan<'a> {
                 let upto = at + u64::from(next.total_len);
                 self.window.fill(self.medium, (at, upto), wanted)?;
             }
-            // What is not there yet lies behind all that an intact header speaks of.
+            // If the header is intact, the window now covers the whole batch.
             let rest = self.window.bytes(at, end);
             let expected = Expected {
                 salt: header.salt,
@@ -152,7 +152,7 @@ impl<'a> Scan<'a> {
         Ok(None)
     }
 
-    /// A segment whose end is known: it must end exactly there and so.
+    /// Checks that a sealed segment ends at the recorded offset, chain and sequence number.
     fn check_joint(&self, fault: Option<Fault>, end: LiveSegment) -> Result<(), OpenError> {
         let tail = &self.tail;
         let joins =
@@ -163,7 +163,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// The last segment: decides between a write that was cut short and damage.
+    /// Decides whether a fault in the last segment is a torn tail or corruption.
     fn check_end(&mut self, fault: Option<Fault>, header: &SegmentHeader) -> Result<(), OpenError> {
         if fault.is_none() {
             return Ok(());
@@ -183,7 +183,7 @@ impl<'a> Scan<'a> {
         if proof {
             return Err(OpenError::Corrupt(self.damage(fault)));
         }
-        // In a file that had held another segment old batches are no trace of a write cut short.
+        // Stale batches in a recycled file are not a sign of a torn write.
         let trace = match header.compat & RECYCLED {
             0 => !is_zero(rest),
             _ => later_batches(rest, due, of_this).next().is_some(),
@@ -194,8 +194,8 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// A file that is no part of the log. One without a valid header was never in use, unless its
-    /// batches prove that it was.
+    /// Classifies a file that is not part of the WAL. One without a valid header is unused, unless
+    /// its batches prove that the header was durable.
     pub(super) fn leftover(
         &mut self,
         segment: SegmentId,
@@ -209,7 +209,7 @@ impl<'a> Scan<'a> {
         let clean = whole % BLOCK_BYTES as u64 == 0;
         let whole = whole / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
         self.load(segment, whole, true);
-        // A segment is written from its start: one that was in use shows it there.
+        // Segments are written from the start, so a used one has data there.
         self.window.fill(self.medium, (0, READ_BYTES as u64), whole)?;
         let newer = segment > self.tail.segment;
         let seen = self.window.bytes(0, whole);
@@ -233,7 +233,7 @@ impl<'a> Scan<'a> {
         Ok(Leftover { segment, bytes, clean: clean && newer && is_zero(found) })
     }
 
-    /// Whether the first block of each further piece of a file is zero: then no more of it is read.
+    /// Returns whether the first block of every later chunk is zero. The rest is not read.
     fn is_blank_behind(&mut self, segment: SegmentId, bytes: u64) -> Result<bool, OpenError> {
         let mut block = Blocks::zeroed(BLOCK_BYTES);
         for at in (READ_BYTES as u64..bytes).step_by(READ_BYTES) {
@@ -255,15 +255,15 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// How much of a segment is looked at, in bytes: all of the last one, which has no end.
+/// Returns how many bytes of a segment to read: up to `end`, or all of the last segment.
 fn wanted(header: &SegmentHeader, end: Option<&LiveSegment>) -> u64 {
     let all = header.segment_bytes;
     end.map_or(all, |end| end.end.next_multiple_of(BLOCK_BYTES as u64).min(all))
 }
 
-/// The intact batch headers at block boundaries that are `wanted`. The inside of these batches is
-/// skipped, for their payload may be a copy of anything. Not that of one before `due`: it is a copy
-/// that landed in the wrong place, and what lies behind it is not its inside.
+/// Iterates over the intact batch headers at block boundaries that match `wanted`. Their bodies are
+/// skipped, because a payload may look like a header. A header older than `due` is a misdirected
+/// write, so the blocks after it are not its body and are still scanned.
 fn later_batches(
     bytes: &[u8],
     due: u64,
@@ -285,7 +285,7 @@ fn later_batches(
     })
 }
 
-/// What a record that does not fit means, in the batch at `batch`.
+/// Converts an index error in the batch at offset `batch`.
 fn refusal(misfit: Misfit, segment: SegmentId, batch: u64) -> OpenError {
     match misfit {
         Misfit::Hole { offset, group, expected, found } => {
@@ -299,7 +299,7 @@ fn refusal(misfit: Misfit, segment: SegmentId, batch: u64) -> OpenError {
     }
 }
 
-/// What a record that does not fit means, at the end of the log.
+/// Converts an index error found at the end of the WAL.
 pub(super) fn misplaced(misfit: Misfit, tail: Tail) -> OpenError {
     refusal(misfit, tail.segment, tail.end)
 }

@@ -1,4 +1,4 @@
-//! The part of a segment that is being looked at, in memory.
+//! An in-memory window over the segment being verified.
 
 use super::{Medium, READ_BYTES};
 use crate::arena::Blocks;
@@ -6,14 +6,13 @@ use crate::error::OpenError;
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 
-/// How much of a segment with a known end is in memory, in bytes, unless a batch is larger: what a
-/// processor keeps near.
+/// The window size in bytes for a sealed segment, unless a batch is larger. It fits the CPU cache.
 const SLIDING_BYTES: usize = 4 << 20;
 
-/// A segment from `base` to `filled`.
+/// The bytes `base..filled` of a segment.
 pub(super) struct Window {
     segment: Option<SegmentId>,
-    /// Whether what was looked at goes again.
+    /// Whether consumed bytes may be discarded.
     slides: bool,
     buffer: Blocks,
     base: u64,
@@ -26,12 +25,12 @@ impl Window {
         Self { segment: None, slides: false, buffer, base: 0, filled: 0 }
     }
 
-    /// The segment of which nothing goes.
+    /// Returns the current segment, unless the window slides.
     pub(super) fn whole(&self) -> Option<SegmentId> {
         self.segment.filter(|_| !self.slides)
     }
 
-    /// Makes a segment of so many bytes the one that is looked at.
+    /// Points the window at a segment of `bytes` bytes.
     pub(super) fn load(&mut self, segment: SegmentId, bytes: u64, slides: bool) {
         if !slides && self.whole() == Some(segment) {
             return;
@@ -44,8 +43,8 @@ impl Window {
         (self.segment, self.slides, self.base, self.filled) = (Some(segment), slides, 0, 0);
     }
 
-    /// Reads on until the bytes before `upto` are there, of at most `wanted`. Those before `from`
-    /// are not looked at again.
+    /// Reads until the window reaches `upto`, but never past `wanted`. Bytes before `from` may be
+    /// discarded.
     pub(super) fn fill(
         &mut self,
         medium: &mut dyn Medium,
@@ -67,7 +66,7 @@ impl Window {
         Ok(())
     }
 
-    /// Room for `len` more bytes; what lies before `from` goes for it.
+    /// Makes room for `len` more bytes. A sliding window discards the blocks before `from`.
     fn make_room(&mut self, from: u64, len: usize) {
         let used = (self.filled - self.base) as usize;
         if used + len <= self.buffer.len() {
@@ -85,7 +84,7 @@ impl Window {
         self.base += gone as u64;
     }
 
-    /// What is there of `from..to`.
+    /// Returns the part of `from..to` that is in the window.
     pub(super) fn bytes(&self, from: u64, to: u64) -> &[u8] {
         let to = to.min(self.filled).saturating_sub(self.base) as usize;
         let from = from.saturating_sub(self.base) as usize;

@@ -14,7 +14,7 @@ fn folder() -> TempDir {
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
 
-/// Every read that touches a bad block fails, whatever else it wants.
+/// A medium on which every read that touches a bad block fails as a whole.
 struct Broken {
     folder: Folder,
     broken: Vec<BadBlock>,
@@ -44,7 +44,7 @@ impl Medium for Broken {
     }
 }
 
-/// A log with ten entries of group 7, a block each; what its recovery says with these bad blocks.
+/// Writes ten one-block entries to group 7, and recovers with the `broken` blocks unreadable.
 fn recovered(dir: &TempDir, broken: &[u64], closed: bool) -> (Result<Survey, OpenError>, Broken) {
     let config = WalConfig { segment_bytes: 256 << 10, ..WalConfig::new(dir.path()) };
     let (mut log, _) = Driver::open(config).unwrap();
@@ -95,19 +95,19 @@ fn a_log_whose_bad_blocks_were_never_written_opens() {
 #[test]
 fn a_tail_that_cannot_be_read_is_not_taken_for_a_torn_one() {
     let dir = folder();
-    // The last entry, which nothing behind it proves.
+    // The last entry, whose durability no later batch proves.
     let (found, _) = recovered(&dir, &[10], false);
     let Err(OpenError::Unreadable { offset, .. }) = found else { panic!("{found:?}") };
     assert_eq!(offset, 10 * 4096);
 }
 
-/// The log goes on in its second segment, with one batch if it is `filled`; what a recovery says
-/// that cannot read these blocks of that.
+/// Fills the first segment, adds one batch in the second if `filled`, and recovers with the
+/// `broken` blocks of the second segment unreadable.
 fn second_segment(broken: &[u64], filled: bool) -> Result<Survey, OpenError> {
     let dir = folder();
     let config = WalConfig { segment_bytes: 64 << 10, ..WalConfig::new(dir.path()) };
     let (mut log, _) = Driver::open(config).unwrap();
-    // Thirteen blocks are for batches of entries.
+    // A segment has thirteen blocks for normal batches.
     for index in 1..=13 + u64::from(filled) {
         let id = LogId::new(Term(1), Index(index));
         let entry = Entry { id, kind: EntryKind::Normal, data: vec![7; 3000].into() };
@@ -130,7 +130,7 @@ fn a_segment_with_one_batch_and_a_bad_header_is_no_spare() {
         let found = second_segment(broken, true);
         assert!(matches!(found, Err(OpenError::Unreadable { offset: 0, .. })), "{found:?}");
     }
-    // One that was never in use may be as bad as it likes.
+    // An unreadable header in an unused file is harmless.
     assert_eq!(second_segment(&[0], false).unwrap().tail.batch_seq, 13);
 }
 

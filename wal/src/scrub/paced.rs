@@ -15,7 +15,7 @@ use crate::record::BLOCK_BYTES;
 /// The size of one read. It is small enough not to delay a WAL write noticeably.
 const READ_BYTES: u64 = 256 << 10;
 
-/// Limits the read rate, and sleeps until the scrubber is dropped at the latest.
+/// Limits the read rate. Its sleeps end early when the scrubber is dropped.
 pub(super) struct Pacer {
     bytes_per_second: u64,
     stop: Receiver<()>,

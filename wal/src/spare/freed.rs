@@ -1,41 +1,41 @@
-//! The files of freed segments, which wait for their next use.
+//! The pool of freed segment files that wait to be recycled.
 //!
-//! Groups that are written evenly take their snapshots at about the same time, so segments are
-//! freed many at once. Were most of them removed, a busy log would write nearly every byte twice:
-//! first as zeros. So for each file that is missed soon after its removal one more may wait.
+//! Evenly loaded groups take their snapshots at about the same time, so segments are freed in
+//! bursts. If most were removed, a busy WAL would write nearly every byte twice, first as zeros.
+//! The pool therefore grows by one file for each miss that soon follows a removal.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use crate::op::SegmentId;
 
-/// So many wait however long it takes.
+/// The number of files that are kept indefinitely.
 const FILES_MIN: usize = 2;
 const FILES_MAX: usize = 16;
-/// How long the others do: a log that has no use for them by then has time to write zeros.
+/// How long additional files are kept. A WAL that has not used them by then has time to zero-fill.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// For each of those the disk must have room for so many more: other logs and snapshots share it.
+/// The free segments of disk space required per additional file. Other WALs and snapshots share it.
 const ROOM_TIMES: usize = 4;
 
-/// The files that wait, and how many may.
+/// The pooled files and the current capacity.
 #[derive(Debug, Default)]
 pub(super) struct Freed {
-    /// With when they were freed, the oldest first.
+    /// Each with the time at which it was freed, oldest first.
     files: VecDeque<(Instant, SegmentId)>,
-    /// How many may wait beyond [`FILES_MIN`].
+    /// The capacity beyond [`FILES_MIN`].
     more: usize,
-    /// When the last one was removed because no more could.
+    /// When a file was last removed because the pool was full.
     crowded_at: Option<Instant>,
 }
 
 impl Freed {
-    /// Adds one, on a disk that has room for so many others.
+    /// Adds a file. `room` is the free disk space, in segments.
     pub(super) fn add(&mut self, segment: SegmentId, room: usize, now: Instant) {
         self.more = self.more.min(room / ROOM_TIMES);
         self.files.push_back((now, segment));
     }
 
-    /// One for the next segment.
+    /// Takes a file to recycle, if there is one.
     pub(super) fn take(&mut self, now: Instant) -> Option<SegmentId> {
         if self.files.is_empty() && self.crowded_at.is_some_and(|at| now < at + PATIENCE) {
             self.more = (self.more + 1).min(FILES_MAX - FILES_MIN);
@@ -43,7 +43,8 @@ impl Freed {
         self.files.pop_front().map(|(_, segment)| segment)
     }
 
-    /// One that is not worth its space. On a full disk none is: an order waits for its room.
+    /// Takes a file that should be removed. On a full disk all should, because a job needs the
+    /// space.
     pub(super) fn take_unwanted(&mut self, is_full: bool, now: Instant) -> Option<SegmentId> {
         if self.files.len() > FILES_MIN + self.more {
             self.crowded_at = Some(now);
@@ -55,7 +56,7 @@ impl Freed {
         self.files.pop_front().map(|(_, segment)| segment)
     }
 
-    /// When the next one has waited too long.
+    /// Returns when the oldest additional file expires.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let (since, _) = self.files.front().filter(|_| self.files.len() > FILES_MIN)?;
         Some(*since + PATIENCE)
@@ -70,7 +71,7 @@ mod tests {
         std::iter::from_fn(|| freed.take_unwanted(is_full, now)).count()
     }
 
-    /// So many segments are written and then freed at once; how many files are removed.
+    /// Uses `segments` segments and frees them all at once. Returns the number of files removed.
     fn wave(freed: &mut Freed, segments: u64, room: usize, now: Instant) -> usize {
         let used: Vec<_> = (0..segments).map(|n| freed.take(now).unwrap_or(SegmentId(n))).collect();
         used.into_iter().for_each(|segment| freed.add(segment, room, now));

@@ -1,5 +1,4 @@
-//! Reading segments ahead of who proves them, so that neither the disk nor the processor waits for
-//! the other.
+//! Read-ahead for recovery, which overlaps disk reads with verification.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -13,21 +12,21 @@ use crate::arena::{Blocks, HUGE_BYTES};
 use crate::op::SegmentId;
 use crate::recover::READ_BYTES;
 
-/// Reads in flight: what a disk wants to be busy.
+/// The number of reads in flight, enough to keep a disk busy.
 const DEPTH: u32 = 4;
 
-/// A read in flight or done.
+/// A read that is in flight or has completed.
 struct Piece {
     segment: SegmentId,
     offset: u64,
     slot: usize,
     len: usize,
-    /// Open until the read has ended.
+    /// Keeps the file open until the read completes.
     _file: Rc<File>,
     result: Option<i32>,
 }
 
-/// A segment that will be read, from its start.
+/// A segment queued to be read from its start.
 struct Coming {
     segment: SegmentId,
     file: Rc<File>,
@@ -35,7 +34,7 @@ struct Coming {
     end: u64,
 }
 
-/// Reads that are under way, in the order in which they will be wanted.
+/// The reads in progress, in the order in which they will be consumed.
 pub(crate) struct Ahead {
     ring: IoUring,
     slots: Vec<Blocks>,
@@ -45,21 +44,22 @@ pub(crate) struct Ahead {
 }
 
 impl Ahead {
-    /// Memory and a ring. Fails where there is no ring: then nothing is read ahead.
+    /// Allocates the buffers and a ring. Fails if io_uring is unavailable.
     pub(crate) fn new() -> io::Result<Self> {
         let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(DEPTH)?;
-        // Twice as much as is read: in small pages the reads would wait for each other.
+        // Twice the read size, to get huge pages. With small pages the reads would wait for each
+        // other.
         let slots = (0..DEPTH).map(|_| Blocks::zeroed(READ_BYTES.max(HUGE_BYTES))).collect();
         let free = (0..DEPTH as usize).collect();
         Ok(Self { ring, slots, free, pieces: VecDeque::new(), coming: VecDeque::new() })
     }
 
-    /// Whether it is to be told of the next segment.
+    /// Returns whether another segment should be queued.
     pub(crate) fn wants_more(&self) -> bool {
         self.coming.len() < 2
     }
 
-    /// Says that a segment will be read next, from its start to `end`.
+    /// Queues a segment to be read from its start to `end`.
     pub(crate) fn expect(
         &mut self,
         segment: SegmentId,
@@ -70,13 +70,13 @@ impl Ahead {
         self.start()
     }
 
-    /// Forgets what is expected.
+    /// Discards the queued segments and all pending reads.
     pub(crate) fn forget(&mut self) -> io::Result<()> {
         self.coming.clear();
         self.drain()
     }
 
-    /// Fills `out`, if this is the read that was expected next.
+    /// Fills `out` if it matches the next pending read. Returns whether it did.
     pub(crate) fn read(
         &mut self,
         segment: SegmentId,
@@ -102,11 +102,11 @@ impl Ahead {
         }
         self.free.push(slot);
         self.start()?;
-        // One that failed is read again alone, and says why.
+        // The caller repeats a failed read, which reports the error.
         Ok(whole)
     }
 
-    /// Starts reads while there is memory for them.
+    /// Submits reads while buffers are free.
     fn start(&mut self) -> io::Result<()> {
         while let (Some(coming), Some(&slot)) = (self.coming.front_mut(), self.free.last()) {
             let len = (coming.end - coming.next).min(READ_BYTES as u64) as usize;
@@ -119,8 +119,8 @@ impl Ahead {
             let read =
                 opcode::Read::new(types::Fd(file.as_raw_fd()), bytes.as_mut_ptr(), len as u32);
             let read = read.offset(offset).build().user_data(slot as u64);
-            // SAFETY: the memory of the slot is neither moved nor used before the read completes,
-            // and the piece keeps the file open; a drop waits, or leaks both.
+            // SAFETY: the slot's buffer is neither moved nor accessed before the read completes,
+            // and the pending read keeps the file open. `Drop` waits for the read, or leaks both.
             if unsafe { self.ring.submission().push(&read) }.is_err() {
                 break;
             }
@@ -146,7 +146,7 @@ impl Ahead {
         Ok(())
     }
 
-    /// Waits for what is in flight and forgets it.
+    /// Waits for the reads in flight and discards them.
     fn drain(&mut self) -> io::Result<()> {
         while self.pieces.iter().any(|piece| piece.result.is_none()) {
             self.wait()?;
@@ -159,7 +159,7 @@ impl Ahead {
 impl Drop for Ahead {
     fn drop(&mut self) {
         if self.drain().is_err() {
-            // The kernel may still write there.
+            // Leak the buffers, because the kernel may still write to them.
             std::mem::take(&mut self.slots).into_iter().for_each(std::mem::forget);
             std::mem::take(&mut self.pieces).into_iter().for_each(std::mem::forget);
         }

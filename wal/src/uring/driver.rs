@@ -1,4 +1,4 @@
-//! A log with a ring of its own, for tests, tools and measurements.
+//! A WAL with its own ring, for tests, tools and benchmarks.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -13,15 +13,15 @@ use crate::config::{Recovered, WalConfig};
 use crate::error::{OpenError, WalError};
 use crate::op::Mark;
 
-/// The longest turn of a log that says of no time at which it wants another.
+/// The longest wait per turn if the WAL has no deadline.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// When so many bytes wait one batch at least is full.
+/// With this many pending bytes, at least one batch of the default size is full.
 const FULL_BYTES: usize = 1 << 20;
 
 /// A WAL with its own io_uring and a blocking interface.
 pub struct Driver {
-    /// The log; dropped only after everything was reaped.
+    /// Dropped only after all completions have been reaped.
     wal: Wal,
     ring: IoUring,
 }
@@ -30,7 +30,7 @@ pub struct Driver {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DriverError {
-    /// The log has stopped.
+    /// The WAL has stopped.
     #[error(transparent)]
     Wal(#[from] WalError),
     /// The ring failed. State unknown.
@@ -42,7 +42,7 @@ pub enum DriverError {
 }
 
 impl Driver {
-    /// Opens a log and a ring for it.
+    /// Opens a WAL and creates a ring for it.
     ///
     /// # Errors
     /// [`DriverError::Open`] and [`DriverError::Ring`].
@@ -51,7 +51,7 @@ impl Driver {
         Ok((Self::over(wal)?, recovered))
     }
 
-    /// A ring for a log that is open.
+    /// Creates a ring for an open WAL.
     pub(crate) fn over(wal: Wal) -> io::Result<Self> {
         let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(128)?;
         Ok(Self { wal, ring })
@@ -92,10 +92,10 @@ impl Driver {
     /// [`DriverError::Wal`] if the WAL has stopped, [`DriverError::Ring`] if io_uring fails.
     pub fn turn(&mut self, wait: Duration) -> Result<(), DriverError> {
         self.wal.submit(Instant::now(), &mut self.ring.submission());
-        // What the log waits for, a segment for instance, is known only after the submit.
+        // The next deadline, such as that for a spare segment, is known only after the submit.
         self.enter(self.wait().map_or(wait, |due| due.min(wait)))?;
-        // A batch that is full already does not wait for what is appended next. Neither does a
-        // segment switch wait for another turn.
+        // Submit a full batch now instead of after the next append. A segment switch does not wait
+        // for another turn either.
         if self.wal.pending_bytes() >= FULL_BYTES || self.wal.is_newest_due() {
             self.wal.submit(Instant::now(), &mut self.ring.submission());
             self.ring.submit()?;
@@ -167,7 +167,7 @@ impl Drop for Driver {
     fn drop(&mut self) {
         while self.wal.in_flight() > 0 {
             if self.enter(IDLE).is_err() {
-                // The log leaks what the kernel may still read.
+                // `Wal` leaks the buffers that the kernel may still read.
                 return;
             }
         }
@@ -196,11 +196,11 @@ mod tests {
             while log.wal().durable() < mark {
                 let mut wait =
                     libc::pollfd { fd: alarm.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-                // SAFETY: the pointer is to one live value, as the count says.
+                // SAFETY: the pointer refers to one valid `pollfd`, matching the count.
                 let woken = unsafe { libc::poll(&mut wait, 1, 30_000) };
                 assert_eq!(woken, 1, "nobody was woken");
                 let mut count = 0_u64;
-                // SAFETY: the pointer is to as many bytes as are asked for.
+                // SAFETY: the pointer refers to the eight bytes that are read.
                 unsafe { libc::read(alarm.as_raw_fd(), (&raw mut count).cast(), 8) };
                 log.turn(Duration::ZERO).unwrap();
             }

@@ -1,4 +1,4 @@
-//! Reads of cold entries on the ring of the log.
+//! Reads uncached entries through the WAL's ring.
 
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,7 @@ use crate::disk::Access;
 use crate::fetch::Read;
 use crate::reader::LogReader;
 
-/// The bit of `user_data` below the tag that tells a read from a write.
+/// The bit of `user_data`, below the tag, that marks a read.
 const READ: u64 = 1 << 55;
 
 impl Wal {
@@ -29,7 +29,7 @@ impl Wal {
         self.fetching.take_ready()
     }
 
-    /// Pushes the reads that may start now; returns how many.
+    /// Pushes the reads that can start now, and returns their number.
     pub(super) fn start_reads(&mut self, sq: &mut SubmissionQueue<'_>) -> usize {
         let tag = u64::from(self.tag) << 56;
         let (log, mut held) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
@@ -38,13 +38,13 @@ impl Wal {
             let fd = types::Fd(read.file.as_raw_fd());
             let entry = opcode::Read::new(fd, read.bytes.as_mut_ptr(), read.bytes.len() as u32);
             let entry = entry.offset(read.offset).build().user_data(tag | READ | read.id);
-            // SAFETY: the heap memory and the file stay with the flight of this read until it
-            // completes; a log dropped before that leaks both.
+            // SAFETY: the in-flight read owns the heap buffer and the file until it completes. A
+            // WAL dropped earlier leaks both.
             unsafe { sq.push(&entry) }.is_ok()
         })
     }
 
-    /// Where there is no ring the thread reads by itself, as it writes.
+    /// Executes the pending reads on the calling thread, for the blocking backend.
     pub(super) fn read_now(&mut self) {
         let (log, mut held) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
         let mut done = Vec::new();
@@ -64,7 +64,7 @@ impl Wal {
         }
     }
 
-    /// Takes the end of a read; whether it was one.
+    /// Processes the completion of a read. Returns false for any other completion.
     pub(super) fn complete_read(&mut self, user_data: u64, result: i32) -> bool {
         if user_data & READ == 0 {
             return false;
@@ -74,8 +74,8 @@ impl Wal {
         true
     }
 
-    /// Copies living entries out of mostly dead segments, some at a time. Those that are cold wait
-    /// until they are read.
+    /// Advances compaction by copying some live entries. Uncached entries wait until they have been
+    /// fetched.
     pub(super) fn relocate(&mut self) {
         let shared = std::rc::Rc::clone(&self.shared);
         let mut log = shared.log.borrow_mut();
@@ -86,7 +86,7 @@ impl Wal {
             self.relocations.clear();
             return self.fetching.drop_places(&mut shared.fetched.borrow_mut());
         }
-        // The first of those that were waited for is copied in any case: so this ends.
+        // After a fetch, the first entry is copied even if that blocks, which guarantees progress.
         let mut at_once = !self.relocations.is_empty();
         if !at_once {
             log.relocations(&mut self.relocations);
@@ -99,7 +99,7 @@ impl Wal {
             match read(&reader, &log, what.group, what.id, what.place) {
                 Ok(entry) => log.relocate(what, &entry),
                 Err(StorageError::Pending) => return true,
-                // A damaged one stays where it is, and with it the segment: who reads it is told.
+                // A corrupt entry stays in place and pins its segment. Its readers get the error.
                 Err(_) => {}
             }
             false

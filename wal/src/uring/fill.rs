@@ -1,4 +1,4 @@
-//! Filling a file with zeros at the pace at which it is wanted.
+//! Zero-fills files, at a throttled rate unless the file is urgently needed.
 
 use std::fs::File;
 use std::io;
@@ -11,47 +11,46 @@ use io_uring::{IoUring, opcode, types};
 use crate::arena::Blocks;
 use crate::spare::Signals;
 
-/// How much is written at once, in bytes: an append that comes meanwhile waits behind it.
+/// The size of one write in bytes. A concurrent append queues behind it.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Writes in flight when somebody waits for the file: as many as make a disk busy.
+/// The number of writes in flight for an urgent file, enough to keep a disk busy.
 const DEPTH_MAX: u32 = 8;
 
-/// While nobody waits, the disk is left alone for so many times as long as a write took: a disk of
-/// little bandwidth would else have none for appends.
+/// When throttled, each write is followed by a pause this many times as long. Otherwise a slow disk
+/// would have no bandwidth left for appends.
 const REST_TIMES: u32 = 3;
 
-/// The longest rest.
+/// The longest pause.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// How long to leave the disk alone after work that nobody waits for and that took so long.
+/// Returns the pause after background I/O that took `work`.
 pub(crate) fn rest_after(work: Duration) -> Duration {
     (work * REST_TIMES).min(REST_MAX)
 }
 
-/// The memory and the ring for filling files with direct writes.
+/// The buffer and ring for zero-filling files with direct writes.
 pub(crate) struct Filler {
     ring: IoUring,
     zeros: Blocks,
     flying: u32,
-    /// The ring has failed: what is in flight nobody knows.
+    /// The ring has failed, so the state of the writes in flight is unknown.
     broken: bool,
 }
 
 impl Filler {
-    /// Fails where there is no ring.
+    /// Fails if io_uring is unavailable.
     pub(crate) fn new() -> io::Result<Self> {
         let ring = IoUring::new(DEPTH_MAX)?;
         Ok(Self { ring, zeros: Blocks::zeroed(PIECE_BYTES), flying: 0, broken: false })
     }
 
-    /// Whether it can be used.
     pub(crate) const fn is_sound(&self) -> bool {
         !self.broken
     }
 
-    /// Writes `bytes` zeros from the start of the file on: one write now and then, or many at once
-    /// while somebody waits. Ends with an error when nobody wants the file any more.
+    /// Writes `bytes` zeros from the start of the file: one write at a time with pauses, or many at
+    /// once while urgent. Fails with `Interrupted` if the thread must stop.
     pub(crate) fn fill(&mut self, file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
         let mut at = 0;
         let mut filled = Ok(());
@@ -63,9 +62,9 @@ impl Filler {
                 let fd = types::Fd(file.as_raw_fd());
                 let write = opcode::Write::new(fd, self.zeros.bytes().as_ptr(), len).offset(at);
                 let write = write.build().user_data(u64::from(len));
-                // SAFETY: nothing writes to the zeros, and they are freed only when nothing is in
-                // flight; the kernel holds the file by itself once the write was submitted, which
-                // it is before this returns.
+                // SAFETY: the zero buffer is never written, and is freed only when nothing is in
+                // flight. The kernel holds its own reference to the file once the write is
+                // submitted, which happens before this function returns.
                 if unsafe { self.ring.submission().push(&write) }.is_err() {
                     break;
                 }
@@ -86,7 +85,7 @@ impl Filler {
         filled
     }
 
-    /// Waits for a write; all that ended must be whole.
+    /// Waits for at least one write. Fails if any completed write failed or was short.
     fn wait(&mut self) -> io::Result<()> {
         while let Err(error) = self.ring.submit_and_wait(1) {
             if error.kind() != io::ErrorKind::Interrupted {
@@ -110,7 +109,7 @@ impl Filler {
 impl Drop for Filler {
     fn drop(&mut self) {
         if self.flying > 0 {
-            // The kernel may still read them.
+            // Leak the buffer, because the kernel may still read it.
             std::mem::forget(std::mem::replace(&mut self.zeros, Blocks::zeroed(0)));
         }
     }

@@ -1,6 +1,7 @@
-//! Files and memory that the ring knows beforehand: a write then need not look them up and pin
-//! them again. It is a saving and nothing depends on it: what the ring does not know, or not yet,
-//! is written as any other.
+//! Registered files and buffers, which save each write a descriptor lookup and page pinning.
+//!
+//! This is only an optimization: files and buffers that are not registered, or not yet, use
+//! ordinary writes.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,25 +13,26 @@ use io_uring::{SubmissionQueue, Submitter, opcode};
 use super::Wal;
 use crate::op::SegmentId;
 
-/// The bit of `user_data` below the tag that tells an update of the table of files.
+/// The bit of `user_data`, below the tag, that marks an update of the file table.
 const UPDATE: u64 = 1 << 54;
 
-/// Places for files: the one in use, those that are ready, and some that are about to go.
+/// The slots in the file table: for the active segment, the spares and files about to be removed.
 const PLACES: usize = 8;
 
-/// What the ring knows in a place.
+/// The state of a slot in the file table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Vacant,
-    /// An update is under way.
+    /// An update is in flight.
     Changing,
     Holds(SegmentId),
 }
 
-/// The table of files.
+/// The ring's registered file table.
 pub(super) struct Fixed {
     places: [Place; PLACES],
-    /// What the update under way is to put where; the kernel reads it until that has ended.
+    /// The slot and new segment of the update in flight. The kernel may read `fd` until it
+    /// completes.
     update: Option<(usize, Option<SegmentId>)>,
     fd: Box<i32>,
     /// Whether the files have changed since the table was last compared with them.
@@ -54,23 +56,24 @@ impl Fixed {
         Self { places, update: None, fd, stale: true }
     }
 
-    /// Where the ring has this file.
+    /// Returns the slot in which a segment's file is registered.
     pub(super) fn place_of(&self, segment: SegmentId) -> Option<u32> {
         let at = self.places.iter().position(|place| *place == Place::Holds(segment))?;
         u32::try_from(at).ok()
     }
 
-    /// Whether an update is under way.
+    /// Returns whether an update is in flight.
     pub(super) const fn is_changing(&self) -> bool {
         self.update.is_some()
     }
 
-    /// Decides on the next update: a file that is gone makes place, a new one takes one.
+    /// Prepares the next update and returns its slot. Unregisters closed files before registering
+    /// new ones.
     fn next(&mut self, files: &VecDeque<(SegmentId, File)>) -> Option<usize> {
         let known = |segment| files.iter().find(|(id, _)| *id == segment);
         let gone = |place: &Place| matches!(place, Place::Holds(id) if known(*id).is_none());
         let (at, segment, fd) = if let Some(at) = self.places.iter().position(gone) {
-            // The kernel must not keep the space of a file that was removed.
+            // A registered file would keep its disk space after removal.
             (at, None, -1)
         } else {
             let new = files.iter().find(|(id, _)| self.place_of(*id).is_none());
@@ -115,8 +118,8 @@ impl Wal {
                 iov_len: *len,
             };
             let vectors: Vec<libc::iovec> = memory.iter().map(bytes).collect();
-            // SAFETY: the arena keeps this memory for as long as it lives and writes to it only
-            // where no operation reads; after its end no operation names it.
+            // SAFETY: the arena keeps these slabs until it is dropped, and writes only to ranges
+            // that no operation reads. No operation refers to them after that.
             match unsafe { ring.register_buffers(&vectors) } {
                 Ok(()) => {
                     took.buffer_bytes = vectors.iter().map(|vector| vector.iov_len).sum();
@@ -132,7 +135,7 @@ impl Wal {
         took
     }
 
-    /// Pushes the update of the table of files that is due; how many.
+    /// Pushes the next file table update if one is due, and returns the number pushed.
     pub(super) fn start_update(&mut self, sq: &mut SubmissionQueue<'_>) -> usize {
         let tag = u64::from(self.tag) << 56;
         let Some(fixed) = self.fixed.as_mut().filter(|fixed| fixed.stale) else { return 0 };
@@ -145,9 +148,9 @@ impl Wal {
         };
         let entry = opcode::FilesUpdate::new(std::ptr::from_ref(&*fixed.fd), 1).offset(at as i32);
         let entry = entry.build().user_data(tag | UPDATE);
-        // SAFETY: the number is in a box that is not written to before the update has ended; a log
-        // that is dropped before leaks it. The file is open until then or the kernel says that it
-        // is not: its entry is closed by a later update only.
+        // SAFETY: the descriptor is in a box that is not written until the update completes; a WAL
+        // dropped earlier leaks it. Either the file stays open until then or the kernel reports an
+        // error. Its table entry is closed only by a later update.
         if unsafe { sq.push(&entry) }.is_err() {
             fixed.ended(-libc::ENOBUFS);
             return 0;
@@ -155,14 +158,14 @@ impl Wal {
         1
     }
 
-    /// Takes the end of an update; whether it was one.
+    /// Processes the completion of an update. Returns false for any other completion.
     pub(super) fn complete_update(&mut self, user_data: u64, result: i32) -> bool {
         if user_data & UPDATE == 0 {
             return false;
         }
         let worked = self.fixed.as_mut().is_none_or(|fixed| fixed.ended(result));
         if !worked {
-            // It is only a saving.
+            // Registration is only an optimization, so continue without it.
             self.fixed = None;
         }
         true

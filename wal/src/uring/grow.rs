@@ -1,6 +1,7 @@
-//! Memory for the writes to come, made ready by another thread. When it is first touched the system
-//! must find and clear it, a slab at once: a host that has to find it first takes milliseconds,
-//! which an append would wait for. And memory that nothing is written from any more, given back.
+//! Preallocates slabs on a background thread, and releases the cache of an idle WAL.
+//!
+//! On first touch, the kernel must allocate and zero a whole slab. That can take milliseconds,
+//! which would otherwise delay an append.
 
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::thread;
@@ -10,27 +11,27 @@ use crate::arena::{Arena, Blocks};
 use crate::op::Mark;
 use crate::record::BLOCK_BYTES;
 
-/// A log that nobody has written to for so long keeps its newest entries on the disk alone.
+/// The time without writes after which the cache of recent entries is released.
 pub(super) const REST_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Grow {
-    /// Where the slab that is being made will come from, if one is.
+    /// Receives the slab that is being allocated, if any.
     coming: Option<Receiver<Blocks>>,
-    /// What was durable at the last look.
+    /// The durable mark at the last turn.
     durable: Mark,
-    /// When that had changed, until the memory is given back.
+    /// When `durable` last changed; `None` once the cache has been released.
     changed: Option<Instant>,
 }
 
 impl Grow {
-    /// Returns when [`Grow::turn`] will release the cache, if that has more than one slab.
+    /// Returns when [`SlabAllocator::turn`] will release the cache, if that has more than one slab.
     pub(super) fn next_deadline(&self, arena: &Arena) -> Option<Instant> {
         self.changed.filter(|_| arena.slabs() > 1).map(|at| at + REST_AFTER)
     }
 
-    /// Hands over what is ready, and begins the next one when the arena will want it. Where there
-    /// is no thread the arena helps itself, as it does when it needs a slab sooner.
+    /// Passes a finished slab to the arena, and starts the next if the arena will need it. If no
+    /// thread can be spawned, or the slab is needed sooner, the arena allocates it itself.
     pub(super) fn turn(&mut self, arena: &mut Arena, durable: Mark, now: Instant) {
         if self.durable != durable {
             (self.durable, self.changed) = (durable, Some(now));
@@ -46,7 +47,8 @@ impl Grow {
         self.coming = arena.wants().and_then(|bytes| {
             let (made, slab) = channel();
             let thread = thread::Builder::new().name("wal-memory".to_owned());
-            // Nobody waits for its end: that takes a while, too. A log that is gone needs no slab.
+            // The thread is detached, because joining is slow too. If the WAL is gone, the slab is
+            // dropped.
             thread.spawn(move || drop(made.send(touched(bytes)))).ok().map(|_| slab)
         });
     }

@@ -22,8 +22,8 @@ use crate::scrub::DurableSegments;
 use crate::spare::{Spares, Workshop, workshop};
 use crate::writer::Setup;
 
-/// A file whose number is so far above the log's last one is not the log's: counted on from there,
-/// numbers would soon come to their end.
+/// A file whose ID is at least this far above the last segment is foreign. Continuing from its ID
+/// could soon exhaust the ID space.
 const STRAY_FROM: u64 = 1 << 32;
 
 impl Wal {
@@ -37,7 +37,7 @@ impl Wal {
         Self::open_for(config, access)
     }
 
-    /// As [`Wal::open`], for an adapter that writes in this way.
+    /// Like [`Wal::open`], for a backend with the given I/O mode.
     pub(crate) fn open_for(
         config: WalConfig,
         access: Access,
@@ -135,8 +135,8 @@ fn recovered(survey: &Survey) -> Recovered {
     }
 }
 
-/// Files that were made and never used serve first; what else is no part of the log is removed. So
-/// are all of them when an earlier process may still write to them.
+/// Starts the spare thread. Clean unused files are adopted, and all other leftover files are
+/// removed. If an earlier process may still write to them, none is adopted.
 fn start_spares(
     config: &WalConfig,
     survey: &Survey,

@@ -1,37 +1,38 @@
-//! Where the writes of a log go: into a ring here, elsewhere in [`crate::blocking`].
+//! The submission interface for WAL writes, implemented here for io_uring and in
+//! [`crate::blocking`] for blocking I/O.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
 use io_uring::{SubmissionQueue, opcode, types};
 
-/// A durable write that is to start. Its bytes lie in the header block or in a slab of the arena.
-/// Neither is moved, freed or written to before the write completes: a slab with unfinished batches
-/// is never reused, the header block is used again only when nothing is in flight, and dropping
-/// the log with operations in flight leaks both. The file stays open: the segment in use is dropped
-/// only when all writes to it are durable. The file `NEWEST` and its block are kept the same way.
+/// A write to submit. Its bytes are in the header block or an arena slab. Neither is moved, freed
+/// or modified before the write completes: a slab with unfinished batches is never reused, the
+/// header block is reused only when nothing is in flight, and dropping the WAL with operations in
+/// flight leaks both. The file stays open, because the active segment is closed only once all
+/// writes to it are durable. The file `NEWEST` and its block are kept the same way.
 pub(crate) struct Write<'a> {
-    /// What its completion carries.
+    /// Identifies the write in its completion.
     pub(crate) user_data: u64,
     pub(crate) file: &'a File,
     pub(crate) bytes: &'a [u8],
-    /// Where in the file, in bytes.
+    /// The file offset, in bytes.
     pub(crate) offset: u64,
-    /// Where the ring knows the file and the memory, if it does.
+    /// The index of the registered file, if any. `buffer` is that of the registered buffer.
     pub(crate) place: Option<u32>,
     pub(crate) buffer: Option<u16>,
 }
 
-/// What takes the writes of a log; it completes each of them, at any time.
+/// Accepts the writes of a WAL. Each one must eventually be completed.
 pub(crate) trait Queue {
-    /// Whether it takes one more.
+    /// Returns whether one more operation fits.
     fn has_room(&mut self) -> bool;
 
-    /// Takes a write; `false` when it does not, which is a failure if it had room.
+    /// Queues a write. Returns false if it is rejected, which is fatal if there was room.
     fn push(&mut self, write: &Write<'_>) -> bool;
 
-    /// Takes a flush of a file: what was written before is durable when it completes. As
-    /// [`Queue::push`].
+    /// Queues a flush, which makes earlier completed writes to `file` durable. Returns as
+    /// [`Queue::push`] does.
     fn flush(&mut self, user_data: u64, file: &File) -> bool;
 }
 
@@ -55,17 +56,17 @@ impl Queue for SubmissionQueue<'_> {
             }
         };
         let entry = entry.user_data(write.user_data);
-        // SAFETY: bytes and file stay where they are until this write completes, see [`Write`].
+        // SAFETY: the bytes and the file stay valid until this write completes; see [`Write`].
         unsafe { SubmissionQueue::push(self, &entry) }.is_ok()
     }
 
     fn flush(&mut self, user_data: u64, file: &File) -> bool {
-        // Not by its place in the ring's table: a thread of the kernel does this, and would look
-        // there only when the thread of this ring is not in the kernel itself.
+        // Do not use the registered file. A kernel worker runs the flush, and could look it up only
+        // while the ring's own thread is outside the kernel.
         let fsync = opcode::Fsync::new(types::Fd(file.as_raw_fd()));
         let entry = fsync.flags(types::FsyncFlags::DATASYNC).build().user_data(user_data);
-        // SAFETY: the operation touches no memory of ours. The file stays open until it completes:
-        // the segment in use is dropped only when nothing of it is in flight.
+        // SAFETY: the operation accesses no user memory. The file stays open until it completes,
+        // because the active segment is closed only when nothing is in flight on it.
         unsafe { SubmissionQueue::push(self, &entry) }.is_ok()
     }
 }

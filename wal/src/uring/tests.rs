@@ -1,4 +1,4 @@
-//! The adapter under a disk that fails, is full or slow, and a ring that is busy.
+//! The io_uring backend with a failing, full or slow disk, and with a full ring.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -33,7 +33,7 @@ fn submit(wal: &mut Wal, ring: &mut IoUring) -> usize {
     wal.submit(Instant::now(), &mut ring.submission())
 }
 
-/// Waits for one completion and hands it over as `change` makes it.
+/// Waits for one completion, and passes it to the WAL with its result mapped by `change`.
 fn reap(wal: &mut Wal, ring: &mut IoUring, change: impl FnOnce(i32) -> i32) {
     assert!(wal.in_flight() > 0, "no completion would end the wait");
     ring.submit_and_wait(1).unwrap();
@@ -57,7 +57,7 @@ fn record_newest(wal: &mut Wal, ring: &mut IoUring) {
     reap(wal, ring, |result| result);
 }
 
-/// A log with two batches in flight behind a durable one.
+/// Returns a WAL with one durable batch and two in flight.
 fn two_in_flight(dir: &TempDir, ring: &mut IoUring) -> (Wal, Mark) {
     let (mut wal, _) = Wal::open(WalConfig { batch_bytes_max: 4096, ..config(dir) }).unwrap();
     let first = append(&mut wal, 1, 100);
@@ -213,7 +213,7 @@ fn a_log_with_work_always_says_what_it_waits_for() {
     let config = WalConfig { batch_bytes_max: 16 << 10, depth: 3, ..config(&dir) };
     let (mut wal, _) = Wal::open(config).unwrap();
     let (mut random, mut index, mut last) = (7_u64, 0, Mark(0));
-    // Only what a caller may rely on: it submits after appends, completions and deadlines.
+    // Submit only when a caller must: after appends, completions and deadlines.
     while index < 3000 || wal.durable() < last || wal.has_work() || wal.next_deadline().is_some() {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         for _ in 0..(random >> 60).min(3000 - index) {
@@ -235,7 +235,7 @@ fn a_log_with_work_always_says_what_it_waits_for() {
     assert!(wal.is_closed() && wal.stats().segments > 10);
 }
 
-/// A workshop that fails with this error number while it is not zero.
+/// Returns a worker that fails with the errno in `error` while that is nonzero.
 fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Workshop {
     let (error, mut real) =
         (Arc::clone(error), workshop(dir.path().to_owned(), 64 << 10, Access::Direct));
@@ -382,7 +382,7 @@ fn unused_files_are_adopted_and_others_removed() {
     assert_eq!(*orders.lock().unwrap(), expected);
 }
 
-/// Appends to segment after segment and keeps only the newest entry, until three were freed.
+/// Appends and purges all but the newest entry until three more segments are freed.
 fn churn(wal: &mut Wal, ring: &mut IoUring, from: u64) -> u64 {
     let (mut index, freed) = (from, wal.stats().freed + 3);
     while wal.stats().freed < freed {
@@ -438,7 +438,7 @@ fn freed_files_serve_again_unless_another_process_wrote_them() {
     assert_eq!(open().reader().last_index(GroupId(1)), Index(end - 1));
 }
 
-/// A segment is removed from its end, part by part: a crash leaves its header and holes behind it.
+/// A segment is freed in steps from its end, so a crash leaves its header followed by holes.
 #[test]
 fn half_of_a_segment_that_was_freed_does_no_harm() {
     let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());

@@ -1,4 +1,4 @@
-//! What a log on a ring says about itself, and how it ends.
+//! Status queries and shutdown of a [`Wal`].
 
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -35,7 +35,7 @@ impl Wal {
         })
     }
 
-    /// Whether nothing is left to write, now or later.
+    /// Returns whether no write is pending or scheduled.
     pub(crate) fn is_idle(&self) -> bool {
         !self.has_work() && self.work_deadline().is_none()
     }
@@ -50,7 +50,8 @@ impl Wal {
             return self.now;
         }
         if log.is_relocating() && writer.is_idle() && !self.fetching.is_fetching_places() {
-            // The next look may find nothing to write, so no completion would ask for another.
+            // The next compaction step may write nothing, and then no completion would trigger
+            // another.
             return self.now;
         }
         if log.is_checkpointing() && writer.is_idle() && !writer.is_closing() {
@@ -110,7 +111,8 @@ impl Wal {
         self.shared.log.borrow_mut().writer_mut().close();
     }
 
-    /// Returns whether all appends and the CLOSE batch are durable, or the WAL has stopped.
+    /// Returns whether [`Wal::close`] has finished: all appends and the CLOSE batch are durable, or
+    /// the WAL has stopped.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.log.borrow().writer().is_closed()

@@ -1,17 +1,17 @@
-//! What is given to the device and not durable yet, and how it becomes so.
+//! Tracks writes from submission until they are durable.
 
 use super::{Closing, Durable, Writer};
 use crate::error::WalError;
 use crate::op::{Completion, OpId, SegmentId, SyncMethod, SyncOp, WriteOp};
 use crate::record::flags;
 
-/// What an operation in flight carries.
+/// The contents of a write in flight.
 pub(super) enum Load {
     Header,
     Batch { seq: u64, flags: u16, durable: Durable },
 }
 
-/// A write that is not durable, or not known to be the end of a durable prefix.
+/// A submitted write that is not yet part of the acknowledged prefix.
 pub(super) struct Flight {
     pub(super) op: WriteOp,
     pub(super) load: Load,
@@ -28,26 +28,26 @@ impl Flight {
     }
 }
 
-/// How far a write has come.
+/// The progress of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The device works on it.
+    /// Submitted and not completed.
     Begun,
-    /// The device has it; a power failure may still take it.
+    /// Completed but not flushed, so a power failure can still lose it.
     Written,
-    /// The flush that is under way was issued behind it.
+    /// Covered by the flush in flight.
     Syncing,
     Durable,
 }
 
 impl Writer {
-    /// Batches that were given to the device and are not acknowledged.
+    /// Returns the number of batches that are submitted but not acknowledged.
     pub(super) fn batches(&self) -> usize {
         self.flying.iter().filter(|flight| flight.is_batch()).count()
     }
 
-    /// Whether the next batch should wait to grow: one is on its way. Beside a flush the next
-    /// writes go on, so that there is something to flush when that is done.
+    /// Returns whether the next batch should wait and grow, because another is in flight. Writes
+    /// continue during a flush, so that the next flush has something to cover.
     pub(super) fn is_busy(&self) -> bool {
         match self.setup.sync {
             SyncMethod::Dsync => self.batches() > 0,
@@ -55,19 +55,19 @@ impl Writer {
         }
     }
 
-    /// Writes that the device works on.
+    /// Returns the number of submitted writes that have not completed.
     pub(super) fn writing(&self) -> usize {
         self.flying.iter().filter(|flight| flight.is_begun()).count()
     }
 
-    /// The next flush, if one would make something durable. One at a time; to be asked for once
-    /// per turn, behind the writes: it covers only what was done before.
+    /// Returns the next flush, if it would extend the durable prefix and none is in flight. Call it
+    /// once per turn, after submitting writes. It covers only writes that have completed.
     pub fn next_sync(&mut self) -> Option<SyncOp> {
         let oldest = self.flying.front().filter(|flight| flight.state == State::Written)?;
         if self.syncing.is_some() || self.poisoned.is_some() {
             return None;
         }
-        // A segment begins only when all before it is durable: one file is enough.
+        // A segment starts only when all earlier writes are durable, so one file is enough.
         let sync = SyncOp { id: OpId(self.next_op), segment: oldest.op.segment };
         self.next_op += 1;
         for flight in self.flying.iter_mut().filter(|flight| flight.state == State::Written) {
@@ -77,8 +77,8 @@ impl Writer {
         Some(sync)
     }
 
-    /// Takes the end of an operation. A failed one stops the writer for good: what the device did
-    /// is unknown, and trying again would pretend to know.
+    /// Processes a completion. A failure stops the writer permanently, because the state of the
+    /// device is unknown and a retry would be unsafe.
     pub fn complete(&mut self, completion: Completion) {
         if let Some(sync) = self.syncing.take_if(|sync| sync.id == completion.id) {
             return self.synced(sync, completion.result);
@@ -130,8 +130,8 @@ impl Writer {
         self.recorded = Some(segment);
     }
 
-    /// The next batch of the contiguous durable prefix. Until it is released its memory is in
-    /// use.
+    /// Returns the next batch of the contiguous durable prefix. Its memory stays in use until it is
+    /// released.
     pub fn pop_durable(&mut self) -> Option<Durable> {
         let durable = |flight: &Flight| flight.state == State::Durable;
         while self.poisoned.is_none() && self.flying.front().is_some_and(durable) {
@@ -151,10 +151,10 @@ impl Writer {
         None
     }
 
-    /// Stops the writer for good; the first reason stays.
+    /// Stops the writer permanently. The first error is kept.
     pub fn poison(&mut self, error: WalError) {
         self.poisoned.get_or_insert(error);
-        // What had completed behind the failure is never acknowledged.
+        // Completed writes that are not acknowledged yet never will be.
         self.flying.retain(Flight::is_begun);
     }
 }

@@ -8,7 +8,7 @@ use crate::log::Log;
 use crate::op::{Completion, SegmentId, SyncMethod, WriteOp};
 use crate::recover::{Medium, recover};
 
-/// A folder without a file.
+/// An empty directory.
 struct Nothing;
 
 impl Medium for Nothing {
@@ -38,7 +38,7 @@ fn log() -> Log {
     log
 }
 
-/// Appends so many KiB at once, and lets all writes end before the next come: their lengths.
+/// Appends `kib` KiB in one burst, completes the resulting writes and returns their lengths.
 fn round(log: &mut Log, next: &mut u64, kib: u64) -> Vec<u32> {
     for _ in 0..kib {
         let id = LogId::new(Term(1), Index(*next));
@@ -62,7 +62,7 @@ fn what_comes_at_once_is_written_in_two_halves() {
         let lens = round(&mut log, &mut next, kib);
         assert!(lens.len() == 2 && lens[0].abs_diff(lens[1]) <= 32 << 10, "{kib} KiB: {lens:?}");
     }
-    // What fits into a short write is not worth two.
+    // A small burst is not split.
     (0..8).for_each(|_| drop(round(&mut log, &mut next, 100)));
     assert_eq!(round(&mut log, &mut next, 100).len(), 1);
 }

@@ -1,4 +1,4 @@
-//! What a writer says about itself.
+//! Accessors and status queries of a [`Writer`].
 
 use super::{Closing, Setup, Tail, Writer};
 use crate::arena::{Arena, Blocks};
@@ -8,13 +8,13 @@ use crate::record::{BATCH_HEADER_BYTES, BLOCK_BYTES, whole_blocks};
 use crate::segment::{Anchor, RESERVED_BLOCKS};
 
 impl Writer {
-    /// What does not change.
+    /// Returns the settings.
     #[must_use]
     pub const fn setup(&self) -> &Setup {
         &self.setup
     }
 
-    /// The bytes of an operation. They stay where they are until it has completed.
+    /// Returns the data of a write. It does not move until the write has completed.
     #[must_use]
     pub fn op_bytes(&self, op: &WriteOp) -> &[u8] {
         match op.origin {
@@ -23,7 +23,7 @@ impl Writer {
         }
     }
 
-    /// Where the ring knows the bytes of an operation, if it does.
+    /// Returns the index of the registered buffer that holds the data of a write, if any.
     pub(crate) fn op_buffer(&self, op: &WriteOp) -> Option<u16> {
         match op.origin {
             Origin::Header => None,
@@ -39,66 +39,66 @@ impl Writer {
         &mut self.arena
     }
 
-    /// Everything up to here is durable.
+    /// Returns the mark up to which all appends are durable.
     #[must_use]
     pub const fn durable(&self) -> Mark {
         Mark(self.durable_seq)
     }
 
-    /// Where the log ends, with what is in flight.
+    /// Returns the end of the WAL, including writes in flight.
     #[must_use]
     pub const fn tail(&self) -> Tail {
         self.tail
     }
 
-    /// The batch that the next unit goes to, or the one after.
+    /// Returns the sequence number of the open batch. The next append goes to it or its successor.
     pub(crate) const fn open_seq(&self) -> u64 {
         self.open_seq
     }
 
-    /// Says which checkpoint the next segment shall name. It must be durable.
+    /// Sets the checkpoint that the next segment header names. It must be durable.
     pub(crate) const fn set_anchor(&mut self, anchor: Anchor) {
         self.anchor = Some(anchor);
     }
 
-    /// The mark of the newest append.
+    /// Returns the mark of the latest append.
     #[must_use]
     pub const fn appended(&self) -> Mark {
         self.appended
     }
 
-    /// Bytes appended and not yet given to the device.
+    /// Returns the bytes appended but not yet submitted.
     #[must_use]
     pub const fn pending_bytes(&self) -> usize {
         self.full_bytes + if self.open.is_empty() { 0 } else { self.open.used }
     }
 
-    /// Operations in flight, segment headers and the flush among them.
+    /// Returns the number of operations in flight, including segment headers and the flush.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.writing() + usize::from(self.syncing.is_some())
     }
 
-    /// Whether nothing waits and nothing is in flight.
+    /// Returns whether nothing is pending or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.flying.is_empty() && self.full.is_empty() && self.open.is_empty()
     }
 
-    /// Whether a BEACON is due once the log has been idle for long enough.
+    /// Returns whether a BEACON is due once the WAL has been idle for long enough.
     #[must_use]
     pub fn wants_beacon(&self) -> bool {
         self.unproven && self.closing == Closing::No && self.poisoned.is_none() && self.is_idle()
     }
 
-    /// Whether the next batch waits for a segment to be offered.
+    /// Returns whether the next batch is waiting for a segment to be offered.
     #[must_use]
     pub const fn is_starved(&self) -> bool {
         self.starved
     }
 
-    /// Bytes that can still be written, whatever becomes of the disk: in the segment in use and in
-    /// those that are ready. A batch that does not fit into the rest of a segment wastes that.
+    /// Returns the bytes left in the active segment and the spares, which can be written even on a
+    /// full disk. A batch that does not fit in the rest of a segment wastes that rest.
     #[must_use]
     pub fn ready_bytes(&self) -> u64 {
         let room = self.setup.batch_room() as u64;
@@ -112,8 +112,8 @@ impl Writer {
         self.current.as_ref().map_or(0, |c| c.bytes.saturating_sub(c.end + reserved))
     }
 
-    /// Whether a unit of `bytes` has a place behind all that waits, and a whole segment is left
-    /// then: the reserve, out of which a full disk can be purged.
+    /// Returns whether an append of `bytes` fits after all pending batches and still leaves one
+    /// spare: the reserve for purging on a full disk.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         let mut spares = self.fresh.len();
@@ -138,47 +138,46 @@ impl Writer {
         waiting && ours && spares > 0
     }
 
-    /// Says whether a segment can be made at the moment.
+    /// Sets whether the disk is too full to create a segment.
     pub(crate) const fn set_full_disk(&mut self, full: bool) {
         self.full_disk = full;
     }
 
-    /// Whether none can.
     pub(crate) const fn is_full_disk(&self) -> bool {
         self.full_disk
     }
 
-    /// Segments offered and not in use yet.
+    /// Returns the number of segments that are offered but not in use yet.
     #[must_use]
     pub fn spares(&self) -> usize {
         self.fresh.len()
     }
 
-    /// Whether the next segment is wanted soon: the last that is ready is kept, and the one in use
-    /// is half full.
+    /// Returns whether a spare is needed soon: at most the reserve is ready, and the active segment
+    /// is more than half full.
     pub(crate) fn is_short(&self) -> bool {
         self.fresh.len() < 2 && self.current.as_ref().is_none_or(|c| c.end > c.bytes / 2)
     }
 
-    /// Whether nothing will be written any more to a segment of the log.
+    /// Returns whether `segment` will not be written again.
     pub(crate) fn is_sealed(&self, segment: SegmentId) -> bool {
         self.current.as_ref().is_none_or(|current| segment < current.segment.id)
     }
 
-    /// Whether a segment is in use.
+    /// Returns whether there is an active segment.
     #[must_use]
     pub const fn has_segment(&self) -> bool {
         self.current.is_some()
     }
 
-    /// Whether appends are refused because the log is closed or closing.
+    /// Returns whether appends are rejected because the WAL is closing or closed.
     #[must_use]
     pub fn is_closing(&self) -> bool {
         self.closing != Closing::No
     }
 
-    /// Whether the log has ended: its CLOSE batch is durable, or it was never written to, or it
-    /// has stopped.
+    /// Returns whether [`Writer::close`] has finished: the CLOSE batch is durable, nothing was
+    /// written since the WAL was opened, or the writer has stopped and nothing is in flight.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         match self.closing {
@@ -188,14 +187,14 @@ impl Writer {
         }
     }
 
-    /// Why the writer has stopped, if it has.
+    /// Returns the error that stopped the writer, if any.
     #[must_use]
     pub const fn poisoned(&self) -> Option<&WalError> {
         self.poisoned.as_ref()
     }
 
-    /// Gives the memory of the writes up without freeing it: the kernel may still read it. For a
-    /// log that is dropped with operations in flight.
+    /// Leaks the write buffers, because the kernel may still read them. Used when a WAL is dropped
+    /// with operations in flight.
     pub(crate) fn leak(&mut self) {
         self.arena.leak();
         core::mem::forget(core::mem::replace(&mut self.header, Blocks::zeroed(0)));

@@ -1,9 +1,9 @@
-//! A ring that knows files and memory beforehand, and one that may not.
+//! Registered files and buffers, and failures to register them.
 
 use super::*;
 use crate::op::SyncMethod;
 
-/// Appends and purges through many segments; what is left must be readable.
+/// Appends and purges across many segments, and checks that the remaining entries are readable.
 fn through_segments(log: &mut Driver, rounds: u64) {
     let entry_of = |index: u64| entry(index, 100 + (index as usize * 7919) % 30_000);
     for index in 1..=rounds {
@@ -38,7 +38,7 @@ fn a_ring_that_knows_files_and_memory_writes_the_same() {
         through_segments(&mut log, 400);
         let stats = log.wal().stats();
         assert!(stats.segments > 20 && stats.freed > 10, "{stats:?}");
-        // The segment in use is among the files that the ring knows.
+        // The active segment is registered.
         let tail = log.wal().shared.log.borrow().writer().tail().segment;
         assert!(log.wal().place_of(tail).is_some());
         log.close().unwrap();
@@ -61,7 +61,7 @@ fn an_update_that_fails_costs_nothing_but_the_saving() {
     through_segments(&mut log, 1);
 }
 
-/// A thread without the right to lock as much memory as it likes; `None` where that cannot be.
+/// Runs `act` on a thread without `CAP_IPC_LOCK`. Returns `None` if that cannot be dropped.
 fn without_right<R: Send>(act: impl FnOnce() -> R + Send) -> Option<R> {
     const CAP_IPC_LOCK: u32 = 14;
     #[repr(C)]
@@ -69,7 +69,8 @@ fn without_right<R: Send>(act: impl FnOnce() -> R + Send) -> Option<R> {
     std::thread::scope(|scope| {
         let limited = scope.spawn(|| {
             let (header, mut sets) = (Header(0x2008_0522, 0), [0_u32; 6]);
-            // SAFETY: both pointers are to live values of the lengths that this version has.
+            // SAFETY: both pointers refer to valid values of the sizes that this ABI version
+            // requires.
             let read = unsafe { libc::syscall(libc::SYS_capget, &header, sets.as_mut_ptr()) };
             sets[0] &= !(1 << CAP_IPC_LOCK);
             // SAFETY: as above.
@@ -83,7 +84,7 @@ fn without_right<R: Send>(act: impl FnOnce() -> R + Send) -> Option<R> {
 #[test]
 fn what_may_not_be_locked_is_written_without() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer is to a live value of the type that the call fills.
+    // SAFETY: the pointer refers to a valid `rlimit`.
     unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
     let slab = (limit.rlim_cur.min(64 << 20) as usize / 2).next_multiple_of(4096);
     let ran = without_right(|| {

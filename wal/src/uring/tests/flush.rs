@@ -1,17 +1,17 @@
-//! The method with a flush: what is acknowledged, when, and what a failed flush means.
+//! [`SyncMethod::Flush`]: when writes are acknowledged, and the effect of a failed flush.
 
 use io_uring::IoUring;
 
 use super::*;
 use crate::op::SyncMethod;
 
-/// A log whose batches are one block each, synced by a flush.
+/// Opens a WAL with one-block batches that are synced by flushes.
 fn flushed(dir: &TempDir) -> Wal {
     let config = WalConfig { batch_bytes_max: 4096, ..config(dir) };
     Wal::open(config.synced_by(SyncMethod::Flush)).unwrap().0
 }
 
-/// Waits for all that is in flight; user data and result of each, in the order of issue.
+/// Waits for `count` completions, and returns their user data and results in submission order.
 fn ended(ring: &mut IoUring, count: usize) -> Vec<(u64, i32)> {
     ring.submit_and_wait(count).unwrap();
     let mut done: Vec<_> = ring.completion().map(|c| (c.user_data(), c.result())).collect();
@@ -20,7 +20,7 @@ fn ended(ring: &mut IoUring, count: usize) -> Vec<(u64, i32)> {
     done
 }
 
-/// Hands over everything in flight, until nothing is left to do.
+/// Runs until the WAL has no work left.
 fn settle(wal: &mut Wal, ring: &mut IoUring) {
     while wal.has_work() {
         turn(wal, ring);
@@ -38,7 +38,7 @@ fn what_is_written_is_acknowledged_by_the_flush_behind_it() {
     }
     assert_eq!((wal.durable(), wal.in_flight()), (Mark(first.0 - 1), 0), "written, not durable");
     assert!(wal.has_work());
-    // Beside the flush the next batch is written; it waits for a flush of its own.
+    // The next batch is written concurrently with the flush, and needs a flush of its own.
     let second = append(&mut wal, 2, 3000);
     assert_eq!((submit(&mut wal, &mut ring), wal.in_flight()), (2, 2), "a batch and one flush");
     let done = ended(&mut ring, 2);
@@ -62,7 +62,7 @@ fn one_flush_covers_many_batches_and_only_the_prefix_is_acknowledged() {
     }
     assert_eq!(submit(&mut wal, &mut ring), SyncMethod::Flush.depth(), "no more than the depth");
     let done = ended(&mut ring, SyncMethod::Flush.depth());
-    // All but the oldest are written: no flush would acknowledge anything.
+    // All but the oldest are written, so a flush could not acknowledge anything.
     for &(done, result) in &done[1..] {
         wal.complete(done, result);
     }
@@ -157,7 +157,7 @@ fn a_failure_behind_a_finished_write_leaves_nothing_in_flight() {
         }
         assert_eq!(submit(&mut wal, &mut ring), 4);
         let done = ended(&mut ring, 4);
-        // The second one ends first, then the third fails, then the rest ends.
+        // The second write completes first, then the third fails, then the others complete.
         wal.complete(done[1].0, done[1].1);
         wal.complete(done[2].0, -libc::EIO);
         assert_eq!(wal.in_flight(), 2, "{sync}");

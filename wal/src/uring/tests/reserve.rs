@@ -1,4 +1,4 @@
-//! A disk that is full to the last block: entries are refused, what makes room is not.
+//! A completely full disk rejects entries, but accepts the records that free space.
 
 use std::cell::Cell;
 
@@ -7,7 +7,7 @@ use raft_core::{HardState, NodeId};
 
 use super::*;
 
-/// Room for so many files, the lock among them, in addition to the file `NEWEST`.
+/// Returns a worker for a disk that holds `files` files, including `LOCK` but not `NEWEST`.
 fn small(dir: &TempDir, files: usize) -> Workshop {
     let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Direct);
     let path = dir.path().to_owned();
@@ -19,7 +19,7 @@ fn small(dir: &TempDir, files: usize) -> Workshop {
     })
 }
 
-/// A log on such a disk.
+/// A WAL on a small disk.
 struct Full {
     wal: Wal,
     ring: IoUring,
@@ -45,7 +45,7 @@ impl Full {
         }
     }
 
-    /// Appends to group 1 until the log refuses for want of room; all that it took is durable.
+    /// Appends to group 1 until the disk is full. All accepted entries are durable.
     fn fill(&mut self) {
         loop {
             let entry = entry(self.next.get(), 9000);
@@ -63,7 +63,7 @@ impl Full {
         assert!(ready > 16 << 10, "the reserve has {ready} bytes");
     }
 
-    /// Purges group 1 and waits until entries are taken again.
+    /// Purges group 1 and waits until entries are accepted again.
     fn purge(&mut self) {
         let freed = self.wal.stats().freed;
         let mark = self.wal.purge(GroupId(1), Index(self.next.get() - 2)).unwrap();
@@ -83,7 +83,7 @@ fn a_full_disk_can_be_purged_out_of() {
     let mut full = Full::open(&dir, 6, 1);
     for _ in 0..6 {
         full.fill();
-        // The rest of the segment in use takes nothing more either: only the reserve is left.
+        // The next entry does not fit in the active segment either, so only the reserve is left.
         let rest = full.wal.shared.log.borrow().writer().ready_bytes();
         assert!(rest < (64 << 10) + 9000, "{rest} bytes are ready");
         full.purge();
@@ -96,7 +96,7 @@ fn a_full_disk_can_be_purged_out_of() {
     assert_eq!((wal.reader().last_index(GroupId(1)), found.torn_tail), (Index(last), None));
 }
 
-/// Opening needs no room, also when the newest header was cut short by the crash.
+/// Opening needs no free space, even if a crash tore the newest header.
 #[test]
 fn a_torn_header_on_a_full_disk_opens() {
     use std::os::unix::fs::FileExt;
@@ -107,7 +107,7 @@ fn a_torn_header_on_a_full_disk_opens() {
     drop(full);
     let path = dir.path().join(newest.to_string());
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-    // As if neither the header nor anything behind it had come to the end.
+    // Simulate a crash before the header or any batch was completely written.
     file.write_all_at(&[0xA5; 512], 0).unwrap();
     file.write_all_at(&vec![0; (64 << 10) - 4096], 4096).unwrap();
     // A segment is recorded only after its header is durable.
@@ -130,7 +130,7 @@ fn a_vote_a_note_and_a_deletion_fit_into_a_full_disk() {
         let mark = full.wal.append(GroupId(2), Some(hard), &[]).unwrap();
         full.run_until(mark);
     }
-    // Why it goes is noted first.
+    // The host first records the reason for the deletion.
     let mark = full.wal.append(crate::NOTES, None, &[entry(1, 100)]).unwrap();
     full.run_until(mark);
     let mark = full.wal.delete(GroupId(1)).unwrap();
@@ -162,7 +162,7 @@ fn a_log_that_opens_on_a_full_disk_can_be_purged() {
 fn a_full_disk_is_emptied_of_what_is_mostly_dead() {
     let dir = folder();
     let mut full = Full::open(&dir, 7, 1);
-    // In every segment something lives on.
+    // Every segment keeps some live entries.
     let mut kept = 0;
     for index in 1.. {
         let (large, small) = (entry(index, 9000), entry(index, 200));
@@ -185,8 +185,8 @@ fn a_full_disk_is_emptied_of_what_is_mostly_dead() {
     assert_eq!(out, (1..=kept).map(|index| entry(index, 200)).collect::<Vec<_>>());
 }
 
-/// Each entry is a block of its own, so that hardly anything of a segment is alive and its entries
-/// are copied out of it again and again, while no group reads.
+/// Each entry takes a whole block, so segments are mostly dead and are compacted repeatedly, while
+/// no group reads.
 #[test]
 fn what_is_read_to_be_copied_is_not_kept() {
     let dir = folder();
