@@ -1,6 +1,6 @@
-//! Durable appends a second beside what the device does at most, in one run.
+//! Measures durable appends per second, next to the device's rate of raw durable writes.
 //!
-//! `cargo run --release -p wal --example append [folder]`
+//! `cargo run --release -p wal --example append [directory]`
 
 #![expect(clippy::unwrap_used, reason = "a measurement that fails may stop")]
 
@@ -49,7 +49,7 @@ fn zeros(path: &Path) -> File {
     OpenOptions::new().write(true).custom_flags(flags).open(path).unwrap()
 }
 
-/// Durable 4 KiB writes a second, one after the other.
+/// Returns the rate of sequential durable 4 KiB writes per second.
 fn raw(file: &File) -> f64 {
     let mut block = Blocks::zeroed(4096);
     block.bytes_mut().fill(0xA5);
@@ -67,7 +67,7 @@ struct Found {
     p99: Duration,
 }
 
-/// Keeps `outstanding` appends of `payload` bytes under way, over many groups.
+/// Keeps `outstanding` appends of `payload` bytes in flight, spread over many groups.
 fn appends(dir: &Path, outstanding: u64, payload: usize) -> Found {
     let (mut log, _) = Driver::open(WalConfig::new(dir)).unwrap();
     let mut state = 88_172_645_463_325_252_u64;

@@ -1,4 +1,4 @@
-//! The blocking adapter: the tests of the log once more, and what only it can do.
+//! Runs the WAL tests on the blocking backend, along with tests specific to it.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::duplicate_mod, reason = "each of these is a program of its own too")]
@@ -70,7 +70,7 @@ fn a_log_written_by_one_adapter_opens_with_the_other() {
     }
 }
 
-/// Writes a log, closes it and reads it again.
+/// Writes a WAL, then reopens and reads it.
 fn write_and_read(dir: &Path) {
     let mut log = by_files(config(dir));
     fill(&mut log, 1, 1, 1..301, 2000);
@@ -99,7 +99,7 @@ fn a_log_in_memory_is_written_and_read_again() {
     write_and_read(&TempDir::new_in("/dev/shm").unwrap().path().join("wal"));
 }
 
-/// A mounted file system without direct I/O; unmounted at the end.
+/// A mounted file system without direct I/O, unmounted on drop.
 struct Plain(PathBuf);
 
 impl Plain {
@@ -132,7 +132,7 @@ fn a_file_system_without_direct_io_will_do() {
     write_and_read(&home);
 }
 
-/// Makes the kernel refuse rings to this thread and to those it starts, as one without them does.
+/// Makes `io_uring_setup` fail with `ENOSYS` on this thread and those that it spawns.
 fn refuse_rings() {
     const LOAD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
@@ -145,7 +145,7 @@ fn refuse_rings() {
         step(RETURN, 0, libc::SECCOMP_RET_ALLOW),
     ];
     let filter = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
-    // SAFETY: the calls read the filter while it is there, and change this thread alone.
+    // SAFETY: the filter outlives the calls, which affect only this thread.
     unsafe {
         assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
         assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &filter), 0);
@@ -173,7 +173,7 @@ fn an_idle_log_is_proven_by_a_beacon_when_its_time_has_come() {
     let mark = log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 10)]).unwrap();
     assert_eq!((log.turn(), log.wal().durable()), (Ok(2), mark));
     let due = log.wal().next_deadline().unwrap();
-    // A machine that is busy comes back late.
+    // On a busy machine, the deadline may already have passed.
     let early = log.turn().unwrap();
     assert!(early == 0 || Instant::now() >= due, "not yet");
     std::thread::sleep(due.saturating_duration_since(Instant::now()));

@@ -1,4 +1,4 @@
-//! Space: a log above its budget, and groups that should give up their prefix.
+//! Compaction above the space budget, and requests that groups purge their logs.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -8,7 +8,7 @@ use common::{Driver, check, config, entry, folder};
 use raft_core::{Entry, GroupId, Index};
 use wal::WalConfig;
 
-/// Half of what is written lives on: group 1 keeps all, group 2 nothing.
+/// Writes data of which half stays live: group 1 keeps everything, group 2 nothing.
 fn half_alive(log: &mut Driver, rounds: u64) {
     for index in 1..=rounds {
         log.wal_mut().append(GroupId(1), None, &[entry(1, 1, index, 1900)]).unwrap();
@@ -41,7 +41,7 @@ fn above_the_budget_segments_that_are_half_dead_are_emptied() {
     assert!(takes[1] < live * 5 / 4 + 6 * (256 << 10) && takes[1] < takes[0] * 3 / 4, "{takes:?}");
 }
 
-/// The worst case for a log of segments: a single living entry holds each of them.
+/// The worst case for a segmented log: a single live entry pins each segment.
 #[test]
 fn an_entry_that_lives_in_every_segment_holds_none_of_them() {
     const IDLE: u64 = 100;

@@ -1,4 +1,4 @@
-//! Entries that are not in memory: whoever may not wait is told to come again, and then has them.
+//! Uncached entries: a non-blocking read reports a miss, and succeeds after a fetch.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -13,14 +13,14 @@ use wal::{Wal, WalConfig};
 
 const TURN: Duration = Duration::from_millis(5);
 
-/// What a reader that may not wait gets of a group from an index on.
+/// Reads a group's entries from `from` on, without blocking.
 fn look(log: &Driver, group: u64, from: u64) -> Result<Vec<Entry>, StorageError> {
     let reader = log.wal().reader();
     let (id, to, mut out) = (GroupId(group), reader.last_index(GroupId(group)).next(), Vec::new());
     reader.try_entries(id, Index(from), to, usize::MAX, &mut out).map(|()| out)
 }
 
-/// Turns until a group is told that what it wanted is there.
+/// Runs until a fetch completes, and returns its group.
 fn fetched(log: &mut Driver) -> GroupId {
     loop {
         if let Some(group) = log.wal_mut().take_fetched() {
@@ -30,7 +30,7 @@ fn fetched(log: &mut Driver) -> GroupId {
     }
 }
 
-/// A log that was opened again, with so many entries of so many bytes in each group.
+/// Returns a reopened WAL with `entries` entries of `len` bytes in each group.
 fn reopened(dir: &std::path::Path, groups: u64, entries: u64, len: usize) -> Driver {
     let (mut log, _) = open(dir);
     for index in 1..=entries {
@@ -69,10 +69,10 @@ fn cold_entries_are_pending_until_they_were_fetched() {
         }
     }
     assert!((2..50).contains(&rounds), "in pieces, but not one at a time: {rounds}");
-    // What is appended now is in memory at once.
+    // A new entry is cached immediately.
     fill(&mut log, 2, 1, 701..702, 1500);
     assert_eq!(look(&log, 2, 701).unwrap(), [entry(2, 1, 701, 1500)]);
-    // There is nothing to bring in, and whoever asked is told so.
+    // A fetch with nothing to read still completes.
     log.wal_mut().fetch(GroupId(2), Index(701), Index(900), u64::MAX);
     assert_eq!(fetched(&mut log), GroupId(2));
     log.wal_mut().fetch(GroupId(77), Index(1), Index(2), u64::MAX);
@@ -94,7 +94,7 @@ fn no_more_is_fetched_than_was_asked_for_but_one_entry_always() {
 #[test]
 fn more_groups_than_there_is_room_for_get_theirs_in_turn() {
     let dir = folder();
-    // One wish brings in a MiB of 4000-byte entries, and there are sixty.
+    // Sixty requests of 320 kB each exceed the 8 MiB fetch cache.
     let mut log = reopened(dir.path(), 60, 80, 4000);
     assert!((1..=60).all(|group| look(&log, group, 1) == Err(StorageError::Pending)));
     for group in 1..=60 {
@@ -104,7 +104,7 @@ fn more_groups_than_there_is_room_for_get_theirs_in_turn() {
     while !left.is_empty() {
         let group = fetched(&mut log);
         assert!(left.remove(&group), "group {group} was told twice");
-        // Before the next turn all of it is there.
+        // All fetched entries stay cached until the next turn.
         let found = look(&log, group.0, 1).unwrap();
         assert_eq!(found.len(), 80);
         assert!(found.iter().zip(1..).all(|(e, index)| *e == entry(group.0, 1, index, 4000)));
@@ -174,7 +174,7 @@ fn a_segment_that_is_freed_meanwhile_gives_nothing_wrong() {
     for round in 0..40 {
         let next = log.wal().reader().last_index(GroupId(1)).next().0;
         fill(&mut log, 1, 1, next..next + 120, 2000);
-        // Wanted, and given up before it is there.
+        // Purge the entries before their fetch completes.
         log.wal_mut().fetch(GroupId(1), Index(next), Index(next + 119), u64::MAX);
         let mark = log.wal_mut().purge(GroupId(1), Index(next + 100 - round)).unwrap();
         log.turn(Duration::ZERO).unwrap();

@@ -1,4 +1,4 @@
-//! What recovery says of damaged, foreign and unfinished files, on a real disk.
+//! Recovery of corrupt, foreign and incomplete files on a real disk.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -22,7 +22,7 @@ fn refusal(config: WalConfig) -> OpenError {
     }
 }
 
-/// A closed log of one group with `n` batches of one block each.
+/// Writes and closes a WAL of one group, with `n` batches of one block each.
 fn written(dir: &Path, n: u64) {
     let (mut log, _) = open(dir);
     fill(&mut log, 7, 1, 1..n + 1, 2000);
@@ -60,7 +60,8 @@ fn the_last_acknowledged_batch_is_protected_by_beacon_and_close() {
     assert!(matches!(refusal(config(dir.path())), OpenError::Corrupt(_)));
 }
 
-/// What the stray block says of its length reaches over the only proof that something was there.
+/// The length in the misdirected header spans the BEACON, the only proof that the batch was
+/// durable.
 #[test]
 fn the_beginning_of_a_long_batch_in_the_wrong_place_is_no_torn_tail() {
     let dir = folder();
@@ -116,7 +117,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on() {
     fill(&mut log, 7, 1, 1..6, 2000);
     drop(log);
     let file = used(dir.path())[0].clone();
-    // The last batch was written in part: no later one exists, so nothing says it was ever durable.
+    // Tear the last batch. No later batch exists to prove that it was durable.
     patch(&file, 5 * BLOCK + 512, |bytes| bytes.fill(0), 3584);
     for first in [5, 8, 11] {
         let (mut log, found) = open(dir.path());
@@ -158,7 +159,7 @@ fn files_that_were_never_in_use_are_no_part_of_the_log() {
     check(&log.wal().reader(), 7, &[1; 5], 2000);
     fill(&mut log, 7, 1, 6..8, 2000);
     drop(log);
-    // A header and nothing behind it: an empty segment.
+    // A header without batches is an empty segment.
     let last = used(dir.path()).pop().unwrap();
     let rest = std::fs::metadata(&last).unwrap().len() - BLOCK;
     patch(&last, BLOCK, |bytes| bytes.fill(0), rest as usize);

@@ -1,4 +1,4 @@
-//! The method with a flush: the tests of the log once more, through the ring.
+//! Runs the WAL tests on io_uring with `SyncMethod::Flush`.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::duplicate_mod, reason = "each of these is a program of its own too")]

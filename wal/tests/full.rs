@@ -1,4 +1,4 @@
-//! A disk that is really full: a small file system in a file. Skipped where it may not be mounted.
+//! A real full disk, on a small loop-mounted file system. Skipped if mounting is not permitted.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -12,7 +12,7 @@ use common::{Driver, check, config, entry, folder};
 use raft_core::{GroupId, Index};
 use wal::{AppendError, Mark, WalConfig};
 
-/// A mounted file system of 64 MiB; unmounted at the end.
+/// A mounted file system of 64 MiB, unmounted on drop.
 struct Small(PathBuf);
 
 impl Small {
@@ -40,7 +40,7 @@ fn settings(dir: &Path) -> WalConfig {
     WalConfig { segment_bytes: 4 << 20, ..config(dir) }
 }
 
-/// Appends from `next` on until the log refuses; the next index and the last mark.
+/// Appends from `next` on until the disk is full. Returns the next index and the last mark.
 fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
     let (start, mut last) = (Instant::now(), Mark(0));
     loop {
@@ -48,7 +48,7 @@ fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
         match log.wal_mut().append(GroupId(1), None, &[entry(1, 1, next, 60_000)]) {
             Ok(mark) => (next, last) = (next + 1, mark),
             Err(AppendError::StorageFull { .. }) => return (next, last),
-            // The thread has not come to the end of the disk yet.
+            // The spare thread has not run out of space yet.
             Err(AppendError::NoSegment { os_error: libc::EAGAIN, .. }) => {}
             Err(other) => panic!("{other}"),
         }
@@ -67,21 +67,21 @@ fn a_disk_that_is_really_full_refuses_and_resumes() {
     std::fs::write(&ballast, vec![1; 24 << 20]).unwrap();
     let (mut log, _) = Driver::open(settings(&home)).unwrap();
     let (next, last) = until_full(&mut log, 1);
-    // Whatever was taken has its place.
+    // Every accepted append can be written.
     log.run_until(last).unwrap();
     assert!(next > 100 && log.wal().poisoned().is_none());
     check(&log.wal().reader(), 1, &vec![1; next as usize - 1], 60_000);
-    // Entries are taken again by themselves once there is space.
+    // Appends resume automatically once space is free.
     std::fs::remove_file(&ballast).unwrap();
     let next = resumed(&mut log, next);
-    // A log opens on a full disk and is read there, and a shutdown does not wait for space.
+    // A WAL opens and is readable on a full disk, and closing does not wait for space.
     let (end, last) = until_full(&mut log, next);
     log.run_until(last).unwrap();
     log.close().unwrap();
     let (mut log, found) = Driver::open(settings(&home)).unwrap();
     assert!(found.torn_tail.is_none() && end > next);
     check(&log.wal().reader(), 1, &vec![1; end as usize - 1], 60_000);
-    // What is wanted no more makes room.
+    // Purging frees space.
     let mark = log.wal_mut().purge(GroupId(1), Index(end - 2)).unwrap();
     log.run_until(mark).unwrap();
     let start = Instant::now();
@@ -92,7 +92,7 @@ fn a_disk_that_is_really_full_refuses_and_resumes() {
     resumed(&mut log, end);
 }
 
-/// Appends entry `next` as soon as the log takes it; the one after.
+/// Appends entry `next` as soon as the WAL accepts it, and returns the following index.
 fn resumed(log: &mut Driver, next: u64) -> u64 {
     let start = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! Replays what the fuzzer kept: every file under `corpus/` is a run. What the bytes mean,
-//! `fuzz/play` knows; how to find more, `fuzz/fuzz_targets/recover.rs` says.
+//! Replays every fuzzer input in `corpus/`. `fuzz/play` interprets the inputs, and
+//! `fuzz/fuzz_targets/recover.rs` explains how to generate more.
 
 #[path = "../fuzz/play/mod.rs"]
 mod play;
@@ -39,7 +39,7 @@ fn the_corpus_breaks_no_law() {
     ]);
 }
 
-/// Names the file of a run that fails.
+/// Prints the name of the input file if a run panics.
 struct Guard(String);
 
 impl Drop for Guard {

@@ -1,4 +1,4 @@
-//! The bytes of the format, written out. A change here is a change of the format: see `FORMAT.md`.
+//! Golden bytes of the on-disk format. Changing them changes the format; see `FORMAT.md`.
 
 use bytemuck::bytes_of;
 use raft_core::{ConfState, Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};

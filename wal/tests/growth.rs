@@ -1,4 +1,4 @@
-//! A log that is written without a pause: what lives for long must not hold what died.
+//! Under continuous writes, long-lived entries must not pin mostly dead segments.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -14,7 +14,7 @@ use wal::{OpenError, SyncMethod};
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 const BUSY: GroupId = GroupId(1);
-/// Groups of which each entry stays.
+/// The number of slow groups, which never purge.
 const SLOW: u64 = 500;
 
 struct Nothing;
@@ -29,10 +29,10 @@ impl Medium for Nothing {
     }
 }
 
-/// A log whose device ends one write per turn.
+/// A WAL whose device completes one write per turn.
 struct Busy {
     log: Log,
-    /// No segment can be made but out of one that was freed.
+    /// The disk is full, so new segments come only from recycling.
     full: bool,
     segments: u64,
     flying: VecDeque<WriteOp>,
@@ -65,7 +65,7 @@ impl Busy {
         Entry { id, kind: EntryKind::Normal, data: self.data.slice(..len) }
     }
 
-    /// Appends an entry to a group; whether the log took it.
+    /// Appends an entry to a group, and returns whether it was accepted.
     fn append(&mut self, group: GroupId, len: usize) -> bool {
         let index = self.next.get(&group).map_or(1, |last| last + 1);
         let entry = self.entry(index, len);
@@ -76,8 +76,8 @@ impl Busy {
         taken
     }
 
-    /// Entries come while no more than so many bytes wait for the device: one to the busy group,
-    /// which keeps its last `kept`, and some to slow ones, which stay.
+    /// If fewer than `waiting` bytes are pending, appends one entry to the busy group, which keeps
+    /// its last `kept` entries, and `slow` entries to slow groups.
     fn write(&mut self, waiting: usize, kept: u64, slow: u64) {
         if self.log.writer().pending_bytes() >= waiting {
             return;
@@ -134,7 +134,7 @@ fn what_lives_for_long_does_not_hold_what_died() {
     assert!(written > 100 && space.segments < 6 * living + 10, "{written} {space:?}");
 }
 
-/// What is copied counts on segments that are ready. Once the disk is full, entries may take them.
+/// Compaction relies on the spares, which appends may use up once the disk is full.
 #[test]
 fn a_disk_that_gets_full_while_entries_are_copied_has_room_again() {
     let mut busy = Busy::new();

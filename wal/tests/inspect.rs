@@ -1,4 +1,4 @@
-//! Looking into logs without their node: sound ones, torn ones, damaged ones, ones in use.
+//! Inspection of intact, torn, corrupt and running WALs.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -19,14 +19,14 @@ use wal::inspect::{
 };
 use wal::{OpenError, SegmentId};
 
-/// A closed log of one group with `n` batches of one block each.
+/// Writes and closes a WAL of one group, with `n` batches of one block each.
 fn written(dir: &Path, n: u64) {
     let (mut log, _) = open(dir);
     fill(&mut log, 7, 1, 1..n + 1, 2000);
     log.close().unwrap();
 }
 
-/// Every file of the folder with its bytes and the time of its last change.
+/// Returns the contents and modification time of every file in the directory.
 fn snapshot(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     let entry = |entry: std::io::Result<std::fs::DirEntry>| {
         let entry = entry.unwrap();
@@ -131,7 +131,7 @@ fn what_is_added_to_a_log_is_followed_over_segments() {
     }
     assert!(log.wal().stats().segments > 2);
     drop(log);
-    // An opening that goes on behind a torn tail is followed too.
+    // The cursor also follows a WAL that is reopened after an unclean shutdown.
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 206..209, 2000);
     let batches = std::iter::from_fn(|| follow.next(&mut files).unwrap());
@@ -239,8 +239,8 @@ fn a_group_is_exported_as_a_node_would_find_it() {
     assert!(matches!(refused, InspectError::Open(OpenError::Corrupt(_))), "{refused}");
 }
 
-/// What a quarantine of the log leaves: the last index of group 7, after checking that nothing is
-/// lost from the disk and that the rest opens and goes on.
+/// Quarantines the WAL and returns the last remaining index of group 7. Checks that the removed
+/// files are preserved, and that the WAL opens and accepts appends.
 fn quarantined(dir: &Path) -> u64 {
     let before = snapshot(dir);
     let error = damage(dir);
@@ -276,7 +276,7 @@ fn a_damaged_batch_and_all_behind_it_go_to_the_quarantine() {
     let dir = folder();
     written(dir.path(), 10);
     flip(&used(dir.path())[0], 5 * BLOCK + 64 + 40 + 1000);
-    // Without spares the damaged file is the last one that was looked at before it is replaced.
+    // Without spares, the corrupt file is the last one read before it is replaced.
     for spare in segments(dir.path()).iter().skip(1) {
         std::fs::remove_file(spare).unwrap();
     }
@@ -284,7 +284,7 @@ fn a_damaged_batch_and_all_behind_it_go_to_the_quarantine() {
         let mut files = Files::open(dir.path()).unwrap();
         let quarantine = Quarantine::plan(&mut files).unwrap().unwrap();
         assert_eq!(quarantine.cut(), Some((SegmentId(1), 5 * BLOCK)));
-        // Six batches behind the damaged one can be read, the CLOSE among them.
+        // Six batches after the corrupt one are readable, including the CLOSE.
         let lost = quarantine.lost();
         assert_eq!((lost.batches, lost.entries, lost.groups.len()), (6, 5, 1));
         assert_eq!(quarantine.last_batch(), 4);
@@ -294,7 +294,7 @@ fn a_damaged_batch_and_all_behind_it_go_to_the_quarantine() {
 
 #[test]
 fn damage_of_any_segment_is_taken_away() {
-    // What is planted, and how much may be left.
+    // Each injected fault, with the expected range of the last remaining index.
     type Plant = fn(&[std::path::PathBuf]);
     let plants: [(Plant, std::ops::Range<u64>); 6] = [
         (|files| flip(&files[0], 60 * BLOCK + 100), 59..60),
@@ -338,7 +338,7 @@ fn what_is_in_the_quarantine_is_never_overwritten() {
     }
 }
 
-/// Ten more batches of group 7, in a segment of their own.
+/// Appends `n` more batches of group 7, in a new segment.
 fn written_on(dir: &Path, n: u64) {
     let (mut log, found) = open(dir);
     let next = found.groups.get(&GroupId(7)).map_or(1, |group| group.last.index.0 + 1);

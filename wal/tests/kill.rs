@@ -1,4 +1,4 @@
-//! A process that dies in the middle of its work loses nothing that it acknowledged.
+//! A killed process loses no acknowledged write.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -16,7 +16,7 @@ use wal::WalConfig;
 const DIR: &str = "WAL_KILL_DIR";
 const GROUPS: u64 = 3;
 
-/// Appends for ever and prints the last index of each group after it is durable.
+/// Appends forever, and prints the groups' last index each time it is durable.
 fn child(dir: &Path) {
     let (mut log, _) = Driver::open(WalConfig { depth: 4, ..config(dir) }).unwrap();
     let (reader, mut out) = (log.wal().reader(), std::io::stdout().lock());
@@ -32,7 +32,7 @@ fn child(dir: &Path) {
             }
         }
         log.run_until(mark.unwrap()).unwrap();
-        // Ends this process when nobody listens any more.
+        // Ends this process once the parent closes the pipe.
         out.write_all(format!("acked {last}\n").as_bytes()).unwrap();
     }
 }
@@ -59,7 +59,7 @@ fn what_a_killed_process_acknowledged_is_there() {
             let acked = acked.filter_map(|line| line.strip_prefix("acked ")?.parse::<u64>().ok());
             acked.inspect(|_| begun.send(()).unwrap_or(())).last().unwrap_or(0)
         });
-        // However long a busy machine takes to start it.
+        // Wait for the first acknowledgement, because a busy machine may start the child slowly.
         begins.recv_timeout(Duration::from_secs(60)).unwrap();
         std::thread::sleep(Duration::from_millis(250 + 60 * round));
         process.kill().unwrap();
@@ -74,13 +74,13 @@ fn what_a_killed_process_acknowledged_is_there() {
             check(&log.wal().reader(), group, &vec![1; state.last.index.0 as usize], 700);
         }
         before = acked;
-        // The groups may differ by one unit; the next round continues where all of them are.
+        // The groups may differ by one append. The next round continues from their common index.
         let last = found.groups.values().map(|group| group.last.index).min().unwrap();
         level(log, last);
     }
 }
 
-/// Brings all groups to the same last index by overwriting what lies beyond.
+/// Truncates all groups to the same last index by overwriting the entry there.
 fn level(mut log: Driver, last: Index) {
     for group in 1..=GROUPS {
         let entries = [entry(group, 1, last.0, 700)];

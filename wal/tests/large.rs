@@ -1,5 +1,5 @@
-//! Segments of a size that is read in pieces: batches across the pieces, batches larger than what
-//! is kept of a segment, damage far inside, spares of which only the start is read.
+//! Segments that recovery reads in chunks: batches that span chunks or exceed the window,
+//! corruption deep inside a segment, and spares of which only the start is read.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -18,7 +18,8 @@ fn large(dir: &Path) -> WalConfig {
     WalConfig { segment_bytes: SEGMENT, ..config(dir) }
 }
 
-/// Entries of all sizes: most a few KiB, some most of a MiB, one longer than what is kept.
+/// Returns entries of mixed sizes: mostly tens of KiB or less, some near 1 MiB, and one larger than
+/// the recovery window.
 fn entry_at(index: u64) -> Entry {
     let len = match index {
         40 => 6_000_000,
@@ -64,7 +65,7 @@ fn every_piece_of_a_large_segment_is_proved() {
     check(&log, 260);
     assert_eq!((found.torn_tail, found.segments), (None, files.len() as u64));
     drop(log);
-    // Inside, near both ends of a piece, and far behind the first ones.
+    // Within a chunk, on both sides of a chunk boundary, and far past the first chunks.
     for at in [4096 + 300, (1 << 20) - 4000, (1 << 20) + 11, (5 << 20) + 77, (11 << 20) + 3] {
         flip(&files[0], at);
         let error = refusal(dir.path());
@@ -87,7 +88,7 @@ fn a_segment_that_lost_its_header_is_no_spare() {
     let last = files.last().unwrap();
     let written = std::fs::read(last).unwrap().iter().rposition(|&byte| byte != 0).unwrap();
     assert!(written > 5 << 20, "{written}");
-    // Nor is one that lost more than is read of a spare.
+    // This holds even if more is zeroed than recovery reads of a spare.
     for lost in [4096, 1 << 20, 4 << 20] {
         patch(last, 0, |start| start.fill(0), lost);
         assert!(matches!(refusal(dir.path()), OpenError::DamagedHeader { .. }), "{lost}");
@@ -101,7 +102,7 @@ fn spares_are_not_read_to_their_end() {
     segments(dir.path()).iter().skip(1).for_each(|spare| std::fs::remove_file(spare).unwrap());
     let spare = dir.path().join("0000000000000002.seg");
     std::fs::write(&spare, vec![0; SEGMENT as usize]).unwrap();
-    // What is there cannot have been written by a log, which begins at the start.
+    // A WAL cannot have written this, because it writes segments from the start.
     patch(&spare, (9 << 20) + 4096, |block| block.fill(7), 4096);
     let (mut log, _) = Driver::open(large(dir.path())).unwrap();
     for index in 4..=40 {
@@ -110,7 +111,7 @@ fn spares_are_not_read_to_their_end() {
     }
     log.close().unwrap();
     assert!(used(dir.path()).contains(&spare) && std::fs::read(&spare).unwrap()[0] != 0);
-    // The log goes on in that file, and what lay there before is no part of it.
+    // The WAL continues in that file, and its earlier contents are ignored.
     let (log, _) = Driver::open(large(dir.path())).unwrap();
     check(&log, 40);
 }

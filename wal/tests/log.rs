@@ -1,5 +1,5 @@
-//! What is appended is there again: live, after a reopening, over many segments, under small
-//! limits.
+//! Appended entries can be read back: immediately, after reopening, across many segments and under
+//! small limits.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -78,7 +78,7 @@ fn an_entry_replaces_the_suffix_it_lands_on() {
     check(&log.wal().reader(), 2, &[3], 50);
 }
 
-/// Appends `range` of group 1, every tenth entry a change of the configuration.
+/// Appends `range` to group 1, with every tenth entry a configuration change.
 fn fill_with_changes(log: &mut Driver, term: u64, range: std::ops::Range<u64>) {
     let entries = range.map(|index| {
         let entry = entry(1, term, index, 3000);
@@ -90,7 +90,7 @@ fn fill_with_changes(log: &mut Driver, term: u64, range: std::ops::Range<u64>) {
     }
 }
 
-/// Term and index of the changes of group 1 from `from` on, as the log hands them out.
+/// Returns the term and index of group 1's configuration changes from `from` on.
 fn changes(log: &Driver, from: u64) -> Result<Vec<(u64, u64)>, StorageError> {
     let mut out = Vec::new();
     log.wal().reader().conf_entries(GroupId(1), Index(from), &mut out)?;
@@ -120,7 +120,7 @@ fn changes_of_the_configuration_are_found_without_reading_the_rest() {
     let (mut log, _) = open(dir.path());
     assert_eq!(changes(&log, 1), Ok(all), "recovery finds them again");
 
-    // What is replaced goes with the suffix; a term in between has its own.
+    // Overwriting a suffix removes its changes, and adds those of the new term.
     fill_with_changes(&mut log, 2, 30..45);
     let kept = vec![(1, 10), (1, 20), (2, 30), (2, 40)];
     assert_eq!(changes(&log, 1), Ok(kept.clone()));
@@ -130,7 +130,7 @@ fn changes_of_the_configuration_are_found_without_reading_the_rest() {
     let (mut log, _) = open(dir.path());
     assert_eq!(changes(&log, 1), Ok(kept));
 
-    // A log that begins anew forgets all of them.
+    // Overwriting the whole log removes all of them.
     fill_with_changes(&mut log, 4, 1..10);
     assert_eq!(changes(&log, 1), Ok(vec![]));
     fill_with_changes(&mut log, 4, 10..12);

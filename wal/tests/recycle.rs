@@ -1,4 +1,4 @@
-//! Logs that are written for ever in bounded space.
+//! WALs that are written indefinitely in bounded space.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -14,7 +14,7 @@ use wal::{LogReader, OpenError, WalConfig};
 
 const HOT: u64 = 77;
 
-/// Nothing is read from memory: what a reader gets is what the files hold.
+/// Returns settings without a cache, so that reads see the files' contents.
 fn uncached(dir: &Path) -> WalConfig {
     WalConfig { tail_cache_bytes_max: 0, ..config(dir) }
 }
@@ -58,7 +58,7 @@ fn a_log_that_is_purged_takes_bounded_space_and_time() {
     let (mut log, found) = open(dir.path());
     check_hot(&log.wal().reader(), 3000);
     assert!(found.bytes < 4 << 18, "recovery reads what lives: {found:?}");
-    // Openings that write little are no way to pile up segments either.
+    // Repeated opens with few writes do not accumulate segments either.
     for round in 1..20 {
         churn(&mut log, 1);
         log.close().unwrap();
@@ -73,7 +73,7 @@ fn a_reader_never_sees_a_byte_of_another_segment() {
     let dir = folder();
     let (mut log, _) = open(dir.path());
     let reader = log.wal().reader();
-    // Every fifth segment or so holds an entry that stays. It does not stay there.
+    // About every fifth segment gets a long-lived entry, which compaction then moves.
     for index in 1..30 {
         fill(&mut log, 5, index, index..index + 1, 2000);
         churn(&mut log, 250);
@@ -110,7 +110,7 @@ fn a_needed_segment_is_missed_and_a_freed_one_is_not() {
     let files = segments(dir.path());
     assert!(found.segments >= 2 && files[0].ends_with("0000000000000001.seg"));
     assert!(!files[1].ends_with("0000000000000002.seg"), "there is a gap: {files:?}");
-    // What was freed comes back from a backup: it is no part of the log.
+    // A freed segment restored from a backup is not part of the WAL.
     let freed = dir.path().join("0000000000000002.seg");
     std::fs::copy(&files[0], &freed).unwrap();
     common::patch(&freed, 0, |block| block.fill(0), 4096);
@@ -131,7 +131,7 @@ fn what_was_deleted_stays_away_when_nobody_remembers_the_deletion() {
     let dir = folder();
     let (mut log, _) = open(dir.path());
     let id = GroupId(5);
-    // One segment keeps both an entry that stays and entries of the group that goes.
+    // One segment holds both long-lived entries and entries of the group to be deleted.
     fill(&mut log, 6, 1, 1..40, 3900);
     let mark = log.wal_mut().append(id, Some(hard(9, 3, 0)), &[]).unwrap();
     log.run_until(mark).unwrap();
@@ -174,7 +174,7 @@ fn a_log_of_many_idle_groups_comes_to_rest() {
     assert!((1..3000).all(|group| found.groups[&GroupId(group)].hard_state == hard(3, 1, 0)));
 }
 
-/// A group that does nothing, beside one that never rests.
+/// An idle group next to a continuously busy one.
 #[test]
 fn an_idle_entry_pins_no_space_and_stays_readable() {
     let dir = folder();
@@ -227,8 +227,8 @@ fn what_is_deleted_is_given_back_though_little_more_is_written() {
     assert!(before > 15 && least.is_some(), "{before} segments before, {}", held(&mut log));
 }
 
-/// Counted on from the number of a file that somebody left there, numbers came to their end, and
-/// what was written then was not found again.
+/// Continuing from the ID of a stray file would exhaust the ID space, and recovery would ignore the
+/// segments written after that.
 #[test]
 fn a_file_with_a_stray_number_hides_nothing() {
     let dir = folder();

@@ -1,4 +1,4 @@
-//! Logs that lose their prefix, are deleted and begin anew.
+//! Purging, deleting and restarting the logs of groups.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -57,7 +57,8 @@ fn a_purge_raises_the_first_index() {
     fill(&mut log, 1, 2, 301..601, 40);
     let mut terms = vec![1; 300];
     terms.resize(600, 2);
-    // Within a chunk of the index, at its borders, across several, twice the same, below.
+    // Within an index chunk, at its boundaries, across several, repeated, and below the first
+    // index.
     for up_to in [1, 7, 255, 256, 257, 299, 300, 300, 12, 0, 301, 511, 512, 590] {
         let mark = log.wal_mut().purge(G, Index(up_to));
         run(&mut log, mark);
@@ -92,7 +93,7 @@ fn a_purge_beyond_the_last_empties_the_log_where_it_ends() {
     assert!(matches!(gap, Err(AppendError::Gap { expected: Index(6), .. })));
     fill(&mut log, 1, 4, 6..8, 40);
     log = check_from(dir.path(), log, 1, 6, &[4, 4], 40);
-    // The only entry of a log is replaced, then the log is cut before its first entry.
+    // Replace the only entry of the log, then overwrite from below its first index.
     let mark = log.wal_mut().purge(G, Index(6));
     run(&mut log, mark);
     fill(&mut log, 1, 5, 7..8, 40);
@@ -100,7 +101,7 @@ fn a_purge_beyond_the_last_empties_the_log_where_it_ends() {
     fill(&mut log, 1, 6, 3..5, 40);
     assert_eq!(log.wal().reader().term_at(G, Index(2)), Err(StorageError::Compacted));
     log = check_from(dir.path(), log, 1, 3, &[6, 6], 40);
-    // Nothing of a group that never was.
+    // Purging an unknown group does nothing.
     let mark = log.wal_mut().purge(GroupId(9), Index(5));
     run(&mut log, mark);
     assert_eq!(log.wal().reader().first_index(GroupId(9)), Index(1));
@@ -136,7 +137,7 @@ fn a_snapshot_replaces_the_log_and_its_stale_tail() {
     assert_eq!(unavailable, Err(StorageError::Unavailable), "no ghost of the old tail");
     fill(&mut log, 1, 3, 101..103, 40);
     log = check_from(dir.path(), log, 1, 101, &[3, 3], 40);
-    // A follower that never had anything, with the entries behind the snapshot in one unit.
+    // A follower with no log restarts and appends the entries after the snapshot in one unit.
     let (two, entries) = (GroupId(2), [entry(2, 7, 51, 40)]);
     let snapshot = LogId::new(Term(6), Index(50));
     let gap = log.wal_mut().restart(two, snapshot, None, &[entry(2, 7, 52, 40)]);
@@ -166,7 +167,7 @@ fn a_deleted_group_is_gone_and_may_begin_again_below() {
     drop(log);
     let (mut log, found) = open(dir.path());
     assert!(!found.groups.contains_key(&G));
-    // Deleted, begun again and deleted again before anything is durable.
+    // Delete, recreate and delete again before anything is durable.
     log.wal_mut().append(G, Some(hard(1, 1, 0)), &[entry(1, 1, 1, 40)]).unwrap();
     log.wal_mut().delete(G).unwrap();
     log.wal_mut().append(G, None, &[entry(1, 2, 1, 40), entry(1, 2, 2, 40)]).unwrap();
@@ -196,7 +197,7 @@ fn an_entry_below_what_was_purged_has_its_term() {
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..5, 40);
     fill(&mut log, 1, 3, 5..11, 40);
-    // The run of the term began before the first index, and the log now begins before the run.
+    // The term's run starts before the first index, and the log then restarts before that run.
     let mark = log.wal_mut().purge(G, Index(6));
     run(&mut log, mark);
     fill(&mut log, 1, 3, 3..6, 40);

@@ -1,4 +1,4 @@
-//! What a log costs while nothing new happens to it: no allocation per append, no time when idle.
+//! Steady-state costs: no allocation per append, and no CPU time when idle.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -20,7 +20,7 @@ thread_local! {
 
 struct Counting;
 
-// SAFETY: everything is passed on to the allocator of the system.
+// SAFETY: every call is forwarded to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.with(|count| count.set(count.get() + 1));
@@ -46,7 +46,7 @@ fn an_append_allocates_nothing_but_its_share_of_the_index() {
     const GROUPS: u64 = 50;
     let _alone = ALONE.lock();
     let dir = folder();
-    // A cache that is full before the appends are counted: it takes memory only until then.
+    // The cache allocates until it is full, so make it fill before counting starts.
     let (segment_bytes, tail_cache_bytes_max) = (8 << 20, 4 << 20);
     let settings = WalConfig { segment_bytes, tail_cache_bytes_max, ..config(dir.path()) };
     let (mut log, _) = Driver::open(settings).unwrap();
@@ -73,7 +73,7 @@ fn an_append_allocates_nothing_but_its_share_of_the_index() {
     assert!(bytes < 24.0, "{bytes} bytes an append");
 }
 
-/// Processor time of this process so far.
+/// Returns the CPU time of this process so far.
 fn cpu() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the value outlives the call, which fills it in.

@@ -1,5 +1,5 @@
-//! What a log costs while nothing new happens to it, with a flush for the method. A program of its
-//! own: it measures the whole process.
+//! The steady-state tests with `SyncMethod::Flush`. A separate binary, because they measure the
+//! whole process.
 
 #[path = "steady.rs"]
 mod steady;

@@ -1,11 +1,11 @@
-//! What may happen to files: bits, fields, blocks, whole files; and somebody who mends checksums.
+//! Corrupts bits, fields, blocks and whole files, and optionally repairs the checksums.
 
 use wal::op::SegmentId;
 
 use super::disk::{BLOCK, Disk};
 use super::reader::Reader;
 
-/// Damages the disk until the bytes end.
+/// Corrupts the disk until the input is exhausted.
 pub(super) fn damage(disk: &mut Disk, reader: &mut Reader<'_>) {
     while !reader.is_empty() {
         let Some(segment) = disk.nth(reader.below(16)) else { return };
@@ -37,7 +37,7 @@ fn flip(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     }
 }
 
-/// A number in the header of a batch or of a record.
+/// Overwrites a field in a batch or record header.
 fn field(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     let block = (1 + reader.below(15)) * BLOCK;
     let at = match reader.byte() {
@@ -47,7 +47,7 @@ fn field(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     write(disk, segment, block + at, reader);
 }
 
-/// A number in the header of a segment, whose checksum is then right.
+/// Overwrites a field in a segment header, and repairs its checksum.
 fn header_field(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     write(disk, segment, reader.below(32) * 4, reader);
     if let Some(file) = disk.files.get_mut(&segment) {
@@ -66,7 +66,7 @@ fn write(disk: &mut Disk, segment: SegmentId, at: usize, reader: &mut Reader<'_>
     }
 }
 
-/// A sector of zeros, or a block that lands in the place of another.
+/// Zeroes a sector, or copies one block over another.
 fn block(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     let (from, to) = (reader.below(16) * BLOCK, reader.below(16) * BLOCK);
     if reader.flag() {
@@ -82,7 +82,7 @@ fn block(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     }
 }
 
-/// A file that is shorter or longer.
+/// Truncates or extends a file.
 fn length(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     let bytes = reader.below(20) * BLOCK + reader.below(3) * 100;
     if let Some(file) = disk.files.get_mut(&segment) {
@@ -90,7 +90,7 @@ fn length(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     }
 }
 
-/// A file that is gone, has another name, or is there twice.
+/// Removes, renames or duplicates a file.
 fn file(disk: &mut Disk, segment: SegmentId, reader: &mut Reader<'_>) {
     let name = SegmentId(1 + reader.below(14) as u64);
     match reader.below(3) {
@@ -117,7 +117,7 @@ fn put(file: &mut [u8], at: usize, crc: u32) {
     file[at..at + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Makes the checksum of the segment header right.
+/// Repairs the checksum of the segment header.
 pub(super) fn seal_header(file: &mut [u8]) {
     if file.len() >= BLOCK {
         put(file, 12, 0);
@@ -126,7 +126,7 @@ pub(super) fn seal_header(file: &mut [u8]) {
     }
 }
 
-/// Makes all checksums of the batches of a segment right, and the chain into the next one.
+/// Repairs all batch checksums of a segment, and the chain into the next segment.
 fn mend(disk: &mut Disk, segment: SegmentId) {
     let Some(file) = disk.files.get_mut(&segment) else { return };
     let mut chain = u32_at(file, 112) as u32;
@@ -147,7 +147,7 @@ fn mend(disk: &mut Disk, segment: SegmentId) {
     }
 }
 
-/// Makes the checksums of the records of a batch right; the checksum of their headers.
+/// Repairs the record checksums of a batch, and returns the checksum over their headers.
 fn mend_records(file: &mut [u8], batch: usize) -> u32 {
     let (mut at, mut body) = (batch + 64, 0);
     for _ in 0..u32_at(file, batch + 40) {

@@ -1,4 +1,4 @@
-//! A folder in memory.
+//! An in-memory WAL directory.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl Disk {
         recover(self, STORE, 0)
     }
 
-    /// One of the files, if there is any.
+    /// Returns the `n`th file, modulo the number of files.
     pub(super) fn nth(&self, n: usize) -> Option<SegmentId> {
         self.files.keys().nth(n % self.files.len().max(1)).copied()
     }

@@ -1,4 +1,4 @@
-//! What must hold of any folder whatever.
+//! The invariants that hold for any directory contents.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -17,7 +17,7 @@ use super::disk::Disk;
 use super::lives::{ends, finish, setup, supply};
 use super::tally::Tally;
 
-/// Numbers beyond this are near their end, where a log refuses to go on.
+/// Above this, IDs are close to the limit at which the WAL rejects them.
 const NEAR_THE_END: u64 = 1 << 61;
 
 /// Checks recovery, and if `deep` inspection too.
@@ -44,7 +44,7 @@ pub(super) fn check(disk: &mut Disk, deep: bool, tally: &mut Tally) {
     }
 }
 
-/// The index leads to the records it names.
+/// Checks that every index entry points to its record.
 fn readable(disk: &Disk, survey: &Survey) {
     for (group, log) in survey.index.groups() {
         let last = log.last();
@@ -65,7 +65,7 @@ fn readable(disk: &Disk, survey: &Survey) {
     }
 }
 
-/// What has opened takes more, and opens with it.
+/// Checks that a recovered WAL accepts an append, and recovers again with it.
 fn continued(disk: &mut Disk, survey: Survey, tally: &mut Tally) {
     let newest = disk.files.keys().next_back().map_or(0, |id| id.0);
     let far = [survey.tail.batch_seq, survey.epoch, newest].iter().any(|&n| n > NEAR_THE_END);
@@ -91,14 +91,14 @@ fn continued(disk: &mut Disk, survey: Survey, tally: &mut Tally) {
     tally.note("continued");
 }
 
-/// A folder for this process, in memory if possible.
+/// Returns a directory for this process, on tmpfs if possible.
 fn folder() -> PathBuf {
     let shm = Path::new("/dev/shm");
     let base = if shm.is_dir() { shm.to_owned() } else { std::env::temp_dir() };
     base.join(format!("wal-play-{}", std::process::id()))
 }
 
-/// Inspection agrees with recovery, and a quarantine leaves what opens.
+/// Checks that inspection agrees with recovery, and that the WAL opens after a quarantine.
 fn inspected(disk: &Disk, found: &Result<Survey, OpenError>, tally: &mut Tally) {
     let dir = folder();
     let _ = fs::remove_dir_all(&dir);
@@ -121,8 +121,8 @@ fn inspected(disk: &Disk, found: &Result<Survey, OpenError>, tally: &mut Tally) 
         assert!(!matches!(report.verdict, Verdict::Damaged(_)), "Inspection Agrees");
         assert_eq!((report.batches, report.bytes), (survey.batches, survey.bytes));
         assert!(counted.bytes >= survey.bytes && counted.gaps.iter().all(|gap| gap.newest));
-        // Dead segments that wait to be freed are counted and no part of the log; behind a CLOSE
-        // there may be a trace of a write that nobody waits for.
+        // `stat` also counts dead segments that are no longer part of the WAL, and an
+        // unacknowledged write after a CLOSE may appear as a gap.
         if counted.bytes == survey.bytes && counted.gaps.is_empty() {
             followed(&mut files, survey.batches);
         }
@@ -142,7 +142,8 @@ fn is_damaged(report: &Report) -> bool {
     matches!(report.verdict, Verdict::Damaged(_))
 }
 
-/// What is damaged can be taken away, unless files of two logs or of a later format are among it.
+/// Checks that corruption can be quarantined, unless files of two WALs or a newer format are
+/// present.
 fn quarantined(files: &mut Files, damaged: bool, tally: &mut Tally) {
     match Quarantine::plan(files) {
         Ok(Some(quarantine)) => quarantine.carry_out().expect("nothing is in the way"),
@@ -160,7 +161,7 @@ fn quarantined(files: &mut Files, damaged: bool, tally: &mut Tally) {
     tally.note("quarantined");
 }
 
-/// Who follows a log from its first batch on sees all others.
+/// Checks that following the WAL from its first batch yields all later batches.
 fn followed(files: &mut Files, batches: u64) {
     let (all, _) = tail(files, usize::MAX).expect("a log that opens has an end");
     assert_eq!(all.len() as u64, batches);

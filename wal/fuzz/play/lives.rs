@@ -1,4 +1,4 @@
-//! A log that is written, crashes and is written again, as bytes say.
+//! Writes, crashes and reopens a WAL, as directed by the input.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ struct World {
     term: u64,
 }
 
-/// The disk of a log when it dies for the last time; what was acknowledged was always found again.
+/// Returns the disk after the final crash. Checks that no crash loses acknowledged data.
 pub(super) fn written(reader: &mut Reader<'_>, tally: &mut Tally) -> Disk {
     let mut disk = Disk::default();
     let survey = disk.recover().expect("an empty folder opens");
@@ -72,7 +72,7 @@ pub(super) fn supply(disk: &mut Disk, log: &mut Log) {
     }
 }
 
-/// Puts the bytes of a write on the disk and says so.
+/// Applies a write to the disk and reports its completion.
 pub(super) fn finish(disk: &mut Disk, log: &mut Log, op: &WriteOp, bytes: &[u8]) {
     if let Some(file) = disk.files.get_mut(&op.segment) {
         file[op.offset as usize..][..bytes.len()].copy_from_slice(bytes);
@@ -85,7 +85,7 @@ impl World {
         let group = GroupId(1 + reader.below(3) as u64);
         let (first, next) = self.log.index().appended(group);
         let shape = reader.byte();
-        // A quarter of the appends replaces something; a new log may start anywhere.
+        // A quarter of the appends overwrite a suffix. A new log may start at any index.
         let back = if shape % 4 == 0 { u64::from(shape / 16) } else { 0 };
         let empty = first == next && shape % 4 == 1;
         let start = if empty { 1 + u64::from(shape) } else { next.0.saturating_sub(back).max(1) };
@@ -102,16 +102,16 @@ impl World {
             })
             .collect();
         let hard = HardState { term: Term(self.term), vote: Some(NodeId(1)), commit: Index(0) };
-        // A unit that does not fit is refused and changes nothing.
+        // An append that does not fit is rejected and changes nothing.
         let _ = self.log.append(group, (shape % 2 == 0).then_some(hard), &entries);
     }
 
-    /// A group gives up its beginning, or all it had, or begins behind a snapshot.
+    /// Purges a group's log, deletes the group, or restarts it after a snapshot.
     fn shorten(&mut self, reader: &mut Reader<'_>) {
         let group = GroupId(1 + reader.below(3) as u64);
         let (first, _) = self.log.index().appended(group);
         let index = Index(first.0 + reader.below(8) as u64);
-        // What is refused changes nothing.
+        // A rejected operation changes nothing.
         let _ = match reader.below(4) {
             0 => self.log.delete(group),
             1 => {
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// Everything that has a segment becomes durable.
+    /// Makes all pending batches durable, as long as segments are available.
     fn settle(&mut self) {
         for _ in 0..64 {
             supply(&mut self.disk, &mut self.log);
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// Writes in flight are there, are not, or are half there; then the node starts again.
+    /// Applies, drops, tears or garbles each write in flight, then restarts the node.
     fn crash(&mut self, reader: &mut Reader<'_>, tally: &mut Tally) {
         let acked = self.log.writer().durable().0;
         for (op, bytes) in std::mem::take(&mut self.flying) {
@@ -182,7 +182,7 @@ impl World {
     }
 }
 
-/// Last index of every group.
+/// Returns the first and last index of every group.
 pub(super) fn ends(survey: &wal::recover::Survey) -> BTreeMap<GroupId, (Index, Index)> {
     survey.index.groups().map(|(group, log)| (group, (log.first(), log.last()))).collect()
 }

@@ -1,9 +1,9 @@
-//! Bytes as a disk: what the fuzzer finds, the tests replay, with no other interpreter in between.
+//! Builds a disk from fuzzer input. The fuzzer and the corpus test share this interpreter.
 //!
-//! The first byte chooses between the bytes themselves as files ([`raw`]) and a log that was
-//! written in several lives with crashes ([`lives`]) and then damaged ([`damage`]), mostly by
-//! somebody who mends the checksums. What recovery and inspection make of it must keep the laws
-//! ([`laws`]). Every sequence of bytes is a run, and equal bytes are equal runs.
+//! The first byte selects either the input itself as file contents ([`raw`]), or a WAL that is
+//! written across several crashes ([`lives`]) and then corrupted ([`damage`]), usually with its
+//! checksums repaired. Recovery and inspection must uphold the invariants in [`laws`]. Every input
+//! is valid, and runs are deterministic.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a run that cannot go on fails")]
 
 mod damage;
@@ -18,7 +18,7 @@ use reader::Reader;
 pub(crate) use tally::Tally;
 use wal::op::SegmentId;
 
-/// One run.
+/// Runs one input.
 pub(crate) fn run(bytes: &[u8]) -> Tally {
     let mut tally = Tally::default();
     let mut reader = Reader::new(bytes);
@@ -34,7 +34,7 @@ pub(crate) fn run(bytes: &[u8]) -> Tally {
     tally
 }
 
-/// One or two files that hold the bytes.
+/// Builds one or two files from the input itself.
 fn raw(reader: &mut Reader<'_>) -> Disk {
     let mut disk = Disk::default();
     for id in 1..=1 + reader.below(2) as u64 {

@@ -1,6 +1,6 @@
-//! Choices out of bytes. Beyond the end every choice is the first.
+//! Draws choices from the input. Past its end, every choice is the first option.
 
-/// The end of most numbers of the format, and some others that lie at an edge.
+/// Boundary values, including the limit of most numbers in the format.
 const EDGES: [u64; 16] = [
     0,
     1,
@@ -39,7 +39,7 @@ impl<'a> Reader<'a> {
         *first
     }
 
-    /// Below `bound`, which is at most 256.
+    /// Returns a number below `bound`, which is at most 256.
     pub(super) fn below(&mut self, bound: usize) -> usize {
         usize::from(self.byte()) % bound
     }
@@ -48,14 +48,14 @@ impl<'a> Reader<'a> {
         self.byte() % 2 == 1
     }
 
-    /// As many bytes as there are, at most `most`.
+    /// Takes up to `most` bytes.
     pub(super) fn bytes(&mut self, most: usize) -> Vec<u8> {
         let (taken, rest) = self.0.split_at(self.0.len().min(most));
         self.0 = rest;
         taken.to_vec()
     }
 
-    /// A number close to `old`, or at an edge, or any.
+    /// Returns a number close to `old`, a boundary value or an arbitrary number.
     pub(super) fn number(&mut self, old: u64) -> u64 {
         match self.byte() {
             b @ 0..64 => old.wrapping_add(u64::from(b) + 1),

@@ -1,4 +1,4 @@
-//! What the runs have seen: a run that panics nowhere proves little if it went nowhere.
+//! Counts the outcomes of runs. The absence of panics proves little unless they reach many states.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -32,7 +32,7 @@ impl Tally {
         });
     }
 
-    /// Fails unless there was some of each of these.
+    /// Asserts that each of the named outcomes occurred.
     #[allow(dead_code, reason = "the fuzzer looks for panics alone")]
     pub(crate) fn assert_seen(&self, names: &[&str]) {
         for name in names {

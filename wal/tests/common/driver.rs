@@ -1,12 +1,12 @@
-//! A log through one of the two adapters: plain files in the program `blocking`, which holds the
-//! tests of the log once more, the ring in all others.
+//! A WAL on either backend: blocking I/O in the test binary `blocking`, which repeats the WAL
+//! tests, and io_uring in all others.
 
 use std::time::Duration;
 
 use wal::uring::{self, DriverError};
 use wal::{Mark, Recovered, Wal, WalConfig, blocking};
 
-/// A log that drives itself.
+/// The driver of the backend under test.
 #[allow(clippy::large_enum_variant, reason = "a test has a handful")]
 pub enum Driver {
     Ring(uring::Driver),
@@ -38,7 +38,7 @@ impl Driver {
         }
     }
 
-    /// One turn that takes at least `wait` when there is nothing to do.
+    /// Runs one turn, waiting for `wait` if there is nothing to do.
     pub fn turn(&mut self, wait: Duration) -> Result<(), DriverError> {
         match self {
             Self::Ring(log) => log.turn(wait),

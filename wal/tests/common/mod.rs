@@ -1,5 +1,5 @@
-//! What the tests share: a folder on the disk of the build, entries with a recognisable payload, a
-//! log through the adapter under test.
+//! Shared test helpers: a directory on the build disk, entries with recognisable payloads, and a
+//! driver for the backend under test.
 #![allow(dead_code, unreachable_pub, reason = "each test file takes what it needs")]
 
 use std::path::{Path, PathBuf};
@@ -15,13 +15,13 @@ pub use driver::Driver;
 pub const STORE: u128 = 0x1234_5678_9ABC_DEF0_0FED_CBA9_8765_4321;
 pub const BLOCK: u64 = 4096;
 
-/// A folder on a real file system: the temporary one may be in memory.
+/// Creates a directory on a real file system, since the system's temporary one may be a tmpfs.
 pub fn folder() -> TempDir {
     TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Small segments, so that tests are quick and rotation happens. Synced by flushes in the programs
-/// `flush` and `steady_flush`, which hold tests of the log once more.
+/// Returns settings with small segments, so that tests switch segments quickly. The test binaries
+/// `flush` and `steady_flush` repeat the WAL tests with `SyncMethod::Flush`.
 pub fn config(dir: &Path) -> WalConfig {
     let by_flush = env!("CARGO_CRATE_NAME").ends_with("flush");
     let sync = if by_flush { SyncMethod::Flush } else { SyncMethod::Dsync };
@@ -33,7 +33,7 @@ pub fn open(dir: &Path) -> (Driver, Recovered) {
     Driver::open(config(dir)).unwrap()
 }
 
-/// Bytes that only this entry of this group has.
+/// Returns a payload unique to this group, term and index.
 pub fn payload(group: u64, term: u64, index: u64, len: usize) -> Vec<u8> {
     let mut state = group << 40 ^ term << 20 ^ index ^ 0x9E37_79B9_7F4A_7C15;
     let byte = |_| {
@@ -56,7 +56,7 @@ pub fn hard(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term: Term(term), vote, commit: Index(commit) }
 }
 
-/// Appends `range` of a group, one unit each, and waits until all is durable.
+/// Appends the entries in `range` one at a time, waiting until each is durable.
 pub fn fill(log: &mut Driver, group: u64, term: u64, range: std::ops::Range<u64>, len: usize) {
     for index in range {
         let entries = [entry(group, term, index, len)];
@@ -82,7 +82,7 @@ pub fn check(reader: &LogReader, group: u64, terms: &[u64], len: usize) {
     }
 }
 
-/// The name of a test as the command line of its program has it.
+/// Returns the name of a test as the test binary's command line expects it.
 pub fn test_name(module: &str, name: &str) -> String {
     match module.split_once("::") {
         Some((_, inner)) => format!("{inner}::{name}"),
@@ -90,7 +90,7 @@ pub fn test_name(module: &str, name: &str) -> String {
     }
 }
 
-/// The segment files of a folder, in ascending order.
+/// Returns the segment files of a directory, in ascending order.
 pub fn segments(dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -1,4 +1,4 @@
-//! A disk that forgets and lies at a crash.
+//! A simulated disk that drops or tears writes at a crash.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ impl Disk {
         recover(self, STORE, 0)
     }
 
-    /// A write that a crash meets: every sector is new, old or garbage.
+    /// Applies a write interrupted by a crash: each sector is new, old or garbage.
     pub fn tear(&mut self, segment: SegmentId, offset: u64, bytes: &[u8], rng: &mut Rng) {
         let file = self.files.get_mut(&segment).unwrap();
         let place = &mut file[offset as usize..][..bytes.len()];

@@ -1,4 +1,4 @@
-//! Thousands of crashes of a simulated disk, and damage of every part of a log.
+//! Thousands of crashes of a simulated disk, and corruption of every part of a WAL.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(unreachable_pub, reason = "modules of a test")]
@@ -12,14 +12,14 @@ use wal::OpenError;
 use wal::record::BatchHeader;
 use world::{Issued, SEGMENT_BYTES, Tally, World};
 
-/// Which worlds live; `WAL_CRASH_FIRST` and `WAL_CRASH_SEEDS` say otherwise.
+/// Returns the seeds to run. `WAL_CRASH_FIRST` and `WAL_CRASH_SEEDS` override the defaults.
 fn seeds() -> std::ops::Range<u64> {
     let number = |name, usual| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
     let first: u64 = number("WAL_CRASH_FIRST", 0);
     first..first + number("WAL_CRASH_SEEDS", 400)
 }
 
-/// Lives a few lives with crashes in between; the state after the last recovery.
+/// Runs a few cycles of writes and crashes, and returns the state after the last recovery.
 fn live(seed: u64) -> World {
     let mut world = World::new(seed);
     for _ in 0..1 + world.rng.below(4) {
@@ -28,7 +28,7 @@ fn live(seed: u64) -> World {
         }
         world.crash();
         let survey = world.check();
-        // Recovery changes nothing: a second one finds the same.
+        // Recovery changes nothing, so repeating it gives the same result.
         assert_eq!(world.disk.recover().unwrap().tail, survey.tail);
         world.reopen(survey);
     }
@@ -45,14 +45,14 @@ fn a_crash_leaves_the_longest_valid_prefix() {
         }
     }
     println!("{tally:?}");
-    // The worlds do what they are for.
+    // Check that the simulation reaches the cases that it is meant to cover.
     assert!(tally.checkpoints > tally.crashes / 4 && tally.freed > tally.checkpoints);
     assert!(tally.recycled > tally.crashes / 8 && tally.relocated > tally.crashes / 8);
     assert!(tally.unflushed > tally.crashes / 16, "{tally:?}");
     assert!(tally.anchored > tally.crashes / 4 && tally.with_gaps > tally.crashes / 8);
 }
 
-/// Damages `len` bytes at `at` so that they differ.
+/// Corrupts a bit or a sector of `bytes`, repeating until they differ.
 fn damage(rng: &mut Rng, bytes: &mut [u8]) {
     let before = bytes.to_vec();
     while bytes == before {
@@ -69,10 +69,10 @@ fn damage(rng: &mut Rng, bytes: &mut [u8]) {
 /// Whether something later on disk proves that this write was durable.
 fn is_proven(issued: &[Issued], at: usize) -> bool {
     issued[at + 1..].iter().any(|later| match (later.batch, issued[at].batch) {
-        // The header of a later segment is the promise of all before it.
+        // A later segment header proves that all earlier writes were durable.
         (None, _) => true,
         (Some(later), Some(this)) => later.durable_seq >= this.batch_seq,
-        // A header is proven by the durability of the first batch behind it.
+        // A header is proven by the durability of the first batch after it.
         (Some(later), None) => later.durable_seq >= first_behind(issued, at),
     })
 }
@@ -82,7 +82,7 @@ fn first_behind(issued: &[Issued], at: usize) -> u64 {
     seq.map_or(u64::MAX, |batch: BatchHeader| batch.batch_seq)
 }
 
-/// The batch before a write. That one may lie in a segment which is freed.
+/// Returns the sequence number of the batch before a write. That batch may be in a freed segment.
 fn last_before(issued: &[Issued], at: usize) -> u64 {
     let before = issued[..at].iter().rev().find_map(|issued| issued.batch);
     match first_behind(issued, at) {
@@ -175,8 +175,8 @@ fn garbage_is_never_believed() {
                 damage(&mut rng, file);
             }
         }
-        // Whatever it says, it says so: no panic, no endless loop, no memory taken from a length
-        // field.
+        // Any result is fine, but there must be no panic, endless loop or allocation sized by a
+        // corrupt length.
         let _ = world.disk.recover();
     }
 }

@@ -1,4 +1,4 @@
-//! What a log must hold: the units that were appended to it, one after the other.
+//! A reference model of the WAL's contents, built by applying the appended units in order.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use wal::recover::Survey;
 
 use super::disk::Disk;
 
-/// One call of the log.
+/// One operation on the WAL.
 #[derive(Clone)]
 pub enum Deed {
     Append { hard: Option<HardState>, entries: Vec<Entry> },
@@ -26,7 +26,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// Does it; the mark, unless the disk is full.
+    /// Applies the operation and returns its mark, or `None` if the disk is full.
     pub fn append_to(&self, log: &mut Log) -> Option<u64> {
         let group = self.group;
         let mark = match &self.deed {

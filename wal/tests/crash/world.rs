@@ -1,4 +1,4 @@
-//! A workload on a disk that crashes, and what must be true afterwards.
+//! A random workload on a disk that crashes, and the checks after recovery.
 
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
 use wal::SyncMethod;
@@ -14,11 +14,12 @@ use super::model::{Deed, Model, Unit};
 
 pub const SEGMENT_BYTES: u64 = 64 << 10;
 const BLOCK: usize = 4096;
-/// Groups with much to do, and those with little: a checkpoint of all takes several pieces.
+/// The number of busy groups. The others are mostly idle, and make a checkpoint span several
+/// chunks.
 const BUSY: u64 = 4;
 const GROUPS: u64 = 90;
 
-/// A write that was issued: where, what, and the batch it holds, if it is not a segment header.
+/// An issued write with its data and, unless it is a segment header, its batch header.
 #[derive(Clone)]
 pub struct Issued {
     pub op: WriteOp,
@@ -26,7 +27,7 @@ pub struct Issued {
     pub batch: Option<BatchHeader>,
 }
 
-/// How often things happened that a world is for.
+/// Counts of the events that the simulation is meant to cover.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     pub crashes: u64,
@@ -34,11 +35,11 @@ pub struct Tally {
     pub freed: u64,
     pub recycled: u64,
     pub relocated: u64,
-    /// Crashes that met writes which were done but not flushed.
+    /// Crashes with completed but unflushed writes.
     pub unflushed: u64,
-    /// Entries that a full disk refused.
+    /// Appends rejected because the disk was full.
     pub refused: u64,
-    /// Recoveries that began at a checkpoint, and those that did without some older segment.
+    /// Recoveries that started at a checkpoint. `with_gaps` counts those without the first segment.
     pub anchored: u64,
     pub with_gaps: u64,
 }
@@ -63,15 +64,14 @@ pub struct World {
     pub tally: Tally,
     log: Log,
     flying: Vec<WriteOp>,
-    /// Done, but a power failure still takes them: with a flush for the method.
+    /// With `SyncMethod::Flush`, the completed writes that a power failure can still lose.
     written: Vec<WriteOp>,
-    /// The flush under way, and what it makes durable.
+    /// The flush in flight, and the writes that it covers.
     syncing: Option<(SyncOp, Vec<WriteOp>)>,
-    /// All writes to the segments of the log as it is now, in order; cut back at a crash to what
-    /// survived.
+    /// All writes to the WAL's current segments, in order. A crash truncates it to the survivors.
     pub issued: Vec<Issued>,
     units: Vec<(u64, Unit)>,
-    /// What the log holds once all is durable.
+    /// The WAL's contents once all appends are durable.
     ahead: Model,
     /// Segments that were freed and whose files are still there.
     freed: Vec<Freed>,
@@ -127,7 +127,7 @@ impl World {
         self.log.writer().durable().0
     }
 
-    /// One random thing happens.
+    /// Performs one random action.
     pub fn step(&mut self) {
         match self.rng.below(14) {
             0..=3 => self.append(),
@@ -167,20 +167,19 @@ impl World {
         let next = log.next();
         let overwrite = self.rng.one_in(6);
         self.term += u64::from(overwrite);
-        // Now and then below what was purged.
+        // Sometimes overwrite from below the first index.
         let lowest = if self.rng.one_in(8) { 1 } else { log.first };
         let start = if overwrite { lowest + self.rng.below(next - lowest + 1) } else { next };
         let entries = self.entries(start);
         let end = if entries.is_empty() { next } else { start + entries.len() as u64 };
         let vote = Some(NodeId(group.0));
         let hard = HardState { term: Term(self.term), vote, commit: Index(end - 1) };
-        // An overwritten suffix takes the commit index with it: real groups never commit what
-        // they overwrite.
+        // Overwriting also resets the commit index. Real groups never overwrite committed entries.
         let hard = (overwrite || self.rng.one_in(2)).then_some(hard);
         self.unit(group, Deed::Append { hard, entries });
     }
 
-    /// A group loses its prefix, all of its log, or everything.
+    /// Purges, restarts or deletes a group.
     fn give_up(&mut self) {
         let group = self.group();
         let log = self.ahead.groups.get(&group).cloned().unwrap_or_default();
@@ -215,7 +214,7 @@ impl World {
         if self.log.writer().spares() >= 3 {
             return;
         }
-        // Now and then there is no room for a new file; then only a freed one helps.
+        // Sometimes the disk is too full for a new file, and only recycling helps.
         if self.rng.one_in(4) && self.freed.is_empty() {
             return self.log.set_full(true);
         }
@@ -259,7 +258,7 @@ impl World {
         }
     }
 
-    /// Living entries leave segments that are mostly dead.
+    /// Runs one compaction step.
     fn relocate(&mut self) {
         let mut wanted = Vec::new();
         self.log.relocations(&mut wanted);
@@ -274,7 +273,7 @@ impl World {
         }
     }
 
-    /// Anything in flight completes, not only the oldest.
+    /// Completes a random operation in flight, not necessarily the oldest.
     pub fn finish_one(&mut self) {
         let unrecorded = self.log.writer().unrecorded_segment();
         if let Some(segment) = unrecorded.filter(|_| self.rng.one_in(2)) {
@@ -312,14 +311,14 @@ impl World {
         }
     }
 
-    /// A write is on the medium.
+    /// Makes a write durable.
     fn land(&mut self, op: WriteOp) {
         let issued = self.issued.iter().rfind(|issued| issued.op == op).unwrap();
         let file = self.disk.files.get_mut(&op.segment).unwrap();
         file[op.offset as usize..][..op.len as usize].copy_from_slice(&issued.bytes);
     }
 
-    /// Everything that waits becomes durable, and is proven by a BEACON.
+    /// Runs until all pending writes are durable and proven by a BEACON.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
             self.supply();
@@ -335,8 +334,8 @@ impl World {
         panic!("the log does not come to rest");
     }
 
-    /// The power fails: of each write in flight, and of each that no finished flush covers, every
-    /// sector is new, old or garbage. So is the header of a freed file that was just being wiped.
+    /// Simulates a power failure. Each sector of an in-flight or unflushed write is new, old or
+    /// garbage, as is the header of a freed file that was being erased.
     pub fn crash(&mut self) {
         self.tally.unflushed += u64::from(!self.written.is_empty());
         self.syncing = None;
@@ -361,8 +360,8 @@ impl World {
         self.tally.relocated += self.log.stats().relocated;
     }
 
-    /// Recovers and checks: exactly the writes up to the first that is not whole, all
-    /// acknowledged ones among them, every unit whole or gone.
+    /// Recovers, and checks that exactly the writes before the first incomplete one survive, that
+    /// they include all acknowledged writes, and that every append is atomic.
     pub fn check(&mut self) -> Survey {
         let survey = self.disk.recover().unwrap_or_else(|error| panic!("false refusal: {error}"));
         let whole = |issued: &Issued| {
@@ -384,12 +383,12 @@ impl World {
         survey
     }
 
-    /// The node starts again on the disk as it is.
+    /// Restarts the node on the current disk.
     pub fn reopen(&mut self, survey: Survey) {
         self.next_segment = self.disk.files.keys().next_back().map_or(1, |id| id.0 + 1);
         for leftover in &survey.leftovers {
             self.issued.retain(|issued| issued.op.segment != leftover.segment);
-            // The thread that removes them may not have come to it before the next crash.
+            // The spare thread may not remove them before the next crash.
             if self.rng.one_in(2) {
                 self.disk.files.remove(&leftover.segment);
             }
