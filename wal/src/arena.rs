@@ -131,7 +131,7 @@ impl Arena {
         if self.slabs.back().is_some_and(|slab| self.cursor + len <= slab.blocks.len()) {
             return;
         }
-        let mut blocks = self.fresh(len);
+        let mut blocks = self.allocate_slab(len);
         if let Some(open) = self.open().get(..used) {
             blocks.bytes_mut()[..used].copy_from_slice(open);
         }
@@ -142,7 +142,7 @@ impl Arena {
 
     /// Returns memory for a slab of at least `len` bytes. Evicts and reuses the oldest slabs if the
     /// cache is full.
-    fn fresh(&mut self, len: usize) -> Blocks {
+    fn allocate_slab(&mut self, len: usize) -> Blocks {
         let wanted = len.max(self.slab_bytes);
         while self.bytes + wanted > self.cache_bytes_max {
             let Some(blocks) = self.take_oldest() else { break };
@@ -180,7 +180,7 @@ impl Arena {
     }
 
     /// Evicts the slabs that only serve as a read cache.
-    pub(crate) fn rest(&mut self) {
+    pub(crate) fn release_cache(&mut self) {
         while let Some(blocks) = self.take_oldest() {
             if self.is_fixed(&blocks) {
                 self.idle.push(blocks);
@@ -190,14 +190,14 @@ impl Arena {
 
     /// Returns the size of a slab to preallocate, if the cache is still growing and has no unused
     /// slab. Returns `None` for a WAL that was never written or whose slabs are small.
-    pub(crate) fn wants(&self) -> Option<usize> {
+    pub(crate) fn wanted_slab_bytes(&self) -> Option<usize> {
         let grows = self.bytes + self.slab_bytes <= self.cache_bytes_max;
         let matters = self.slab_bytes >= HUGE_BYTES && !self.slabs.is_empty();
         (grows && matters && self.idle.is_empty()).then_some(self.slab_bytes)
     }
 
     /// Adds a slab that [`Arena::wanted_slab_bytes`] asked for.
-    pub(crate) fn give(&mut self, slab: Blocks) {
+    pub(crate) fn add_idle(&mut self, slab: Blocks) {
         self.idle.push(slab);
     }
 

@@ -190,11 +190,11 @@ pub fn verify(bytes: &[u8], expected: Expected) -> Result<BatchHeader, Fault> {
         return Err(Fault::Foreign);
     }
     let (total, data) = (header.total_len as usize, header.data_len as usize);
-    let sound = total % BLOCK_BYTES == 0
+    let is_valid = total % BLOCK_BYTES == 0
         && total == whole_blocks(BATCH_HEADER_BYTES + data)
         && header.codec == 0
         && header.zero == 0;
-    let Some(batch) = bytes.get(..total).filter(|_| sound) else {
+    let Some(batch) = bytes.get(..total).filter(|_| is_valid) else {
         return Err(Fault::Length);
     };
     let (body, padding) = batch.split_at(BATCH_HEADER_BYTES + data);

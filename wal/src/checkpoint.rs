@@ -13,7 +13,7 @@ use crate::record::{CheckpointEnd, GroupState, LiveSegment, RecordKind, record_b
 use crate::segment::Anchor;
 
 /// The maximum chunk size in bytes. A chunk delays the batch that carries it.
-pub(crate) const PIECE_BYTES_MAX: usize = 16 << 10;
+pub(crate) const CHUNK_BYTES_MAX: usize = 16 << 10;
 
 const ITEM_BYTES: usize = size_of::<LiveSegment>();
 const GROUP_BYTES: usize = record_bytes(size_of::<GroupState>());
@@ -31,7 +31,7 @@ pub(crate) struct Checkpoint {
     /// The required segments before `from`, in ascending order.
     live: Vec<LiveSegment>,
     listed: usize,
-    visits: Vec<GroupId>,
+    pending_groups: Vec<GroupId>,
     groups: u64,
     /// The mark of the latest chunk.
     written: Mark,
@@ -40,7 +40,7 @@ pub(crate) struct Checkpoint {
 
 /// The contents of the next chunk.
 #[derive(Debug, Default)]
-pub(crate) struct Piece {
+pub(crate) struct Chunk {
     segments: usize,
     groups: Vec<(GroupId, GroupState)>,
     end: bool,
@@ -48,10 +48,14 @@ pub(crate) struct Piece {
 }
 
 impl Checkpoint {
-    pub(crate) fn new(anchor: Anchor, mut live: Vec<LiveSegment>, visits: Vec<GroupId>) -> Self {
+    pub(crate) fn new(
+        anchor: Anchor,
+        mut live: Vec<LiveSegment>,
+        pending_groups: Vec<GroupId>,
+    ) -> Self {
         live.sort_unstable_by_key(|segment| segment.segment_id);
         let (listed, groups, written) = (0, 0, Mark(0));
-        Self { anchor, live, listed, visits, groups, written, ended: false }
+        Self { anchor, live, listed, pending_groups, groups, written, ended: false }
     }
 
     pub(crate) const fn anchor(&self) -> Anchor {
@@ -75,43 +79,43 @@ impl Checkpoint {
     }
 
     /// Selects the contents of the next chunk, of at most `room` bytes.
-    pub(crate) fn cut(&mut self, index: &mut LogIndex, room: usize) -> Piece {
-        let mut piece = Piece::default();
+    pub(crate) fn next_chunk(&mut self, index: &mut LogIndex, room: usize) -> Chunk {
+        let mut chunk = Chunk::default();
         let left = self.live.len() - self.listed;
         if left > 0 {
-            piece.segments = left.min((room - record_bytes(0)) / ITEM_BYTES);
-            piece.bytes = record_bytes(piece.segments * ITEM_BYTES);
+            chunk.segments = left.min((room - record_bytes(0)) / ITEM_BYTES);
+            chunk.bytes = record_bytes(chunk.segments * ITEM_BYTES);
         }
-        while piece.segments == left && piece.bytes + GROUP_BYTES.max(END_BYTES) <= room {
-            let Some(group) = self.visits.pop().or_else(|| index.born()) else {
-                piece.end = true;
-                piece.bytes += END_BYTES;
+        while chunk.segments == left && chunk.bytes + GROUP_BYTES.max(END_BYTES) <= room {
+            let Some(group) = self.pending_groups.pop().or_else(|| index.take_created()) else {
+                chunk.end = true;
+                chunk.bytes += END_BYTES;
                 break;
             };
             // Skip a group that has been deleted since.
             if let Some(log) = index.group(group) {
-                piece.groups.push((group, log.state()));
-                piece.bytes += GROUP_BYTES;
+                chunk.groups.push((group, log.state()));
+                chunk.bytes += GROUP_BYTES;
             }
         }
-        piece
+        chunk
     }
 
     /// Encodes a chunk that reflects all batches up to `as_of`.
-    pub(crate) fn fill(&self, piece: &Piece, as_of: Mark, open: &mut Builder, batch: &mut [u8]) {
+    pub(crate) fn fill(&self, chunk: &Chunk, as_of: Mark, open: &mut Builder, batch: &mut [u8]) {
         let Anchor { from, id } = self.anchor;
         let (number, place) = (GroupId(id), LogId::new(Term(as_of.0), Index(from.0)));
-        if piece.segments > 0 {
-            let items = &self.live[self.listed..self.listed + piece.segments];
+        if chunk.segments > 0 {
+            let items = &self.live[self.listed..self.listed + chunk.segments];
             let data = bytemuck::cast_slice(items);
             open.push_record(batch, number, place, RecordKind::CheckpointSegments, data);
         }
-        for (group, state) in &piece.groups {
+        for (group, state) in &chunk.groups {
             let (at, data) = (LogId::new(Term(id), Index(as_of.0)), bytemuck::bytes_of(state));
             open.push_record(batch, *group, at, RecordKind::CheckpointGroup, data);
         }
-        if piece.end {
-            let groups = self.groups + piece.groups.len() as u64;
+        if chunk.end {
+            let groups = self.groups + chunk.groups.len() as u64;
             let end = CheckpointEnd { segments: self.live.len() as u64, groups };
             let data = bytemuck::bytes_of(&end);
             open.push_record(batch, number, place, RecordKind::CheckpointEnd, data);
@@ -119,10 +123,10 @@ impl Checkpoint {
     }
 
     /// Records that a chunk was appended with the mark `at`.
-    pub(crate) fn wrote(&mut self, piece: &Piece, at: Mark) {
-        self.listed += piece.segments;
-        self.groups += piece.groups.len() as u64;
-        self.ended = piece.end;
+    pub(crate) fn wrote(&mut self, chunk: &Chunk, at: Mark) {
+        self.listed += chunk.segments;
+        self.groups += chunk.groups.len() as u64;
+        self.ended = chunk.end;
         self.written = at;
     }
 }

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_and_long_data_have_the_same_checksum_as_everywhere() {
+    fn the_fast_path_matches_the_crc32c_crate() {
         assert_eq!(crc32c(b"123456789"), 0xE306_9283, "the check value of the algorithm");
         let data: Vec<u8> = (0..2 * LONG as u32).map(|i| ((i * i) >> 3) as u8).collect();
         for from in 0..9 {

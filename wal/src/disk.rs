@@ -21,7 +21,7 @@ use crate::op::{SegmentId, SyncMethod};
 use crate::record::{BLOCK_BYTES, whole_blocks};
 use crate::recover::{Medium, Survey, recover};
 use crate::salvage::{self, BadBlock};
-use crate::uring::Ahead;
+use crate::uring::ReadAhead;
 
 /// How long to wait for a killed process to release the lock. The kernel tears down its ring, which
 /// holds the files, after the process exits, and that can be slow on a busy machine.
@@ -31,14 +31,14 @@ const LOCK_WAIT: Duration = Duration::from_secs(2);
 const READ_BYTES: usize = 8 << 20;
 
 /// The maximum number of files held open to be flushed together.
-const FLUSHED_TOGETHER: usize = 64;
+const FLUSH_FILES_MAX: usize = 64;
 
 pub(crate) fn io_error(action: &'static str, path: &Path, source: io::Error) -> OpenError {
     OpenError::Io { action, path: path.to_owned(), source }
 }
 
 /// Creates the directory and its ancestors, and flushes their parents to make the names durable.
-fn make(dir: &Path) -> Result<(), OpenError> {
+fn create_dir_durably(dir: &Path) -> Result<(), OpenError> {
     let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
     fs::create_dir_all(dir).map_err(|error| io_error("create", dir, error))?;
     for parent in dir.ancestors().skip(1).take(missing.max(1)) {
@@ -50,14 +50,14 @@ fn make(dir: &Path) -> Result<(), OpenError> {
 
 /// Creates the directory and locks it until the returned file is closed.
 pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
-    make(dir)?;
+    create_dir_durably(dir)?;
     let path = dir.join("LOCK");
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
-    hold(file.map_err(|error| io_error("create", &path, error))?, dir)
+    lock_file(file.map_err(|error| io_error("create", &path, error))?, dir)
 }
 
 /// Locks the directory through its open `LOCK` file, until that file is closed.
-pub(crate) fn hold(file: File, dir: &Path) -> Result<File, OpenError> {
+pub(crate) fn lock_file(file: File, dir: &Path) -> Result<File, OpenError> {
     let until = Instant::now() + LOCK_WAIT;
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -135,7 +135,7 @@ impl Access {
 }
 
 /// Opens a file for buffered reads and drops its cached pages. The file must have been flushed.
-pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
+pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     // Where this has no effect, as on tmpfs, there is no device that could differ from the cache.
     let _ = fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
@@ -147,7 +147,7 @@ pub(crate) fn open_anew(path: &Path) -> io::Result<File> {
 /// be flushed before their data is trusted.
 ///
 /// Returns false if the file system cannot wait, in which case the file may still change.
-fn settle(file: &File) -> bool {
+fn drain_writes(file: &File) -> bool {
     // Allocates a block that already exists. File systems with direct I/O (ext4, xfs, f2fs) first
     // wait for writes in flight. That is the only purpose, so a full disk is fine.
     let result = fallocate(file, FallocateFlags::KEEP_SIZE, 0, BLOCK_BYTES as u64);
@@ -157,23 +157,23 @@ fn settle(file: &File) -> bool {
 /// The segment files of a directory, as read by recovery. Reads use direct I/O, which is optional
 /// only for the blocking backend. Files are first drained of in-flight writes and flushed, so that
 /// recovery never sees data of a killed process that could still be lost.
-pub(crate) struct Folder {
+pub(crate) struct SegmentDir {
     dir: PathBuf,
     open: Option<(SegmentId, Rc<File>)>,
-    settled: bool,
+    drained: bool,
     access: Access,
     /// The unreadable blocks found so far.
     bad: Vec<BadBlock>,
     /// `None` if io_uring is unavailable.
-    ahead: Option<Ahead>,
+    ahead: Option<ReadAhead>,
     /// The segments not yet passed to `ahead`, with the number of bytes to read.
-    coming: VecDeque<(SegmentId, u64)>,
+    queued: VecDeque<(SegmentId, u64)>,
 }
 
-impl Folder {
+impl SegmentDir {
     pub(crate) fn new(dir: &Path, access: Access) -> Self {
-        let (open, ahead, coming, bad) = (None, None, VecDeque::new(), Vec::new());
-        Self { dir: dir.to_owned(), open, settled: true, access, bad, ahead, coming }
+        let (open, ahead, queued, bad) = (None, None, VecDeque::new(), Vec::new());
+        Self { dir: dir.to_owned(), open, drained: true, access, bad, ahead, queued }
     }
 
     /// Recovers the WAL. Also returns the entries lost to corruption.
@@ -195,24 +195,24 @@ impl Folder {
         bad.sort_unstable();
         bad.dedup();
         let dir = self.dir.clone();
-        salvage::judge(self, &dir, &bad, found).map(|survey| (survey, lost))
+        salvage::check_bad_blocks(self, &dir, &bad, found).map(|survey| (survey, lost))
     }
 
     /// Returns whether all writes of earlier processes are known to have finished.
-    pub(crate) const fn is_settled(&self) -> bool {
-        self.settled
+    pub(crate) const fn is_drained(&self) -> bool {
+        self.drained
     }
 
     /// Waits for in-flight writes and flushes the files, several at a time. Waiting updates a
     /// file's timestamps, and the first flush then commits those of all.
     fn flush(&mut self, segments: &[(SegmentId, u64)]) -> Result<(), OpenError> {
-        for some in segments.chunks(FLUSHED_TOGETHER) {
+        for some in segments.chunks(FLUSH_FILES_MAX) {
             let mut files = Vec::with_capacity(some.len());
             for &(segment, _) in some {
                 let path = path_of(&self.dir, segment);
                 let file = OpenOptions::new().read(true).write(true).open(&path);
                 let file = file.map_err(|error| io_error("flush", &path, error))?;
-                self.settled &= settle(&file);
+                self.drained &= drain_writes(&file);
                 files.push((path, file));
             }
             for (path, file) in &files {
@@ -232,7 +232,7 @@ impl Folder {
                     Access::Direct | Access::Flushed => {
                         return Err(OpenError::NoDirectIo { dir: self.dir.clone() });
                     }
-                    Access::Buffered => open_anew(&path),
+                    Access::Buffered => open_uncached(&path),
                 },
                 other => other,
             };
@@ -246,13 +246,13 @@ impl Folder {
     }
 }
 
-impl Folder {
+impl SegmentDir {
     /// Queues read-ahead for the expected segments. A failure to open is reported by the later
     /// read.
     fn read_ahead(&mut self) {
-        while self.ahead.as_ref().is_some_and(Ahead::wants_more) {
-            let Some((segment, bytes)) = self.coming.pop_front() else { return };
-            let Ok(file) = self.file(segment) else { return self.coming.clear() };
+        while self.ahead.as_ref().is_some_and(ReadAhead::wants_more) {
+            let Some((segment, bytes)) = self.queued.pop_front() else { return };
+            let Ok(file) = self.file(segment) else { return self.queued.clear() };
             if let Some(ahead) = &mut self.ahead {
                 if ahead.expect(segment, file, bytes).is_err() {
                     self.ahead = None;
@@ -262,7 +262,7 @@ impl Folder {
     }
 }
 
-impl Medium for Folder {
+impl Medium for SegmentDir {
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
         let failed = |error| io_error("list", &self.dir, error);
         sync_dir(&self.dir).map_err(failed)?;
@@ -287,10 +287,10 @@ impl Medium for Folder {
         }
         let path = path_of(&self.dir, segment);
         let (file, mut bad) = (self.file(segment)?, Vec::new());
-        for (i, piece) in out.chunks_mut(READ_BYTES).enumerate() {
+        for (i, chunk) in out.chunks_mut(READ_BYTES).enumerate() {
             let at = offset + (i * READ_BYTES) as u64;
             let mut read_at = |out: &mut [u8], at| file.read_exact_at(out, at);
-            salvage::read(&mut read_at, at, piece, &mut bad)
+            salvage::read(&mut read_at, at, chunk, &mut bad)
                 .map_err(|error| io_error("read", &path, error))?;
         }
         self.bad.extend(bad.into_iter().map(|at| (segment, at)));
@@ -298,10 +298,10 @@ impl Medium for Folder {
     }
 
     fn expect(&mut self, segments: &[(SegmentId, u64)]) {
-        self.coming = segments.iter().copied().collect();
+        self.queued = segments.iter().copied().collect();
         if self.ahead.as_mut().is_none_or(|ahead| ahead.forget().is_err()) {
             // Without io_uring, there is no read-ahead.
-            self.ahead = Ahead::new().ok();
+            self.ahead = ReadAhead::new().ok();
         }
         self.read_ahead();
     }
@@ -313,7 +313,7 @@ impl Medium for Folder {
 
 /// The number of reads after which a segment is mapped in pages of [`crate::HUGE_BYTES`]. One huge
 /// page loads as fast as a dozen small ones, so little is lost if no more reads follow.
-const READS_FEW: u32 = 64;
+const HUGE_AFTER_READS: u32 = 64;
 
 /// A memory-mapped segment.
 struct View {
@@ -328,7 +328,7 @@ impl View {
     /// A `huge` mapping first drops the file's cached pages, because a small page prevents a huge
     /// one in its range. It also loads the data around an entry, so the segment must be sealed.
     fn new(path: &Path, bytes_min: u64, huge: bool) -> Option<Self> {
-        let file = if huge { open_anew(path) } else { File::open(path) }.ok()?;
+        let file = if huge { open_uncached(path) } else { File::open(path) }.ok()?;
         if file.metadata().ok()?.len() < bytes_min {
             return None;
         }
@@ -369,7 +369,7 @@ impl Segments {
             self.views.resize_with(slot + 1, || None);
         }
         let view = &mut self.views[slot];
-        let few = view.take_if(|view| sealed && !view.huge && view.reads == READS_FEW);
+        let few = view.take_if(|view| sealed && !view.huge && view.reads == HUGE_AFTER_READS);
         if view.is_none() {
             let huge = few.is_some();
             // Unmap first: the page cache does not drop mapped pages.
@@ -377,7 +377,7 @@ impl Segments {
             *view = View::new(&path_of(&self.dir, segment), self.segment_bytes_min, huge);
         }
         let view = view.as_mut()?;
-        view.reads = READS_FEW.min(view.reads + 1);
+        view.reads = HUGE_AFTER_READS.min(view.reads + 1);
         Some(&view.map)
     }
 

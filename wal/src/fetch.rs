@@ -28,10 +28,10 @@ const READ_BYTES_MAX: u64 = 256 << 10;
 const FETCH_BYTES_MAX: u64 = 1 << 20;
 
 /// The limit on cached plus pending bytes. A larger request is served when no other is pending.
-const HELD_BYTES_MAX: u64 = 8 << 20;
+const CACHE_BYTES_MAX: u64 = 8 << 20;
 
 /// The maximum number of reads in flight, which leaves room in the ring for other operations.
-const FLYING_MAX: usize = 32;
+const IN_FLIGHT_MAX: usize = 32;
 
 /// Segments kept open for reading.
 const FILES_MAX: usize = 16;
@@ -77,28 +77,28 @@ type Start = (SegmentId, u64);
 /// The cache of fetched extents. Those of the oldest completed fetch are evicted first; those of a
 /// fetch in progress are never evicted.
 #[derive(Default)]
-pub(crate) struct Fetched {
-    pieces: BTreeMap<Start, Piece>,
+pub(crate) struct FetchCache {
+    extents: BTreeMap<Start, Extent>,
     /// The extents of each completed fetch, oldest first.
-    told: VecDeque<(u64, Vec<Start>)>,
+    completed: VecDeque<(u64, Vec<Start>)>,
     bytes: u64,
 }
 
-struct Piece {
+struct Extent {
     /// `None` if the read failed.
     bytes: Option<Vec<u8>>,
     fetch: u64,
 }
 
-impl Fetched {
+impl FetchCache {
     /// Returns the cached bytes from `place` on, which include the whole record. Returns
     /// `Some(None)` if the read failed.
     pub(crate) fn find(&self, segment: SegmentId, place: Place) -> Option<Option<&[u8]>> {
         let (offset, len) = (place.offset(), record_bytes(place.data_len_min() as usize));
         // The reads of different groups overlap, so a short one may start within a long one.
-        for (&(_, start), piece) in self.pieces.range((segment, 0)..=(segment, offset)).rev() {
+        for (&(_, start), extent) in self.extents.range((segment, 0)..=(segment, offset)).rev() {
             let at = (offset - start) as usize;
-            let found = match &piece.bytes {
+            let found = match &extent.bytes {
                 Some(bytes) => bytes.get(at..).filter(|rest| rest.len() >= len).map(Some),
                 None => (at < BLOCK_BYTES).then_some(None),
             };
@@ -111,7 +111,7 @@ impl Fetched {
 
     fn add(&mut self, fetch: u64, start: Start, bytes: Option<Vec<u8>>) {
         self.bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
-        let old = self.pieces.insert(start, Piece { bytes, fetch });
+        let old = self.extents.insert(start, Extent { bytes, fetch });
         self.bytes -= old.map_or(0, |old| old.len());
     }
 
@@ -124,29 +124,29 @@ impl Fetched {
     /// Evicts completed fetches until at most `bytes` are cached.
     fn shrink(&mut self, bytes: u64) {
         while self.bytes > bytes {
-            let Some(told) = self.told.pop_front() else { return };
-            self.remove(told);
+            let Some(completed) = self.completed.pop_front() else { return };
+            self.remove(completed);
         }
     }
 
     /// Evicts the extents of one completed fetch.
-    fn drop_told(&mut self, fetch: u64) {
-        let place = self.told.iter().rposition(|(number, _)| *number == fetch);
-        if let Some(told) = place.and_then(|place| self.told.remove(place)) {
-            self.remove(told);
+    fn evict_fetch(&mut self, fetch: u64) {
+        let place = self.completed.iter().rposition(|(number, _)| *number == fetch);
+        if let Some(completed) = place.and_then(|place| self.completed.remove(place)) {
+            self.remove(completed);
         }
     }
 
     fn remove(&mut self, (fetch, starts): (u64, Vec<Start>)) {
         for start in starts {
-            if self.pieces.get(&start).is_some_and(|piece| piece.fetch == fetch) {
-                self.bytes -= self.pieces.remove(&start).map_or(0, |piece| piece.len());
+            if self.extents.get(&start).is_some_and(|extent| extent.fetch == fetch) {
+                self.bytes -= self.extents.remove(&start).map_or(0, |extent| extent.len());
             }
         }
     }
 }
 
-impl Piece {
+impl Extent {
     fn len(&self) -> u64 {
         self.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)
     }
@@ -164,7 +164,7 @@ pub(crate) struct Read<'a> {
 pub(crate) type ReadQueue<'a> = &'a mut dyn FnMut(Read<'_>) -> bool;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Wish {
+struct Request {
     group: GroupId,
     from: Index,
     to: Index,
@@ -178,11 +178,11 @@ struct Fetch {
     todo: VecDeque<Range>,
     /// The total size of its reads, in bytes.
     bytes: u64,
-    flying: usize,
+    in_flight: usize,
     arrived: Vec<Start>,
 }
 
-struct Flight {
+struct InFlightRead {
     fetch: u64,
     range: Range,
     bytes: Vec<u8>,
@@ -192,14 +192,14 @@ struct Flight {
 /// Queued requests, fetches in progress and the groups whose fetch has completed.
 pub(crate) struct Fetching {
     dir: PathBuf,
-    wishes: VecDeque<Wish>,
+    requests: VecDeque<Request>,
     fetches: BTreeMap<u64, Fetch>,
-    flights: BTreeMap<u64, Flight>,
+    flights: BTreeMap<u64, InFlightRead>,
     files: VecDeque<(SegmentId, Rc<File>)>,
     ready: VecDeque<GroupId>,
     next: u64,
     /// The latest fetch for compaction, until its entries have been consumed.
-    own: Option<u64>,
+    compaction_fetch: Option<u64>,
 }
 
 impl fmt::Debug for Fetching {
@@ -212,43 +212,43 @@ impl Fetching {
     pub(crate) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.to_owned(),
-            wishes: VecDeque::new(),
+            requests: VecDeque::new(),
             fetches: BTreeMap::new(),
             flights: BTreeMap::new(),
             files: VecDeque::new(),
             ready: VecDeque::new(),
             next: 0,
-            own: None,
+            compaction_fetch: None,
         }
     }
 
     /// Queues a request for a group's entries in `from..=to`, limited by `bytes_max` and
     /// [`FETCH_BYTES_MAX`].
-    pub(crate) fn wish(&mut self, group: GroupId, from: Index, to: Index, bytes_max: u64) {
-        let wish = Wish { group, from, to, bytes_max: bytes_max.min(FETCH_BYTES_MAX) };
-        if !self.wishes.contains(&wish) {
-            self.wishes.push_back(wish);
+    pub(crate) fn request(&mut self, group: GroupId, from: Index, to: Index, bytes_max: u64) {
+        let request = Request { group, from, to, bytes_max: bytes_max.min(FETCH_BYTES_MAX) };
+        if !self.requests.contains(&request) {
+            self.requests.push_back(request);
         }
     }
 
     /// Starts fetching the records at `places` for compaction.
-    pub(crate) fn places(&mut self, log: &Log, held: &Fetched, places: &[Place]) {
-        let todo = plan(log, held, places.iter().copied(), FETCH_BYTES_MAX);
-        self.own = Some(self.next);
+    pub(crate) fn places(&mut self, log: &Log, cache: &FetchCache, places: &[Place]) {
+        let todo = plan(log, cache, places.iter().copied(), FETCH_BYTES_MAX);
+        self.compaction_fetch = Some(self.next);
         self.begin(None, todo);
     }
 
     /// Evicts the latest fetch for compaction once it has been consumed. Otherwise only a group's
     /// request would evict it, and none may ever come.
-    pub(crate) fn drop_places(&mut self, held: &mut Fetched) {
-        if let Some(fetch) = self.own.take() {
-            held.drop_told(fetch);
+    pub(crate) fn drop_places(&mut self, cache: &mut FetchCache) {
+        if let Some(fetch) = self.compaction_fetch.take() {
+            cache.evict_fetch(fetch);
         }
     }
 
     fn begin(&mut self, group: Option<GroupId>, todo: VecDeque<Range>) {
         let bytes = todo.iter().map(Range::len).sum();
-        let fetch = Fetch { group, todo, bytes, flying: 0, arrived: Vec::new() };
+        let fetch = Fetch { group, todo, bytes, in_flight: 0, arrived: Vec::new() };
         self.fetches.insert(self.next, fetch);
         self.next += 1;
     }
@@ -275,14 +275,14 @@ impl Fetching {
 
     /// Returns whether the next turn has work that does not wait for a completion.
     pub(crate) fn wants_turn(&self) -> bool {
-        let waits = !self.wishes.is_empty() || !self.fetches.is_empty();
+        let waits = !self.requests.is_empty() || !self.fetches.is_empty();
         !self.ready.is_empty() || waits && self.flights.is_empty()
     }
 
-    /// Starts the queued requests that fit within [`HELD_BYTES_MAX`]. Evicts completed fetches to
+    /// Starts the queued requests that fit within [`CACHE_BYTES_MAX`]. Evicts completed fetches to
     /// make room: their groups have been notified and have had a turn to read them.
-    pub(crate) fn admit(&mut self, log: &Log, held: &mut Fetched) {
-        while let Some(&Wish { group, from, to, bytes_max }) = self.wishes.front() {
+    pub(crate) fn admit(&mut self, log: &Log, cache: &mut FetchCache) {
+        while let Some(&Request { group, from, to, bytes_max }) = self.requests.front() {
             let entries = log.index().group(group);
             let places = (from.0..=to.0).map_while(|index| entries?.place(Index(index)));
             // Entries that are in memory count too, or each fetch could examine the whole cache.
@@ -291,28 +291,28 @@ impl Fetching {
                 *bytes += record_bytes(place.data_len_min() as usize) as u64;
                 fits.then_some(place)
             });
-            let todo = plan(log, held, places, bytes_max);
+            let todo = plan(log, cache, places, bytes_max);
             let wanted: u64 = todo.iter().map(Range::len).sum();
-            let under_way: u64 = self.fetches.values().map(|fetch| fetch.bytes).sum();
-            if under_way > 0 && under_way + wanted > HELD_BYTES_MAX {
+            let pending: u64 = self.fetches.values().map(|fetch| fetch.bytes).sum();
+            if pending > 0 && pending + wanted > CACHE_BYTES_MAX {
                 return;
             }
-            held.shrink(HELD_BYTES_MAX.saturating_sub(under_way + wanted));
-            self.wishes.pop_front();
+            cache.shrink(CACHE_BYTES_MAX.saturating_sub(pending + wanted));
+            self.requests.pop_front();
             self.begin(Some(group), todo);
         }
     }
 
     /// Submits reads until the queue is full, and returns their number.
-    pub(crate) fn start(&mut self, held: &mut Fetched, queue: ReadQueue<'_>) -> usize {
+    pub(crate) fn start(&mut self, cache: &mut FetchCache, queue: ReadQueue<'_>) -> usize {
         let before = self.flights.len();
         'fetches: for (&number, fetch) in &mut self.fetches {
             while let Some(&range) = fetch.todo.front() {
-                if self.flights.len() >= FLYING_MAX {
+                if self.flights.len() >= IN_FLIGHT_MAX {
                     break 'fetches;
                 }
                 let Ok(file) = open(&self.dir, &mut self.files, range.segment) else {
-                    held.add(number, range.key(), None);
+                    cache.add(number, range.key(), None);
                     fetch.arrived.push(range.key());
                     fetch.todo.pop_front();
                     continue;
@@ -323,36 +323,37 @@ impl Fetching {
                     break 'fetches;
                 }
                 self.next += 1;
-                self.flights.insert(id, Flight { fetch: number, range, bytes, file });
+                self.flights.insert(id, InFlightRead { fetch: number, range, bytes, file });
                 fetch.todo.pop_front();
-                fetch.flying += 1;
+                fetch.in_flight += 1;
             }
         }
-        self.settle(held);
+        self.finish_fetches(cache);
         self.flights.len() - before
     }
 
     /// Processes a read completion. `result` is the number of bytes or a negative errno.
-    pub(crate) fn complete(&mut self, id: u64, result: i32, held: &mut Fetched) {
-        let Some(Flight { fetch: number, range, bytes, file }) = self.flights.remove(&id) else {
+    pub(crate) fn complete(&mut self, id: u64, result: i32, cache: &mut FetchCache) {
+        let Some(InFlightRead { fetch: number, range, bytes, file }) = self.flights.remove(&id)
+        else {
             return;
         };
         drop(file);
         let whole = usize::try_from(result).is_ok_and(|read| read == bytes.len());
-        held.add(number, range.key(), whole.then_some(bytes));
+        cache.add(number, range.key(), whole.then_some(bytes));
         if let Some(fetch) = self.fetches.get_mut(&number) {
-            fetch.flying -= 1;
+            fetch.in_flight -= 1;
             fetch.arrived.push(range.key());
         }
-        self.settle(held);
+        self.finish_fetches(cache);
     }
 
     /// Completes the fetches that have no reads left, and queues their groups for notification.
-    fn settle(&mut self, held: &mut Fetched) {
+    fn finish_fetches(&mut self, cache: &mut FetchCache) {
         self.fetches.retain(|&number, fetch| {
-            let over = fetch.todo.is_empty() && fetch.flying == 0;
+            let over = fetch.todo.is_empty() && fetch.in_flight == 0;
             if over {
-                held.told.push_back((number, std::mem::take(&mut fetch.arrived)));
+                cache.completed.push_back((number, std::mem::take(&mut fetch.arrived)));
                 self.ready.extend(fetch.group);
             }
             !over
@@ -370,7 +371,7 @@ impl Drop for Fetching {
 /// Returns the ranges to read for `places`, skipping records that are already in memory.
 fn plan(
     log: &Log,
-    held: &Fetched,
+    cache: &FetchCache,
     places: impl Iterator<Item = Place>,
     bytes_max: u64,
 ) -> VecDeque<Range> {
@@ -379,7 +380,7 @@ fn plan(
         let Some(segment) = log.segment(place.slot()) else { continue };
         let arena = log.writer().arena();
         let is_there = arena.cached(segment, place.offset()).is_some()
-            || held.find(segment, place).is_some()
+            || cache.find(segment, place).is_some()
             || place.data_len().is_none();
         if is_there {
             continue;
@@ -428,10 +429,10 @@ mod tests {
 
     #[test]
     fn a_short_read_does_not_hide_the_rest_of_a_long_one() {
-        let (mut held, segment, block) = (Fetched::default(), SegmentId(1), BLOCK_BYTES as u64);
-        held.add(1, (segment, 0), Some(vec![0; 8 * BLOCK_BYTES]));
-        held.add(2, (segment, block), Some(vec![0; BLOCK_BYTES]));
-        let is_held = |blocks| held.find(segment, Place::new(0, blocks * block, 10)).is_some();
+        let (mut cache, segment, block) = (FetchCache::default(), SegmentId(1), BLOCK_BYTES as u64);
+        cache.add(1, (segment, 0), Some(vec![0; 8 * BLOCK_BYTES]));
+        cache.add(2, (segment, block), Some(vec![0; BLOCK_BYTES]));
+        let is_held = |blocks| cache.find(segment, Place::new(0, blocks * block, 10)).is_some();
         assert_eq!([0, 1, 2, 7, 8].map(is_held), [true, true, true, true, false]);
     }
 }

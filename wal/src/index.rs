@@ -131,7 +131,7 @@ pub struct LogIndex {
     groups: HashMap<GroupId, Box<GroupLog>, IdHash>,
     usage: Usage,
     /// The groups created since [`LogIndex::watch`]; `None` while not watching.
-    born: Option<Vec<GroupId>>,
+    created: Option<Vec<GroupId>>,
 }
 
 impl LogIndex {
@@ -170,7 +170,7 @@ impl LogIndex {
     /// Returns whether a group will exist once all appends are durable.
     #[must_use]
     pub fn is_appended(&self, group: GroupId) -> bool {
-        self.groups.get(&group).is_some_and(|log| !log.appended.gone)
+        self.groups.get(&group).is_some_and(|log| !log.appended.absent)
     }
 
     /// Returns a group's first and next index, including appends that are not durable yet.
@@ -184,7 +184,7 @@ impl LogIndex {
     /// Sets a group's first and next index after an append.
     #[inline]
     pub fn set_appended(&mut self, group: GroupId, first: Index, next: Index) {
-        let appended = Appended { first, next, gone: false };
+        let appended = Appended { first, next, absent: false };
         match self.groups.get_mut(&group) {
             Some(log) => log.appended = appended,
             None => self.insert(group, appended),
@@ -193,24 +193,24 @@ impl LogIndex {
 
     #[cold]
     fn insert(&mut self, group: GroupId, appended: Appended) {
-        self.born.iter_mut().for_each(|born| born.push(group));
+        self.created.iter_mut().for_each(|created| created.push(group));
         self.groups.entry(group).or_default().appended = appended;
     }
 
     /// Returns all groups, and starts tracking new ones for [`LogIndex::take_created`].
     pub(crate) fn watch(&mut self) -> Vec<GroupId> {
-        self.born = Some(Vec::new());
+        self.created = Some(Vec::new());
         self.groups.keys().copied().collect()
     }
 
     /// Returns the next group created since [`LogIndex::watch`].
-    pub(crate) fn born(&mut self) -> Option<GroupId> {
-        self.born.as_mut()?.pop()
+    pub(crate) fn take_created(&mut self) -> Option<GroupId> {
+        self.created.as_mut()?.pop()
     }
 
     /// Stops tracking new groups.
     pub(crate) fn unwatch(&mut self) {
-        self.born = None;
+        self.created = None;
     }
 
     /// Returns the number of groups.
@@ -234,7 +234,7 @@ impl LogIndex {
 
     /// Returns whether the entry is still at this location, and no append after `durable` replaces
     /// entries of its group or deletes it.
-    pub(crate) fn is_settled(&self, what: &Relocation, durable: Mark) -> bool {
+    pub(crate) fn can_relocate(&self, what: &Relocation, durable: Mark) -> bool {
         self.groups.get(&what.group).is_some_and(|log| {
             let here = log.place(what.id.index) == Some(what.place);
             here && log.term(what.id.index) == Some(what.id.term) && log.changed <= durable
@@ -244,7 +244,7 @@ impl LogIndex {
     /// Records that the deletion of a group has been appended.
     pub fn set_deleted(&mut self, group: GroupId) {
         if let Some(log) = self.groups.get_mut(&group) {
-            log.appended = Appended { first: Index(1), next: Index(1), gone: true };
+            log.appended = Appended { first: Index(1), next: Index(1), absent: true };
         }
     }
 
@@ -367,7 +367,7 @@ impl LogIndex {
         log.restart(1, 0, &mut self.usage);
         **log = GroupLog::default();
         (log.appended, log.changed) = (appended, changed);
-        if appended.gone && changed <= seq {
+        if appended.absent && changed <= seq {
             self.groups.remove(&group);
         }
     }
@@ -387,7 +387,7 @@ impl LogIndex {
     /// Ends recovery by setting each group's appended range to its durable range.
     pub fn settle(&mut self) {
         for log in self.groups.values_mut() {
-            log.settle();
+            log.reset_appended();
         }
     }
 }

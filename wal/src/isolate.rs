@@ -56,16 +56,16 @@ pub fn recover_isolating(
     store: u128,
     core: u32,
 ) -> Result<(Survey, Vec<LostEntry>), OpenError> {
-    let mut mended = Mended { medium, patches: Vec::new() };
+    let mut patched = PatchedMedium { medium, patches: Vec::new() };
     let mut lost = Vec::new();
     loop {
-        match recover(&mut mended, store, core) {
+        match recover(&mut patched, store, core) {
             Ok(survey) => {
-                lost.retain(|lost| is_wanted(&survey, lost));
+                lost.retain(|lost| is_live(&survey, lost));
                 return Ok((survey, lost));
             }
             Err(OpenError::Corrupt(damage)) if lost.len() < LOST_MAX => {
-                let entry = mended.mend(&damage)?;
+                let entry = patched.patch_entry(&damage)?;
                 lost.push(entry.ok_or(OpenError::Corrupt(damage))?);
             }
             Err(error) => return Err(error),
@@ -79,7 +79,7 @@ pub fn groups_of(lost: &[LostEntry]) -> BTreeSet<GroupId> {
     lost.iter().map(|lost| lost.group).collect()
 }
 
-fn is_wanted(survey: &Survey, lost: &LostEntry) -> bool {
+fn is_live(survey: &Survey, lost: &LostEntry) -> bool {
     let place = survey.index.group(lost.group).and_then(|log| log.place(lost.index));
     place.is_some_and(|place| {
         let segment = survey.segments.get(usize::from(place.slot()));
@@ -88,15 +88,15 @@ fn is_wanted(survey: &Survey, lost: &LostEntry) -> bool {
 }
 
 /// A medium that patches corrupt payloads in memory so that they match their checksums.
-struct Mended<'a> {
+struct PatchedMedium<'a> {
     medium: &'a mut dyn Medium,
     patches: Vec<(SegmentId, u64, Vec<u8>)>,
 }
 
-impl Mended<'_> {
+impl PatchedMedium<'_> {
     /// Patches the record so that it passes verification. Returns `None` unless it is an entry with
     /// an intact header and a payload of at least four bytes.
-    fn mend(&mut self, damage: &Damage) -> Result<Option<LostEntry>, OpenError> {
+    fn patch_entry(&mut self, damage: &Damage) -> Result<Option<LostEntry>, OpenError> {
         let Some((group, index)) = damage.identity else { return Ok(None) };
         let (segment, offset) = (damage.segment, damage.offset);
         if self.patches.iter().any(|(of, at, _)| *of == segment && *at == offset) {
@@ -138,7 +138,7 @@ impl Mended<'_> {
     }
 }
 
-impl Medium for Mended<'_> {
+impl Medium for PatchedMedium<'_> {
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
         self.medium.segments()
     }

@@ -58,7 +58,7 @@ pub struct Log {
     /// The groups that should snapshot and purge, waiting to be reported. `reported` also keeps
     /// those that the host has taken.
     should_compact: VecDeque<GroupId>,
-    told: BTreeSet<GroupId>,
+    reported: BTreeSet<GroupId>,
     retiring: retire::Retiring,
     stats: WalStats,
 }
@@ -80,7 +80,7 @@ impl Log {
             counted: 0,
             copied_at: 0,
             should_compact: VecDeque::new(),
-            told: BTreeSet::new(),
+            reported: BTreeSet::new(),
             retiring: retire::Retiring::default(),
             stats: WalStats { segments, ..WalStats::default() },
         }
@@ -194,15 +194,15 @@ impl Log {
         }
         // Hard states and restarts take no lasting space, and may use the reserve. Entries of
         // `NOTES`, which can be many, may use it only while enough remains to free segments.
-        let lasts = restart.is_none() && !entries.is_empty();
-        let spared = || {
+        let takes_space = restart.is_none() && !entries.is_empty();
+        let leaves_enough = || {
             let waiting = (self.writer.pending_bytes() + bytes) as u64;
             self.writer.ready_bytes() > 2 * self.room_to_free() + waiting
         };
-        if lasts
+        if takes_space
             && self.writer.is_full_disk()
             && !self.writer.has_room(bytes)
-            && !(group == NOTES && spared())
+            && !(group == NOTES && leaves_enough())
         {
             self.stats.refused += 1;
             return Err(AppendError::StorageFull { pending: self.writer.pending_bytes() });
@@ -245,8 +245,8 @@ impl Log {
         };
         let start = head.id.index;
         let gap = |expected, found| Err(AppendError::Gap { group, expected, found });
-        let unborn = first == next && first.0 == 1;
-        if start > next && !unborn || !(1..NUMBER_END).contains(&start.0) {
+        let never_written = first == next && first.0 == 1;
+        if start > next && !never_written || !(1..NUMBER_END).contains(&start.0) {
             return gap(next, start);
         }
         let mut due = start;
@@ -256,7 +256,7 @@ impl Log {
             }
             due = due.next();
         }
-        let first = if unborn || start < first { start } else { first };
+        let first = if never_written || start < first { start } else { first };
         Ok((first, due))
     }
 

@@ -16,7 +16,7 @@ use crate::disk::{Access, sync_dir};
 use crate::error::{OpenError, ProbeError};
 use crate::op::{Mark, SyncMethod};
 use crate::record::BLOCK_BYTES;
-use crate::spare::{Order, Signals, workshop};
+use crate::spare::{Job, Signals, worker};
 use crate::uring::{Driver, DriverError, Wal};
 
 #[cfg(test)]
@@ -151,14 +151,14 @@ fn run(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, DriverError> {
     let usual = WalConfig::new(dir).synced_by(sync);
     let config = WalConfig { segment_bytes: SLICE_BYTES, ..usual };
     let access = Access::direct(sync);
-    let mut real = workshop(dir.to_owned(), SLICE_BYTES, access);
+    let mut real = worker(dir.to_owned(), SLICE_BYTES, access);
     // Create only one segment, because preparing the next would distort the measurement.
     let mut only = true;
-    let one = move |order: Order, signals: &Signals| {
+    let one = move |job: Job, signals: &Signals| {
         if std::mem::take(&mut only) {
-            return real(order, signals);
+            return real(job, signals);
         }
-        while !signals.is_over() {
+        while !signals.is_stopped() {
             thread::sleep(Duration::from_millis(2));
         }
         Err(io::ErrorKind::Interrupted.into())

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft_core::{Entry, GroupId, HardState, Index, LogId, StorageError, Term};
 
 use crate::disk::Segments;
-use crate::fetch::Fetched;
+use crate::fetch::FetchCache;
 use crate::index::{GroupLog, Place};
 use crate::log::Log;
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader};
@@ -18,7 +18,7 @@ use crate::record::{RECORD_HEADER_BYTES, RecordHeader};
 pub(crate) struct Shared {
     pub(crate) log: RefCell<Log>,
     pub(crate) segments: RefCell<Segments>,
-    pub(crate) fetched: RefCell<Fetched>,
+    pub(crate) fetched: RefCell<FetchCache>,
 }
 
 /// A live view of the durable entries of a WAL. Cheap to clone.

@@ -19,8 +19,8 @@ mod scan;
 mod window;
 
 use heads::Heads;
-use replay::{Pieces, Replay, last_end};
-use scan::{Scan, misplaced};
+use replay::{CheckpointChunks, Replay, last_end};
+use scan::{Scan, open_error_at_tail};
 
 /// The size of one read from a segment, in bytes.
 pub const READ_BYTES: usize = 1 << 20;
@@ -111,11 +111,11 @@ pub fn recover(medium: &mut dyn Medium, store: u128, core: u32) -> Result<Survey
     let mut log: Vec<(SegmentHeader, Option<LiveSegment>)> = Vec::new();
     let mut replay = Replay::default();
     if let (Some(anchor), Some(from)) = (anchor, chain.first()) {
-        let pieces = collect(&mut scan, anchor, &chain)?;
-        let listed = heads.listed(&pieces.live, from)?;
-        log.extend(listed.into_iter().zip(pieces.live.iter().copied().map(Some)));
+        let chunks = collect(&mut scan, anchor, &chain)?;
+        let listed = heads.listed(&chunks.live, from)?;
+        log.extend(listed.into_iter().zip(chunks.live.iter().copied().map(Some)));
         let segments = (log.len() + chain.len()) as u64;
-        replay = Replay::new(pieces, segments.saturating_mul(heads.segment_bytes_max()))?;
+        replay = Replay::new(chunks, segments.saturating_mul(heads.segment_bytes_max()))?;
     }
     log.extend(ends(&chain));
     if u16::try_from(log.len()).is_err() {
@@ -127,7 +127,7 @@ pub fn recover(medium: &mut dyn Medium, store: u128, core: u32) -> Result<Survey
     for (slot, (header, end)) in log.iter().enumerate() {
         scan.segment(header, *end, &mut |batch| replay.batch(slot as u16, &batch))?;
     }
-    replay.settle_groups().map_err(|misfit| misplaced(misfit, scan.tail))?;
+    replay.restore_groups().map_err(|misfit| open_error_at_tail(misfit, scan.tail))?;
     finish(scan, &heads, anchor, replay, &log)
 }
 
@@ -168,15 +168,15 @@ fn collect(
     scan: &mut Scan<'_>,
     anchor: Anchor,
     chain: &[SegmentHeader],
-) -> Result<Pieces, OpenError> {
-    let mut pieces = Pieces::new(anchor);
+) -> Result<CheckpointChunks, OpenError> {
+    let mut chunks = CheckpointChunks::new(anchor);
     let ends: Vec<_> = ends(chain).collect();
     // A checkpoint usually ends in the segment in which it starts.
     scan.expect(ends.iter().take(1).map(|(header, end)| (header, end.as_ref())));
     for (header, end) in ends {
-        scan.segment(&header, end, &mut |batch| pieces.collect(batch.bytes))?;
-        if pieces.is_complete() {
-            return Ok(pieces);
+        scan.segment(&header, end, &mut |batch| chunks.collect(batch.bytes))?;
+        if chunks.is_complete() {
+            return Ok(chunks);
         }
     }
     Err(OpenError::Checkpoint { segment: anchor.from })

@@ -14,14 +14,14 @@ use crate::record::record_bytes;
 
 /// The bytes copied at once under light load, unless a single entry is larger. A chunk delays the
 /// batch that carries it.
-const PIECE_BYTES_MAX: u64 = 16 << 10;
+const CHUNK_BYTES_MAX: u64 = 16 << 10;
 
 /// The maximum chunk size in bytes. Always used above the budget, where space outweighs latency.
 const URGENT_BYTES_MAX: u64 = 512 << 10;
 
 /// One byte is copied per this many bytes written, if that exceeds the minimum chunk. Under load,
 /// compaction must empty old segments faster than new ones fill.
-const GROWTH_PART: u64 = 4;
+const GROWTH_DIVISOR: u64 = 4;
 
 /// After this many bytes are written, the next chunk no longer waits for the previous one.
 const GROWN_MIN: u64 = 1 << 20;
@@ -31,7 +31,7 @@ const PLACES_MAX: u64 = 4096;
 
 /// A segment is compacted if at most one part in this many is live, which bounds write
 /// amplification.
-const LIVE_PART: u64 = 4;
+const LIVE_DIVISOR: u64 = 4;
 
 /// The maximum number of segments compacted per round.
 const VICTIMS_MAX: usize = 64;
@@ -49,7 +49,7 @@ pub(crate) fn victims(
     room: u64,
     urgent: bool,
 ) -> Vec<u16> {
-    let live_max = if urgent { segment_bytes } else { segment_bytes / LIVE_PART };
+    let live_max = if urgent { segment_bytes } else { segment_bytes / LIVE_DIVISOR };
     let mut left = if urgent { room.min(segment_bytes) } else { room };
     // Ties go to the lower slot, which is usually the older segment.
     sealed.sort_unstable();
@@ -99,9 +99,9 @@ pub(crate) struct Sweep {
     /// The mark of the latest copy.
     written: Mark,
     /// The minimum chunk size, in bytes.
-    piece_min: u64,
+    chunk_min: u64,
     /// Whether the current group is in its counting pass. `entries` is the count.
-    counts: bool,
+    counting: bool,
     entries: usize,
     large: Vec<GroupId>,
 }
@@ -109,10 +109,10 @@ pub(crate) struct Sweep {
 impl Sweep {
     /// Creates a sweep over `groups` for the entries in the slots `victims`.
     pub(crate) fn new(victims: Vec<u16>, groups: Vec<GroupId>, urgent: bool) -> Self {
-        let piece_min = if urgent { URGENT_BYTES_MAX } else { PIECE_BYTES_MAX };
+        let chunk_min = if urgent { URGENT_BYTES_MAX } else { CHUNK_BYTES_MAX };
         let (next, found, bytes, written) = (Index(0), Vec::new(), 0, Mark(0));
-        let (counts, entries, large) = (true, 0, Vec::new());
-        Self { victims, groups, next, found, bytes, written, piece_min, counts, entries, large }
+        let (counting, entries, large) = (true, 0, Vec::new());
+        Self { victims, groups, next, found, bytes, written, chunk_min, counting, entries, large }
     }
 
     /// Returns the groups that were skipped because they should snapshot and purge.
@@ -121,7 +121,7 @@ impl Sweep {
     }
 
     /// Returns whether all groups have been scanned and every copy is durable.
-    pub(crate) fn is_over(&self, durable: Mark) -> bool {
+    pub(crate) fn is_done(&self, durable: Mark) -> bool {
         self.groups.is_empty() && self.found.is_empty() && self.written <= durable
     }
 
@@ -138,32 +138,32 @@ impl Sweep {
     /// Continues the scan, and moves the entries found to `out` once they fill a chunk or the scan
     /// ends. The chunk is larger if the WAL has `grown` much since the previous one. A group with
     /// many entries to copy is skipped unless it is already in `reported`.
-    pub(crate) fn look(
+    pub(crate) fn advance(
         &mut self,
         index: &LogIndex,
         grown: u64,
-        told: &mut BTreeSet<GroupId>,
+        reported: &mut BTreeSet<GroupId>,
         out: &mut Vec<Relocation>,
     ) {
-        let piece = (grown / GROWTH_PART).clamp(self.piece_min, URGENT_BYTES_MAX);
+        let chunk = (grown / GROWTH_DIVISOR).clamp(self.chunk_min, URGENT_BYTES_MAX);
         let mut places = 0;
         while let Some(&group) = self.groups.last() {
-            if places >= PLACES_MAX || self.bytes >= piece {
+            if places >= PLACES_MAX || self.bytes >= chunk {
                 break;
             }
             places += 1;
             let Some(log) = index.group(group) else {
-                told.remove(&group);
+                reported.remove(&group);
                 self.end_group();
                 continue;
             };
             let mut at = self.next.max(log.first());
-            while at <= log.last() && places < PLACES_MAX && self.bytes < piece {
+            while at <= log.last() && places < PLACES_MAX && self.bytes < chunk {
                 let found = log.place(at).zip(log.term(at));
                 let wanted =
                     |(place, _): &(Place, _)| self.victims.binary_search(&place.slot()).is_ok();
                 if let Some((place, term)) = found.filter(wanted) {
-                    if self.counts {
+                    if self.counting {
                         self.entries += 1;
                     } else {
                         self.found.push(Relocation { group, id: LogId::new(term, at), place });
@@ -174,27 +174,27 @@ impl Sweep {
             }
             self.next = at;
             if at > log.last() {
-                self.end_pass(group, told);
+                self.end_pass(group, reported);
             }
         }
-        if self.bytes >= piece || self.groups.is_empty() {
+        if self.bytes >= chunk || self.groups.is_empty() {
             out.append(&mut self.found);
             self.bytes = 0;
         }
     }
 
     /// Ends a pass over a group. The first pass counts its entries, and the second collects them.
-    fn end_pass(&mut self, group: GroupId, told: &mut BTreeSet<GroupId>) {
+    fn end_pass(&mut self, group: GroupId, reported: &mut BTreeSet<GroupId>) {
         let large = self.entries > ENTRIES_MAX;
-        if self.counts && large && told.insert(group) {
+        if self.counting && large && reported.insert(group) {
             self.large.push(group);
             return self.end_group();
         }
         if !large {
-            told.remove(&group);
+            reported.remove(&group);
         }
-        if self.counts && self.entries > 0 {
-            (self.counts, self.next) = (false, Index(0));
+        if self.counting && self.entries > 0 {
+            (self.counting, self.next) = (false, Index(0));
         } else {
             self.end_group();
         }
@@ -202,7 +202,7 @@ impl Sweep {
 
     fn end_group(&mut self) {
         self.groups.pop();
-        (self.next, self.entries, self.counts) = (Index(0), 0, true);
+        (self.next, self.entries, self.counting) = (Index(0), 0, true);
     }
 }
 
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn above_the_budget_a_segment_may_be_alive_for_the_most_part() {
+    fn above_the_budget_fuller_segments_are_compacted() {
         let sealed = |bytes| vec![(bytes, 0), (bytes, 1), (bytes, 2)];
         let chosen = |bytes, urgent| victims(sealed(bytes), SEGMENT, u64::MAX, urgent);
         assert_eq!(chosen(SEGMENT / 2, false), [0; 0]);

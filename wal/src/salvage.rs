@@ -18,7 +18,7 @@ use crate::recover::{Leftover, Medium, Survey};
 mod tests;
 
 /// The fill byte for unreadable blocks. It is valid neither as a header nor as padding.
-const UNREAD: u8 = 0xEB;
+const UNREADABLE_FILL: u8 = 0xEB;
 
 /// The segment and offset of an unreadable block.
 pub(crate) type BadBlock = (SegmentId, u64);
@@ -31,16 +31,16 @@ pub(crate) fn read(
     out: &mut [u8],
     bad: &mut Vec<u64>,
 ) -> io::Result<()> {
-    let trouble = match read_at(out, offset) {
-        Err(error) if is_trouble(&error) => error,
+    let media_error = match read_at(out, offset) {
+        Err(error) if is_media_error(&error) => error,
         other => return other,
     };
     let half = out.len() / 2 / BLOCK_BYTES * BLOCK_BYTES;
     if half == 0 {
         if out.is_empty() {
-            return Err(trouble);
+            return Err(media_error);
         }
-        out.fill(UNREAD);
+        out.fill(UNREADABLE_FILL);
         bad.push(offset);
         return Ok(());
     }
@@ -50,13 +50,13 @@ pub(crate) fn read(
 }
 
 /// Returns whether this is a media error, after which other blocks may still be readable.
-fn is_trouble(error: &io::Error) -> bool {
+fn is_media_error(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ))
 }
 
 /// Adjusts the result of recovery, which saw the `bad` blocks as corrupt data. A tail whose first
 /// batch has an unreadable block is an error, not a torn write.
-pub(crate) fn judge(
+pub(crate) fn check_bad_blocks(
     medium: &mut dyn Medium,
     dir: &Path,
     bad: &[BadBlock],
@@ -90,7 +90,7 @@ pub(crate) fn judge(
         }
     }
     for &bad in bad.iter().filter(|bad| bad.1 == 0) {
-        if may_have_begun(medium, &survey, bad.0)? {
+        if may_be_in_use(medium, &survey, bad.0)? {
             return Err(unreadable(bad, None));
         }
     }
@@ -100,7 +100,7 @@ pub(crate) fn judge(
 /// Returns whether a file with an unreadable header may have continued the WAL. Its first batch may
 /// have been acknowledged with no other evidence, since a header torn by a crash stays readable. In
 /// an unused file, the header is followed by zeros or by a stale batch of a freed segment.
-fn may_have_begun(
+fn may_be_in_use(
     medium: &mut dyn Medium,
     survey: &Survey,
     segment: SegmentId,

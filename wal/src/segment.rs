@@ -142,7 +142,7 @@ impl SegmentHeader {
         if header.incompat != 0 {
             return Err(OpenError::Features { segment: name, bits: header.incompat });
         }
-        let sound = header.segment_id == name.0
+        let is_valid = header.segment_id == name.0
             && header.block_bytes as usize == BLOCK_BYTES
             && header.prev_segment_id < header.segment_id
             && (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&header.segment_bytes)
@@ -152,7 +152,7 @@ impl SegmentHeader {
             && header.epoch < NUMBER_END
             && header.checkpoint_from < header.segment_id
             && (header.checkpoint_from == 0) == (header.checkpoint_id == 0);
-        if sound {
+        if is_valid {
             Ok(Head::Valid(header))
         } else {
             Err(OpenError::DamagedHeader { segment: name })

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn a_snapshot_file_round_trips() {
         let bytes = written(&[b"one", b"", b"three"]);
         let pieces = [&b"one"[..], b"", b"three"].map(<[u8]>::to_vec).to_vec();
         assert_eq!(read(&bytes).unwrap(), (GroupId(5), meta(), pieces));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_in_parts_is_whole_at_its_end_and_not_before() {
+    fn an_incremental_read_completes_only_at_the_trailer() {
         let bytes = written(&[b"one", b"", b"three"]);
         for part in 1..=bytes.len() {
             assert!(arrives(&bytes, part).unwrap(), "parts of {part} bytes");
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_out_of_order_are_noticed() {
+    fn reordered_chunks_are_detected() {
         let bytes = written(&[b"one", b"two"]);
         let head = bytes.len() - 24 - 2 * 11;
         let mut swapped = bytes.clone();

@@ -21,7 +21,7 @@ use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
-use crate::uring::{Filler, rest_after};
+use crate::uring::{Filler, pause_after};
 
 /// The delay before retrying after a segment could not be created.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -45,9 +45,9 @@ pub(crate) struct Spare {
 
 /// A job for the background thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum Job {
     /// Create a new file.
-    Make(SegmentId),
+    Create(SegmentId),
     /// Use a file that an earlier process created but never used.
     Adopt(SegmentId),
     /// Reuse the file of a freed segment.
@@ -62,75 +62,75 @@ pub(crate) enum Order {
 }
 
 /// Executes a job on the background thread. Returns a spare, or `None` for a removal.
-pub(crate) type Workshop = Box<dyn FnMut(Order, &Signals) -> io::Result<Option<Spare>> + Send>;
+pub(crate) type Worker = Box<dyn FnMut(Job, &Signals) -> io::Result<Option<Spare>> + Send>;
 
 /// The flags with which the WAL controls a running job.
 pub(crate) struct Signals {
     stop: AtomicBool,
-    hurry: AtomicBool,
+    urgent: AtomicBool,
     /// The minimum size of new segments, in bytes.
     bytes_min: AtomicU64,
 }
 
 impl Signals {
-    pub(crate) const fn new(stop: bool, hurry: bool) -> Self {
+    pub(crate) const fn new(stop: bool, urgent: bool) -> Self {
         Self {
             stop: AtomicBool::new(stop),
-            hurry: AtomicBool::new(hurry),
+            urgent: AtomicBool::new(urgent),
             bytes_min: AtomicU64::new(0),
         }
     }
 
     /// Returns whether the thread must stop.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
     /// Returns whether appends are waiting for the segment, or soon will be.
     pub(crate) fn is_urgent(&self) -> bool {
-        self.hurry.load(Ordering::Relaxed)
+        self.urgent.load(Ordering::Relaxed)
     }
 }
 
 /// The handle of the background thread, with its job and result channels.
 pub(crate) struct Spares {
-    orders: Option<Sender<Order>>,
+    jobs: Option<Sender<Job>>,
     results: Receiver<io::Result<Spare>>,
     signals: Arc<Signals>,
     thread: Option<JoinHandle<()>>,
     adopt: VecDeque<SegmentId>,
     freed: Freed,
     next: SegmentId,
-    ordered: usize,
+    outstanding: usize,
 }
 
 impl Spares {
     /// Starts the thread. The clean files in `adopt` are used first, and new segments get IDs from
     /// `next` on.
     pub(crate) fn start(
-        workshop: Workshop,
+        worker: Worker,
         remove: Vec<SegmentId>,
         adopt: VecDeque<SegmentId>,
         next: SegmentId,
     ) -> io::Result<Self> {
-        let (orders, inbox) = channel();
+        let (jobs, inbox) = channel();
         let (outbox, results) = channel();
         // Start as urgent, because opening a WAL waits for its first segment.
         let signals = Arc::new(Signals::new(false, true));
-        let heard = Arc::clone(&signals);
-        let work = move || run(workshop, &inbox, &outbox, &heard);
+        let thread_signals = Arc::clone(&signals);
+        let work = move || run(worker, &inbox, &outbox, &thread_signals);
         let thread = thread::Builder::new().name("wal-spare".to_owned()).spawn(work)?;
         for segment in remove {
             // The thread lives as long as this value, so the channel is open.
-            let _ = orders.send(Order::Remove(segment));
+            let _ = jobs.send(Job::Remove(segment));
         }
-        let (orders, thread, freed) = (Some(orders), Some(thread), Freed::default());
-        Ok(Self { orders, results, signals, thread, adopt, freed, next, ordered: 0 })
+        let (jobs, thread, freed) = (Some(jobs), Some(thread), Freed::default());
+        Ok(Self { jobs, results, signals, thread, adopt, freed, next, outstanding: 0 })
     }
 
     /// Sets whether appends are waiting for the next segment, or soon will be.
-    pub(crate) fn hurry(&self, urgent: bool) {
-        self.signals.hurry.store(urgent, Ordering::Relaxed);
+    pub(crate) fn set_urgent(&self, urgent: bool) {
+        self.signals.urgent.store(urgent, Ordering::Relaxed);
     }
 
     /// Raises the size of the segments created from now on.
@@ -139,28 +139,28 @@ impl Spares {
     }
 
     /// Returns the number of segments requested but not yet delivered.
-    pub(crate) const fn ordered(&self) -> usize {
-        self.ordered
+    pub(crate) const fn outstanding(&self) -> usize {
+        self.outstanding
     }
 
     /// Requests one more segment.
-    pub(crate) fn order(&mut self, now: Instant) {
-        let order = match self.adopt.pop_front() {
-            Some(segment) => Order::Adopt(segment),
+    pub(crate) fn request(&mut self, now: Instant) {
+        let job = match self.adopt.pop_front() {
+            Some(segment) => Job::Adopt(segment),
             None => {
                 let new = self.next;
                 self.next = SegmentId(new.0 + 1);
                 let old = self.freed.take(now);
-                old.map_or(Order::Make(new), |old| Order::Recycle { old, new })
+                old.map_or(Job::Create(new), |old| Job::Recycle { old, new })
             }
         };
-        if self.orders.as_ref().is_some_and(|orders| orders.send(order).is_ok()) {
-            self.ordered += 1;
+        if self.jobs.as_ref().is_some_and(|jobs| jobs.send(job).is_ok()) {
+            self.outstanding += 1;
         }
     }
 
     /// Keeps the file of a freed segment for recycling. `room` is the free disk space, in segments.
-    pub(crate) fn take_back(&mut self, segment: SegmentId, room: usize, now: Instant) {
+    pub(crate) fn add_freed(&mut self, segment: SegmentId, room: usize, now: Instant) {
         self.freed.add(segment, room, now);
     }
 
@@ -178,9 +178,9 @@ impl Spares {
 
     /// Queues the removal of a file that is not part of the WAL.
     pub(crate) fn remove(&self, segment: SegmentId) {
-        if let Some(orders) = &self.orders {
+        if let Some(jobs) = &self.jobs {
             // The thread lives as long as this value, so the channel is open.
-            let _ = orders.send(Order::Remove(segment));
+            let _ = jobs.send(Job::Remove(segment));
         }
     }
 
@@ -199,7 +199,7 @@ impl Spares {
     }
 
     fn delivered(&mut self, result: io::Result<Spare>) -> io::Result<Spare> {
-        self.ordered -= usize::from(result.is_ok());
+        self.outstanding -= usize::from(result.is_ok());
         result
     }
 }
@@ -207,7 +207,7 @@ impl Spares {
 impl Drop for Spares {
     fn drop(&mut self) {
         self.signals.stop.store(true, Ordering::Relaxed);
-        self.orders = None;
+        self.jobs = None;
         if let Some(thread) = self.thread.take() {
             // A panic of the thread has already been printed.
             let _ = thread.join();
@@ -216,19 +216,19 @@ impl Drop for Spares {
 }
 
 fn run(
-    mut workshop: Workshop,
-    orders: &Receiver<Order>,
+    mut worker: Worker,
+    jobs: &Receiver<Job>,
     results: &Sender<io::Result<Spare>>,
     signals: &Signals,
 ) {
     let mut waiting = VecDeque::new();
-    while let Some(order) = waiting.pop_front().or_else(|| orders.recv().ok()) {
-        let mut told = None;
+    while let Some(job) = waiting.pop_front().or_else(|| jobs.recv().ok()) {
+        let mut last_error = None;
         loop {
-            if signals.is_over() {
+            if signals.is_stopped() {
                 return;
             }
-            match workshop(order, signals) {
+            match worker(job, signals) {
                 Ok(None) => break,
                 Ok(Some(spare)) => {
                     if results.send(Ok(spare)).is_err() {
@@ -237,17 +237,17 @@ fn run(
                     break;
                 }
                 // A failed removal only wastes space, and the next open retries it.
-                Err(_) if matches!(order, Order::Remove(_)) => break,
+                Err(_) if matches!(job, Job::Remove(_)) => break,
                 Err(error) => {
                     let reason = Some((error.kind(), error.raw_os_error()));
-                    if told != reason && results.send(Err(error)).is_err() {
+                    if last_error != reason && results.send(Err(error)).is_err() {
                         return;
                     }
-                    told = reason;
+                    last_error = reason;
                     // Run removals first, because they may free the space that this job needs.
-                    while let Ok(next) = orders.try_recv() {
+                    while let Ok(next) = jobs.try_recv() {
                         match next {
-                            Order::Remove(_) => drop(workshop(next, signals)),
+                            Job::Remove(_) => drop(worker(next, signals)),
                             _ => waiting.push_back(next),
                         }
                     }
@@ -261,19 +261,19 @@ fn run(
 /// Sleeps until the next attempt, in short steps so that a shutdown is not delayed.
 fn pause(signals: &Signals) {
     for _ in 0..10 {
-        if !signals.is_over() {
+        if !signals.is_stopped() {
             thread::sleep(RETRY_AFTER / 10);
         }
     }
 }
 
 /// Returns the worker for a real directory.
-pub(crate) fn workshop(dir: PathBuf, segment_bytes: u64, access: Access) -> Workshop {
-    let mut maker = Maker { dir, segment_bytes, access, filler: None };
-    Box::new(move |order, signals| maker.carry_out(order, signals))
+pub(crate) fn worker(dir: PathBuf, segment_bytes: u64, access: Access) -> Worker {
+    let mut factory = SegmentFactory { dir, segment_bytes, access, filler: None };
+    Box::new(move |job, signals| factory.execute(job, signals))
 }
 
-struct Maker {
+struct SegmentFactory {
     dir: PathBuf,
     segment_bytes: u64,
     access: Access,
@@ -281,27 +281,27 @@ struct Maker {
     filler: Option<Filler>,
 }
 
-impl Maker {
-    fn carry_out(&mut self, order: Order, signals: &Signals) -> io::Result<Option<Spare>> {
+impl SegmentFactory {
+    fn execute(&mut self, job: Job, signals: &Signals) -> io::Result<Option<Spare>> {
         self.segment_bytes = self.segment_bytes.max(signals.bytes_min.load(Ordering::Relaxed));
-        let id = match order {
-            Order::Remove(segment) => {
+        let id = match job {
+            Job::Remove(segment) => {
                 remove(&path_of(&self.dir, segment), signals)?;
                 return sync_dir(&self.dir).map(|()| None);
             }
-            Order::Adopt(segment) => segment,
-            Order::Recycle { old, new } => {
+            Job::Adopt(segment) => segment,
+            Job::Recycle { old, new } => {
                 let bytes = self.segment_bytes;
                 if recycle(&self.dir, old, new, bytes, self.access).is_ok() {
                     return spare(&self.dir, new, self.access, true).map(Some);
                 }
                 // Whatever the error, fall back to a new file.
                 let _ = fs::remove_file(path_of(&self.dir, old));
-                self.make(new, signals)?;
+                self.create_segment(new, signals)?;
                 new
             }
-            Order::Make(segment) => {
-                self.make(segment, signals)?;
+            Job::Create(segment) => {
+                self.create_segment(segment, signals)?;
                 segment
             }
         };
@@ -309,7 +309,7 @@ impl Maker {
     }
 
     /// Creates a new zero-filled segment file, durably.
-    fn make(&mut self, segment: SegmentId, signals: &Signals) -> io::Result<()> {
+    fn create_segment(&mut self, segment: SegmentId, signals: &Signals) -> io::Result<()> {
         let path = path_of(&self.dir, segment);
         if let Err(error) = self.write(&path, signals) {
             // A partial file is useless and takes space.
@@ -324,8 +324,8 @@ impl Maker {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).custom_flags(self.access.flag());
         let file = options.open(path)?;
-        claim(&file, self.segment_bytes)?;
-        if self.access != Access::Buffered && self.filler.as_ref().is_none_or(|f| !f.is_sound()) {
+        preallocate(&file, self.segment_bytes)?;
+        if self.access != Access::Buffered && self.filler.as_ref().is_none_or(|f| !f.is_usable()) {
             self.filler = Filler::new().ok();
         }
         match &mut self.filler {
@@ -368,18 +368,18 @@ fn remove(path: &Path, signals: &Signals) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut rest = file.metadata()?.len();
     while rest > REMOVE_BYTES {
-        if signals.is_over() {
+        if signals.is_stopped() {
             // The next open removes the rest.
             return Err(io::ErrorKind::Interrupted.into());
         }
         let begun = Instant::now();
         rest -= REMOVE_BYTES;
         // Without a flush, the file system may batch the steps and free them all at once.
-        if free(&file, rest, REMOVE_BYTES).and_then(|()| file.sync_all()).is_err() {
+        if punch_hole(&file, rest, REMOVE_BYTES).and_then(|()| file.sync_all()).is_err() {
             break;
         }
         if !signals.is_urgent() {
-            thread::sleep(rest_after(begun.elapsed()));
+            thread::sleep(pause_after(begun.elapsed()));
         }
     }
     fs::remove_file(path)
@@ -387,7 +387,7 @@ fn remove(path: &Path, signals: &Signals) -> io::Result<()> {
 
 /// Deallocates a range but keeps the file length, so that recovery sees a freed segment and not a
 /// truncated one.
-fn free(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+fn punch_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, bytes)?)
 }
 
@@ -396,7 +396,7 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
     let zeros = Blocks::zeroed(FILL_BYTES.min(bytes as usize));
     let mut at = 0;
     while at < bytes {
-        if signals.is_over() {
+        if signals.is_stopped() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let begun = Instant::now();
@@ -406,7 +406,7 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
         if at < bytes && !signals.is_urgent() {
             // Otherwise all the data would be written back in one burst at the end.
             file.sync_data()?;
-            thread::sleep(rest_after(begun.elapsed()));
+            thread::sleep(pause_after(begun.elapsed()));
         }
     }
     Ok(())
@@ -414,7 +414,7 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
 
 /// Allocates the space up front, so that a full disk fails here instead of being filled to its last
 /// block by every retry.
-fn claim(file: &File, bytes: u64) -> io::Result<()> {
+fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
     match fallocate(file, FallocateFlags::empty(), 0, bytes) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
         result => Ok(result?),
@@ -435,16 +435,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_filled_by_a_ring_whichever_way_they_are_made_durable() {
+    fn both_direct_io_modes_fill_files_through_a_ring() {
         let exe = std::env::current_exe().unwrap();
         let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
         let cases = [(Access::Direct, true), (Access::Flushed, true), (Access::Buffered, false)];
         for (number, (access, by_ring)) in (1..).zip(cases) {
             let (dir, segment) = (dir.path().to_owned(), SegmentId(number));
-            let mut maker = Maker { dir, segment_bytes: 2 << 20, access, filler: None };
-            let made = maker.carry_out(Order::Make(segment), &Signals::new(false, false)).unwrap();
+            let mut factory = SegmentFactory { dir, segment_bytes: 2 << 20, access, filler: None };
+            let made = factory.execute(Job::Create(segment), &Signals::new(false, false)).unwrap();
             assert_eq!(made.unwrap().file.metadata().unwrap().len(), 2 << 20);
-            assert_eq!(maker.filler.is_some(), by_ring, "{access:?}");
+            assert_eq!(factory.filler.is_some(), by_ring, "{access:?}");
         }
     }
 
@@ -458,13 +458,13 @@ mod tests {
         let file = OpenOptions::new().write(true).open(&path).unwrap();
         file.sync_all().unwrap();
         let held = || file.metadata().unwrap().blocks() * 512;
-        free(&file, bytes - REMOVE_BYTES, REMOVE_BYTES).unwrap();
-        let mut real = workshop(dir.path().to_owned(), bytes, Access::Direct);
+        punch_hole(&file, bytes - REMOVE_BYTES, REMOVE_BYTES).unwrap();
+        let mut real = worker(dir.path().to_owned(), bytes, Access::Direct);
         // A shutdown does not wait for the removal.
-        assert!(real(Order::Remove(segment), &Signals::new(true, false)).is_err());
+        assert!(real(Job::Remove(segment), &Signals::new(true, false)).is_err());
         assert!(file.metadata().unwrap().len() == bytes && held() < 3 * REMOVE_BYTES);
         assert_eq!(std::fs::read(&path).unwrap()[..4096], [7; 4096]);
-        assert!(real(Order::Remove(segment), &Signals::new(false, false)).unwrap().is_none());
+        assert!(real(Job::Remove(segment), &Signals::new(false, false)).unwrap().is_none());
         assert!(held() < REMOVE_BYTES, "all but the first part went before the name");
         assert!(!path.exists());
     }

@@ -36,9 +36,9 @@ mod support;
 mod tests;
 mod view;
 
-pub(crate) use ahead::Ahead;
+pub(crate) use ahead::ReadAhead;
 pub use driver::{Driver, DriverError};
-pub(crate) use fill::{Filler, rest_after};
+pub(crate) use fill::{Filler, pause_after};
 pub use fixed::Registered;
 pub(crate) use queue::{Queue, Write};
 pub use support::{REQUIREMENTS, check_support};
@@ -75,7 +75,7 @@ pub struct Wal {
     segment_bytes: u64,
     /// The segment size that appends have asked for; `None` if the size is fixed.
     segment_bytes_wanted: Option<u64>,
-    grow: grow::Grow,
+    slab_allocator: grow::SlabAllocator,
     /// The errno of the last failed attempt to create a segment, until one succeeds.
     no_spare: Option<i32>,
     /// The number of reported failures to create a segment.
@@ -203,7 +203,7 @@ impl Wal {
     /// Pushes ready writes and a due flush while `queue` has room, and returns their number.
     pub(crate) fn start(&mut self, now: Instant, queue: &mut dyn Queue) -> usize {
         self.now = Some(now);
-        self.stock(now);
+        self.manage_spares(now);
         self.relocate();
         if self.access == Access::Buffered {
             self.read_now();
@@ -300,11 +300,11 @@ impl Wal {
     }
 
     /// Collects finished spares, releases freed segments and requests new spares ahead of need.
-    fn stock(&mut self, now: Instant) {
+    fn manage_spares(&mut self, now: Instant) {
         while let Some(result) = self.spares.poll() {
             match result {
                 Ok(spare) => self.take_spare(spare),
-                Err(error) => self.lacks_spare(&error),
+                Err(error) => self.on_spare_error(&error),
             }
         }
         let mut log = self.shared.log.borrow_mut();
@@ -316,30 +316,30 @@ impl Wal {
             self.files.retain(|(segment, _)| *segment != freed.segment);
             if freed.reusable {
                 let room = disk::free_bytes(&self.lock).unwrap_or(0) / self.segment_bytes;
-                self.spares.take_back(freed.segment, room as usize, now);
+                self.spares.add_freed(freed.segment, room as usize, now);
             } else {
                 self.spares.remove(freed.segment);
             }
         }
         self.spares.trim(self.no_spare.is_some(), now);
         let durable = log.writer().durable();
-        self.grow.turn(log.writer_mut().arena_mut(), durable, now);
+        self.slab_allocator.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();
-        self.spares.hurry(writer.is_short());
+        self.spares.set_urgent(writer.needs_spare_soon());
         // One spare is enough until the first write. After that, keep one in reserve for freeing
         // space on a full disk, one for the next switch and one in preparation.
         let target = if writer.has_segment() { 3 } else { 1 };
-        let have = writer.spares() + self.spares.ordered();
+        let have = writer.spares() + self.spares.outstanding();
         if writer.poisoned().is_none() && !writer.is_closed() {
             for _ in have..target {
-                self.spares.order(now);
+                self.spares.request(now);
             }
             drop(log);
-            self.order_larger(now);
+            self.request_larger(now);
         }
     }
 
-    fn lacks_spare(&mut self, error: &io::Error) {
+    fn on_spare_error(&mut self, error: &io::Error) {
         self.no_spare = Some(error.raw_os_error().unwrap_or(libc::EIO));
         self.full += 1;
         self.shared.log.borrow_mut().set_full(true);

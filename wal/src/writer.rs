@@ -15,7 +15,7 @@ use crate::segment::{
 mod flight;
 mod view;
 
-use flight::{Flight, Load, State};
+use flight::{Contents, InFlightWrite, State};
 
 /// The group commit threshold: while a batch is in flight, the next one waits for this many bytes.
 pub const PENDING_BYTES_MIN: usize = 64 << 10;
@@ -142,13 +142,13 @@ pub struct Writer {
     full: VecDeque<Full>,
     full_bytes: usize,
     /// The lengths of the first two batches since the pipeline was last empty.
-    lately: [usize; 2],
+    burst_lens: [usize; 2],
     /// The submitted writes that have not been acknowledged, in order.
-    flying: VecDeque<Flight>,
+    unacked: VecDeque<InFlightWrite>,
     /// The flush in flight.
     syncing: Option<SyncOp>,
     current: Option<Current>,
-    fresh: VecDeque<FreshSegment>,
+    spares: VecDeque<FreshSegment>,
     tail: Tail,
     /// The newest durable checkpoint.
     anchor: Option<Anchor>,
@@ -184,11 +184,11 @@ impl Writer {
             open_seq: tail.batch_seq + 1,
             full: VecDeque::new(),
             full_bytes: 0,
-            lately: [0; 2],
-            flying: VecDeque::new(),
+            burst_lens: [0; 2],
+            unacked: VecDeque::new(),
             syncing: None,
             current: None,
-            fresh: VecDeque::new(),
+            spares: VecDeque::new(),
             tail,
             anchor,
             recorded: None,
@@ -229,23 +229,23 @@ impl Writer {
     /// concurrent writes, so the limit is half the size of the previous burst.
     #[inline]
     fn open_bytes_max(&self) -> usize {
-        let half = self.lately.iter().sum::<usize>() / 2;
-        let halves = self.is_first() && self.setup.depth > 1;
-        let bytes_max = if halves { half.max(FIRST_BYTES_MIN) } else { usize::MAX };
+        let half = self.burst_lens.iter().sum::<usize>() / 2;
+        let splits = self.is_first() && self.setup.depth > 1;
+        let bytes_max = if splits { half.max(FIRST_BYTES_MIN) } else { usize::MAX };
         bytes_max.min(self.setup.batch_bytes_max)
     }
 
     /// Returns whether no write is queued or in flight ahead of the open batch.
     fn is_first(&self) -> bool {
-        self.flying.is_empty() && self.full.is_empty()
+        self.unacked.is_empty() && self.full.is_empty()
     }
 
     fn end_batch(&mut self, flags: u16) {
         let len = whole_blocks(self.open.used);
         if self.is_first() {
-            self.lately = [len, 0];
-        } else if self.lately[1] == 0 {
-            self.lately[1] = len;
+            self.burst_lens = [len, 0];
+        } else if self.burst_lens[1] == 0 {
+            self.burst_lens[1] = len;
         }
         self.arena.reserve(self.open.used, len);
         let span = self.arena.take(len);
@@ -274,7 +274,7 @@ impl Writer {
         };
         let reserved = if kind == flags::NORMAL { RESERVED_BLOCKS * BLOCK_BYTES } else { 0 };
         match &self.current {
-            Some(current) if current.is_corrupt && self.fresh.len() > 1 => {
+            Some(current) if current.is_corrupt && self.spares.len() > 1 => {
                 self.switch_segment(entries > 0)
             }
             Some(current) if current.end + (len + reserved) as u64 <= current.bytes => {
@@ -310,19 +310,20 @@ impl Writer {
         current.end += u64::from(full.span.len);
         self.tail = Tail { segment, end: current.end, chain, batch_seq: seq };
         self.written = true;
-        let load = Load::Batch { seq, flags: full.flags, durable };
-        Some(self.fly(segment, durable.offset, origin, full.span.len, load))
+        let contents = Contents::Batch { seq, flags: full.flags, durable };
+        Some(self.start_write(segment, durable.offset, origin, full.span.len, contents))
     }
 
     /// Starts the next segment. Its header records the end of the old one, so no write may be in
     /// flight. A batch with entries does not use the last spare, but waits for another. Once the
     /// disk is known to be full, entries that were already accepted may use it.
     fn switch_segment(&mut self, entries: bool) -> Option<WriteOp> {
-        if !self.flying.is_empty() {
+        if !self.unacked.is_empty() {
             return None;
         }
-        let kept = entries && !self.full_disk && self.current.is_some() && self.fresh.len() == 1;
-        let Some(segment) = (if kept { None } else { self.fresh.pop_front() }) else {
+        let is_reserve =
+            entries && !self.full_disk && self.current.is_some() && self.spares.len() == 1;
+        let Some(segment) = (if is_reserve { None } else { self.spares.pop_front() }) else {
             self.starved = true;
             return None;
         };
@@ -357,44 +358,44 @@ impl Writer {
         self.current =
             Some(Current { segment, end, bytes: self.setup.segment_bytes, is_corrupt: false });
         self.tail = Tail { segment: segment.id, end, ..self.tail };
-        Some(self.fly(segment.id, 0, Origin::Header, BLOCK_BYTES as u32, Load::Header))
+        Some(self.start_write(segment.id, 0, Origin::Header, BLOCK_BYTES as u32, Contents::Header))
     }
 
-    fn fly(
+    fn start_write(
         &mut self,
         segment: SegmentId,
         offset: u64,
         origin: Origin,
         len: u32,
-        load: Load,
+        contents: Contents,
     ) -> WriteOp {
         let op = WriteOp { id: OpId(self.next_op), segment, offset, origin, len };
         self.next_op += 1;
-        self.flying.push_back(Flight { op, load, state: State::Begun });
+        self.unacked.push_back(InFlightWrite { op, contents, state: State::Submitted });
         op
     }
 
     /// Offers the file of a segment. Segments are used in the order they are offered.
     pub fn offer(&mut self, segment: FreshSegment) {
-        self.fresh.push_back(segment);
+        self.spares.push_back(segment);
     }
 
     /// Raises the size of the segments offered from now on. Returns the unused smaller ones.
     pub(crate) fn grow(&mut self, segment_bytes: u64) -> VecDeque<FreshSegment> {
         self.setup.segment_bytes = segment_bytes;
-        std::mem::take(&mut self.fresh)
+        std::mem::take(&mut self.spares)
     }
 
     /// Makes sure that a segment after the corrupt `segment` is started, by a BEACON if the log is
     /// idle. The last spare is not used for this.
-    pub(crate) fn leave(&mut self, segment: SegmentId) {
+    pub(crate) fn switch_from_corrupt(&mut self, segment: SegmentId) {
         match &mut self.current {
             Some(current) if current.segment.id == segment => {
                 current.is_corrupt = true;
-                self.unproven |= self.fresh.len() > 1;
+                self.unproven |= self.spares.len() > 1;
             }
             Some(_) => {}
-            None => self.unproven |= !self.fresh.is_empty(),
+            None => self.unproven |= !self.spares.is_empty(),
         }
     }
 

@@ -11,10 +11,10 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::error::AppendError;
-use crate::spare::{Workshop, workshop};
+use crate::spare::{Worker, worker};
 use crate::uring;
 
-fn folder() -> TempDir {
+fn test_dir() -> TempDir {
     let exe = std::env::current_exe().unwrap();
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
@@ -101,7 +101,7 @@ fn assert_stopped(mut log: Driver, script: &Rc<RefCell<Script>>, durable: Mark) 
 fn a_failed_write_is_final() {
     for error in [libc::EIO, libc::ENOSPC, libc::EDQUOT] {
         for failing in [3, 4] {
-            let dir = folder();
+            let dir = test_dir();
             let (mut log, script, first) = scripted(&dir);
             script.borrow_mut().write_errors.insert(failing, error);
             (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
@@ -119,7 +119,7 @@ fn a_failed_write_is_final() {
 
 #[test]
 fn a_failed_flush_is_final() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, script, first) = scripted(&dir);
     script.borrow_mut().sync_errors.insert(2, libc::EIO);
     (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
@@ -131,7 +131,7 @@ fn a_failed_flush_is_final() {
 
 #[test]
 fn a_write_may_come_in_pieces_but_not_stop() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, script, _) = scripted(&dir);
     script.borrow_mut().piece = Some(1000);
     script.borrow_mut().write_errors.insert(4, libc::EINTR);
@@ -149,7 +149,7 @@ fn a_write_may_come_in_pieces_but_not_stop() {
 
 #[test]
 fn several_batches_share_a_flush() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = Driver::open(WalConfig { depth: 8, ..config(&dir) }).unwrap();
     let script = Rc::new(RefCell::new(Script::default()));
     log.device = Box::new(Faulty(Rc::clone(&script)));
@@ -161,8 +161,8 @@ fn several_batches_share_a_flush() {
 }
 
 #[test]
-fn a_ring_gets_nothing_that_it_could_not_make_durable() {
-    let (dir, mut ring) = (folder(), io_uring::IoUring::new(8).unwrap());
+fn a_blocking_wal_submits_nothing_to_a_ring() {
+    let (dir, mut ring) = (test_dir(), io_uring::IoUring::new(8).unwrap());
     let (mut log, _) = Driver::open(config(&dir)).unwrap();
     let mark = append(&mut log, 1, 100);
     assert_eq!(log.wal_mut().submit(Instant::now(), &mut ring.submission()), 0);
@@ -171,18 +171,18 @@ fn a_ring_gets_nothing_that_it_could_not_make_durable() {
 }
 
 /// Returns a worker that fails with the errno in `error` while that is nonzero.
-fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Workshop {
+fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Worker {
     let error = Arc::clone(error);
-    let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Buffered);
-    Box::new(move |order, stop| match error.load(Ordering::Relaxed) {
-        0 => real(order, stop),
+    let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Buffered);
+    Box::new(move |job, stop| match error.load(Ordering::Relaxed) {
+        0 => real(job, stop),
         error => Err(io::Error::from_raw_os_error(error as i32)),
     })
 }
 
 #[test]
 fn a_full_disk_refuses_after_a_while_and_resumes() {
-    let dir = folder();
+    let dir = test_dir();
     let error = Arc::new(AtomicU32::new(libc::ENOSPC as u32));
     let opened = Wal::open_with(config(&dir), Access::Buffered, failing(&dir, &error));
     let (wal, _) = opened.unwrap();

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-fn folder() -> TempDir {
+fn test_dir() -> TempDir {
     let exe = std::env::current_exe().unwrap();
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
@@ -17,21 +17,21 @@ const PIECES: usize = 8;
 const FILE: &str = "WAL_SETTLE_FILE";
 
 /// A cgroup that throttles the disk, so that the test's writes take half a second.
-struct Slow(PathBuf);
+struct Throttle(PathBuf);
 
-impl Slow {
+impl Throttle {
     fn new(file: &Path) -> Option<Self> {
         let group = Path::new("/sys/fs/cgroup/blkio").join(format!("wal-{}", std::process::id()));
         fs::create_dir(&group).ok()?;
-        let slow = Self(group);
+        let throttle = Self(group);
         let device = std::os::unix::fs::MetadataExt::dev(&fs::metadata(file).ok()?);
         let rate = format!("{}:{} {}", libc::major(device), libc::minor(device), 8 << 20);
-        fs::write(slow.0.join("blkio.throttle.write_bps_device"), rate).ok()?;
-        Some(slow)
+        fs::write(throttle.0.join("blkio.throttle.write_bps_device"), rate).ok()?;
+        Some(throttle)
     }
 }
 
-impl Drop for Slow {
+impl Drop for Throttle {
     fn drop(&mut self) {
         let _ = fs::remove_dir(&self.0);
     }
@@ -62,39 +62,39 @@ fn writes_of_a_killed_process_end_before_anything_is_read() {
     if let Some(path) = std::env::var_os(FILE) {
         child(Path::new(&path));
     }
-    let dir = folder();
+    let dir = test_dir();
     let path = path_of(dir.path(), SegmentId(1));
     fs::write(&path, vec![0; PIECE * PIECES]).unwrap();
     File::open(&path).unwrap().sync_all().unwrap();
-    let slow = Slow::new(&path);
-    if slow.is_none() {
+    let throttle = Throttle::new(&path);
+    if throttle.is_none() {
         println!("the disk cannot be slowed down here: the test sees less");
     }
     for round in 0..3 {
         let name = "disk::tests::writes_of_a_killed_process_end_before_anything_is_read";
         let mut process = std::process::Command::new(std::env::current_exe().unwrap());
         process.args(["--exact", name]).env(FILE, &path).stdout(std::process::Stdio::null());
-        if let Some(Slow(group)) = &slow {
+        if let Some(Throttle(group)) = &throttle {
             process.env("WAL_SETTLE_GROUP", group);
         }
         assert!(!process.status().unwrap().success());
-        let mut folder = Folder::new(dir.path(), Access::Direct);
-        assert_eq!(folder.segments().unwrap(), [(SegmentId(1), (PIECE * PIECES) as u64)]);
+        let mut segment_dir = SegmentDir::new(dir.path(), Access::Direct);
+        assert_eq!(segment_dir.segments().unwrap(), [(SegmentId(1), (PIECE * PIECES) as u64)]);
         let (mut found, mut later) = (Blocks::zeroed(PIECE * PIECES), Blocks::zeroed(0));
-        folder.read(SegmentId(1), 0, found.bytes_mut()).unwrap();
+        segment_dir.read(SegmentId(1), 0, found.bytes_mut()).unwrap();
         for _ in 0..2 {
             thread::sleep(Duration::from_millis(400));
             later = Blocks::zeroed(PIECE * PIECES);
-            folder.read(SegmentId(1), 0, later.bytes_mut()).unwrap();
+            segment_dir.read(SegmentId(1), 0, later.bytes_mut()).unwrap();
         }
         let same = found.bytes() == later.bytes();
-        assert!(same || !folder.is_settled(), "round {round}: a write was under way");
+        assert!(same || !segment_dir.is_drained(), "round {round}: a write was under way");
     }
 }
 
 #[test]
-fn a_folder_is_made_with_all_above_it() {
-    let dir = folder();
+fn a_directory_is_created_with_its_ancestors() {
+    let dir = test_dir();
     let deep = dir.path().join("data/core-000/wal");
     drop(lock(&deep).unwrap());
     drop(lock(&deep).unwrap());

@@ -16,7 +16,7 @@ pub(super) struct Appended {
     pub(super) first: Index,
     pub(super) next: Index,
     /// The group was never appended to, or its last append is a deletion.
-    pub(super) gone: bool,
+    pub(super) absent: bool,
 }
 
 /// A group's state, as restored from a checkpoint and the records before it. `places` and `terms`
@@ -62,7 +62,7 @@ impl Default for GroupLog {
             terms: Vec::new(),
             confs: Vec::new(),
             purged_term: 0,
-            appended: Appended { first: Index(1), next: Index(1), gone: true },
+            appended: Appended { first: Index(1), next: Index(1), absent: true },
             changed: Mark(0),
         }
     }
@@ -204,11 +204,11 @@ impl GroupLog {
         let index = id.index.0;
         let due = self.last().next();
         // Only a log that was never written may start at any index.
-        let unborn = self.places.len() == 0 && self.first == 1;
-        if !(1..NUMBER_END).contains(&index) || index > due.0 && !unborn {
+        let never_written = self.places.len() == 0 && self.first == 1;
+        if !(1..NUMBER_END).contains(&index) || index > due.0 && !never_written {
             return Err(due);
         }
-        if unborn || index < self.first {
+        if never_written || index < self.first {
             self.restart(index, 0, usage);
         } else if index < due.0 {
             self.truncate((index - self.first) as usize, usage);
@@ -259,8 +259,8 @@ impl GroupLog {
     }
 
     /// Sets the appended range to the durable range.
-    pub(super) fn settle(&mut self) {
-        self.appended = Appended { first: self.first(), next: self.last().next(), gone: false };
+    pub(super) fn reset_appended(&mut self) {
+        self.appended = Appended { first: self.first(), next: self.last().next(), absent: false };
     }
 
     /// Removes all entries and restarts the log at `first`.

@@ -40,22 +40,22 @@ fn a_copy_waits_for_every_deletion_before_it() {
     };
     appended(&mut index);
     index.apply(0, 4096, &batch(1, false, Some(1))).unwrap();
-    assert!(index.is_settled(&relocation(&index).unwrap(), Mark(1)));
+    assert!(index.can_relocate(&relocation(&index).unwrap(), Mark(1)));
     // Deleted and recreated in batch 2, deleted in batch 3, recreated in batch 4.
     deleted(&mut index, 2);
-    assert!(!index.is_settled(&relocation(&index).unwrap(), Mark(1)));
+    assert!(!index.can_relocate(&relocation(&index).unwrap(), Mark(1)));
     appended(&mut index);
     deleted(&mut index, 3);
     index.apply(0, 8192, &batch(2, true, Some(2))).unwrap();
     appended(&mut index);
     let second = relocation(&index).unwrap();
     assert_eq!(second.id.term, Term(2));
-    assert!(!index.is_settled(&second, Mark(2)), "the copy would outlive the deletion");
+    assert!(!index.can_relocate(&second, Mark(2)), "the copy would outlive the deletion");
     index.apply(0, 12288, &batch(3, true, None)).unwrap();
-    assert!(relocation(&index).is_none() && !index.is_settled(&second, Mark(3)));
+    assert!(relocation(&index).is_none() && !index.can_relocate(&second, Mark(3)));
     index.apply(0, 16384, &batch(4, false, Some(4))).unwrap();
-    assert!(index.is_settled(&relocation(&index).unwrap(), Mark(4)));
-    assert!(!index.is_settled(&second, Mark(4)), "another entry at another place");
+    assert!(index.can_relocate(&relocation(&index).unwrap(), Mark(4)));
+    assert!(!index.can_relocate(&second, Mark(4)), "another entry at another place");
 }
 
 #[test]

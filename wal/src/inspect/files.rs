@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::InspectError;
 use crate::arena::Blocks;
-use crate::disk::{self, hold, io_error, path_of};
+use crate::disk::{self, io_error, lock_file, path_of};
 use crate::error::OpenError;
 use crate::newest;
 use crate::op::SegmentId;
@@ -39,7 +39,7 @@ impl Files {
         files.live = false;
         let path = files.dir.join("LOCK");
         match File::open(&path) {
-            Ok(file) => files.lock = Some(hold(file, &files.dir)?),
+            Ok(file) => files.lock = Some(lock_file(file, &files.dir)?),
             // Opening a WAL creates this file first, so the WAL is not open.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(io_error("open", &path, error).into()),
@@ -74,7 +74,7 @@ impl Files {
 
     /// Locks the directory, even if it had no `LOCK` file. Also closes the cached file, whose name
     /// may be about to refer to another file.
-    pub(super) fn take_over(&mut self) -> Result<(), OpenError> {
+    pub(super) fn lock_for_changes(&mut self) -> Result<(), OpenError> {
         self.open = None;
         if self.lock.is_none() {
             self.lock = Some(disk::lock(&self.dir)?);
@@ -90,7 +90,7 @@ impl Files {
         bad.sort_unstable();
         bad.dedup();
         let dir = self.dir.clone();
-        salvage::judge(self, &dir, &bad, found)
+        salvage::check_bad_blocks(self, &dir, &bad, found)
     }
 
     /// Returns the segments in ascending order, with their file lengths in bytes.

@@ -40,7 +40,7 @@ impl<'a> Plan<'a> {
 
     /// Removes the minimum needed for recovery to succeed. Returns the recovered state and the
     /// first corruption found, if any.
-    pub(super) fn settle(&mut self) -> Result<(Survey, Option<OpenError>), InspectError> {
+    pub(super) fn resolve(&mut self) -> Result<(Survey, Option<OpenError>), InspectError> {
         let (store, core) = self.files.identity()?;
         let mut first = None;
         loop {

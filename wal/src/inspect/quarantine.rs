@@ -57,7 +57,7 @@ impl<'a> Quarantine<'a> {
             return Err(OpenError::Locked { dir: files.dir().to_owned() }.into());
         }
         let mut plan = Plan::new(files)?;
-        let (left, Some(reason)) = plan.settle()? else {
+        let (left, Some(reason)) = plan.resolve()? else {
             return Ok(None);
         };
         let lost = lost(&mut plan)?;
@@ -107,7 +107,7 @@ impl<'a> Quarantine<'a> {
     pub fn carry_out(self) -> Result<(), InspectError> {
         let folder = self.folder();
         let Plan { files, moved, cut, .. } = self.plan;
-        files.take_over()?;
+        files.lock_for_changes()?;
         let dir = files.dir().to_owned();
         match fs::create_dir(&folder) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
@@ -118,7 +118,7 @@ impl<'a> Quarantine<'a> {
         // Newest first, so that no remaining segment refers to a moved one.
         for &segment in moved.iter().rev() {
             let path = path_of(&dir, segment);
-            fs::rename(&path, free(&folder, segment)).map_err(failed("move", &path))?;
+            fs::rename(&path, unused_path(&folder, segment)).map_err(failed("move", &path))?;
         }
         for folder in [&folder, &dir] {
             sync_dir(folder).map_err(failed("flush", folder))?;
@@ -138,7 +138,7 @@ fn failed<'a>(
 }
 
 /// Returns an unused path for `segment` in the quarantine directory.
-fn free(folder: &Path, segment: SegmentId) -> PathBuf {
+fn unused_path(folder: &Path, segment: SegmentId) -> PathBuf {
     let mut path = path_of(folder, segment);
     let mut number = 0_u64;
     while path.symlink_metadata().is_ok() {
@@ -167,7 +167,7 @@ fn shorten(dir: &Path, folder: &Path, cut: Cut) -> Result<(), InspectError> {
     };
     write().map_err(failed("write", &copy))?;
     // Hard-link the original, then rename the copy over it, so that the segment always has a file.
-    fs::hard_link(&path, free(folder, cut.segment)).map_err(failed("move", &path))?;
+    fs::hard_link(&path, unused_path(folder, cut.segment)).map_err(failed("move", &path))?;
     sync_dir(folder).map_err(failed("flush", folder))?;
     fs::rename(&copy, &path).map_err(failed("replace", &path))?;
     sync_dir(dir).map_err(failed("flush", dir))

@@ -9,7 +9,7 @@ use super::*;
 use crate::uring::{Driver, DriverError};
 use crate::{Mark, WalConfig};
 
-fn folder() -> TempDir {
+fn test_dir() -> TempDir {
     let exe = std::env::current_exe().unwrap();
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
@@ -48,12 +48,12 @@ fn damage(dir: &TempDir, place: crate::index::Place, at: u64) {
 }
 
 fn place(dir: &TempDir, group: u64, index: u64) -> crate::index::Place {
-    let mut folder = crate::disk::Folder::new(dir.path(), crate::disk::Access::Direct);
-    let survey = recover(&mut folder, 0, 0).unwrap();
+    let mut segment_dir = crate::disk::SegmentDir::new(dir.path(), crate::disk::Access::Direct);
+    let survey = recover(&mut segment_dir, 0, 0).unwrap();
     survey.index.group(GroupId(group)).unwrap().place(Index(index)).unwrap()
 }
 
-fn refused(config: WalConfig) -> OpenError {
+fn open_error(config: WalConfig) -> OpenError {
     match Driver::open(config) {
         Err(DriverError::Open(error)) => error,
         Err(other) => panic!("{other}"),
@@ -72,15 +72,15 @@ fn four_bytes_make_any_checksum() {
 }
 
 #[test]
-fn a_damaged_entry_costs_its_group_and_no_other() {
-    let dir = folder();
+fn a_corrupt_entry_affects_only_its_group() {
+    let dir = test_dir();
     written(&dir);
     let (first, second) = (place(&dir, 2, 4), place(&dir, 2, 9));
     for (place, at) in [(first, 700), (second, 40)] {
         damage(&dir, place, at);
     }
     let fails = WalConfig { on_damage: OnDamage::Fail, ..config(&dir) };
-    assert!(matches!(refused(fails), OpenError::Corrupt(_)));
+    assert!(matches!(open_error(fails), OpenError::Corrupt(_)));
     // The corruption is found again after restarts, writes and checkpoints.
     for round in 0..4 {
         let (mut log, found) = Driver::open(config(&dir)).unwrap();
@@ -116,24 +116,24 @@ fn a_damaged_entry_costs_its_group_and_no_other() {
 }
 
 #[test]
-fn damage_that_may_be_anybodys_refuses() {
+fn corruption_outside_a_payload_fails_recovery() {
     // Corruption of a record header or a group state cannot be attributed to one entry.
     for at in [0, 9, 31] {
-        let dir = folder();
+        let dir = test_dir();
         written(&dir);
         damage(&dir, place(&dir, 2, 4), at);
-        assert!(matches!(refused(config(&dir)), OpenError::Corrupt(_)), "byte {at}");
+        assert!(matches!(open_error(config(&dir)), OpenError::Corrupt(_)), "byte {at}");
     }
-    let dir = folder();
+    let dir = test_dir();
     written(&dir);
     // The 3004-byte entry is followed by the group state of the same append.
     damage(&dir, place(&dir, 2, 4), 40 + 3008 + 40 + 8);
-    assert!(matches!(refused(config(&dir)), OpenError::Corrupt(_)));
+    assert!(matches!(open_error(config(&dir)), OpenError::Corrupt(_)));
 }
 
 #[test]
-fn what_is_wanted_no_more_is_not_lost() {
-    let dir = folder();
+fn a_purged_corrupt_entry_is_not_reported_as_lost() {
+    let dir = test_dir();
     written(&dir);
     let old = place(&dir, 2, 4);
     let (mut log, _) = Driver::open(config(&dir)).unwrap();

@@ -43,7 +43,7 @@ impl Log {
             self.retiring.slots.insert(at, slot);
         }
         self.retiring.phase = Phase::CopyDue;
-        self.writer.leave(segment);
+        self.writer.switch_from_corrupt(segment);
     }
 
     /// See [`crate::Wal::take_stranded`].

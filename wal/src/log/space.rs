@@ -4,7 +4,7 @@ use raft_core::{Entry, GroupId};
 
 use super::{Log, WalSpace};
 use crate::batch::Builder;
-use crate::checkpoint::{Checkpoint, PIECE_BYTES_MAX, cost};
+use crate::checkpoint::{CHUNK_BYTES_MAX, Checkpoint, cost};
 use crate::op::SegmentId;
 use crate::record::{BATCH_HEADER_BYTES, LiveSegment, record_bytes};
 use crate::relocate::{Relocation, Sweep, victims};
@@ -61,7 +61,8 @@ impl Log {
     /// Reclaims space without waiting for the next segment switch, if the disk may be full, many
     /// segments are dead or compaction was deferred.
     pub(super) fn make_room(&mut self) {
-        if self.writer.is_full_disk() || self.writer.spares() == 0 || self.has_died() {
+        if self.writer.is_full_disk() || self.writer.spares() == 0 || self.has_many_dead_segments()
+        {
             self.begin_checkpoint(self.writer.tail().segment);
         }
         if !self.writer.is_full_disk() {
@@ -71,8 +72,8 @@ impl Log {
             }
         } else if self.sweep.is_none() && self.checkpoint.is_none() {
             // Try once per change in live bytes.
-            let living = self.index.live_total().bytes;
-            if self.swept.replace(living) != Some(living) {
+            let live_bytes = self.index.live_total().bytes;
+            if self.swept.replace(live_bytes) != Some(live_bytes) {
                 self.begin_sweep();
             }
         }
@@ -80,16 +81,16 @@ impl Log {
 
     /// Returns whether an idle WAL has many dead segments, as after a group is deleted. The next
     /// segment switch may be days away. Counts once per change in live bytes.
-    fn has_died(&mut self) -> bool {
-        let living = self.index.live_total().bytes;
+    fn has_many_dead_segments(&mut self) -> bool {
+        let live_bytes = self.index.live_total().bytes;
         let is_new =
-            self.writer.is_idle() && std::mem::replace(&mut self.counted, living) != living;
+            self.writer.is_idle() && std::mem::replace(&mut self.counted, live_bytes) != live_bytes;
         is_new && self.dead_segments() >= DEAD_MAX
     }
 
     /// Returns the bytes needed to free segments: a checkpoint and one compaction chunk.
     pub(super) fn room_to_free(&self) -> u64 {
-        cost(self.index.len(), self.table.len()) + PIECE_BYTES_MAX as u64
+        cost(self.index.len(), self.table.len()) + CHUNK_BYTES_MAX as u64
     }
 
     /// Returns whether the segments exceed `space_bytes_max`.
@@ -102,24 +103,24 @@ impl Log {
     /// The copies and the checkpoint that follows must fit in the allocated space. Deferred while
     /// the next spare is being prepared.
     pub(super) fn begin_sweep(&mut self) {
-        let soon = self.writer.spares() == 0 && !self.writer.is_full_disk();
-        self.sweep_due = soon;
-        if self.sweep.is_some() || soon {
+        let awaits_spare = self.writer.spares() == 0 && !self.writer.is_full_disk();
+        self.sweep_due = awaits_spare;
+        if self.sweep.is_some() || awaits_spare {
             return;
         }
         let live = |(slot, _): (u16, LiveSegment)| (self.index.live(slot), slot);
-        let living = self.table.sealed().map(live).filter(|(live, _)| live.entries > 0);
-        let sealed = living.map(|(live, slot)| (live.bytes, slot)).collect();
+        let candidates = self.table.sealed().map(live).filter(|(live, _)| live.entries > 0);
+        let sealed = candidates.map(|(live, slot)| (live.bytes, slot)).collect();
         let urgent = self.is_over_budget();
         let after = self.room_to_free();
         let ready = self.writer.ready_bytes();
         // On a full disk, count only on the reserve, because appends may use the rest.
-        let sure = if self.writer.is_full_disk() {
+        let guaranteed = if self.writer.is_full_disk() {
             self.writer.setup().batch_room() as u64
         } else {
             ready
         };
-        let room = ready.min(sure).saturating_sub(after);
+        let room = ready.min(guaranteed).saturating_sub(after);
         let segment_bytes = self.writer.setup().segment_bytes;
         let victims = victims(sealed, segment_bytes, room, urgent);
         if !victims.is_empty() {
@@ -140,7 +141,7 @@ impl Log {
     pub fn relocations(&mut self, out: &mut Vec<Relocation>) {
         let durable = self.writer.durable();
         let stopped = self.writer.is_closing() || self.writer.poisoned().is_some();
-        if stopped || self.sweep.as_ref().is_some_and(|sweep| sweep.is_over(durable)) {
+        if stopped || self.sweep.as_ref().is_some_and(|sweep| sweep.is_done(durable)) {
             self.sweep = None;
         }
         // Do not add to a batch that is waiting for a segment.
@@ -148,7 +149,7 @@ impl Log {
         let grown = self.stats.bytes - self.copied_at;
         let is_due = |sweep: &&mut Sweep| !starved && sweep.is_due(durable, grown);
         if let Some(sweep) = self.sweep.as_mut().filter(is_due) {
-            sweep.look(&self.index, grown, &mut self.told, out);
+            sweep.advance(&self.index, grown, &mut self.reported, out);
             if !out.is_empty() {
                 self.copied_at = self.stats.bytes;
             }
@@ -166,8 +167,8 @@ impl Log {
         let bytes = record_bytes(entry.data.len());
         let fits = bytes + BATCH_HEADER_BYTES <= self.writer.setup().batch_room();
         // A copy must not follow a record that replaces or deletes the original.
-        let settled = self.index.is_settled(what, self.writer.durable());
-        if let Some(sweep) = self.sweep.as_mut().filter(|_| fits && settled) {
+        let is_current = self.index.can_relocate(what, self.writer.durable());
+        if let Some(sweep) = self.sweep.as_mut().filter(|_| fits && is_current) {
             let fill = |open: &mut Builder, batch: &mut [u8]| {
                 open.push_copy(batch, what.group, entry);
             };
@@ -185,23 +186,23 @@ impl Log {
         let (cost, gain) = (cost(groups, segments), dead as u64 * segment_bytes);
         // A checkpoint fills segments that the next one frees. It must free more than that, or an
         // idle WAL would checkpoint forever.
-        let worth = if cost < segment_bytes / 4 { 1 } else { 2 * (cost + segment_bytes) };
-        if self.checkpoint.is_some() || gain < worth && !self.has_empty_corrupt_segment() {
+        let gain_min = if cost < segment_bytes / 4 { 1 } else { 2 * (cost + segment_bytes) };
+        if self.checkpoint.is_some() || gain < gain_min && !self.has_empty_corrupt_segment() {
             return;
         }
-        let live: Vec<LiveSegment> = self.living().collect();
+        let live: Vec<LiveSegment> = self.live_segments().collect();
         let anchor = Anchor { from, id: self.writer.open_seq() };
         self.checkpoint = Some(Checkpoint::new(anchor, live, self.index.watch()));
     }
 
     /// Returns the number of sealed segments without live entries.
     fn dead_segments(&self) -> usize {
-        self.table.sealed().count() - self.living().count()
+        self.table.sealed().count() - self.live_segments().count()
     }
 
-    fn living(&self) -> impl Iterator<Item = LiveSegment> {
-        let alive = |&(slot, _): &(u16, _)| self.index.live(slot).entries > 0;
-        self.table.sealed().filter(alive).map(|(_, end)| end)
+    fn live_segments(&self) -> impl Iterator<Item = LiveSegment> {
+        let is_live = |&(slot, _): &(u16, _)| self.index.live(slot).entries > 0;
+        self.table.sealed().filter(is_live).map(|(_, end)| end)
     }
 
     /// Adds the next checkpoint chunk to the open batch, once the previous chunk is durable.
@@ -211,11 +212,11 @@ impl Log {
         if self.writer.is_closing() || self.writer.poisoned().is_some() {
             self.abandon_checkpoint();
         } else if checkpoint.is_due(durable) {
-            let room = self.writer.setup().batch_bytes_max.min(PIECE_BYTES_MAX);
-            let piece = checkpoint.cut(&mut self.index, room - BATCH_HEADER_BYTES);
-            let fill = |open: &mut _, batch: &mut _| checkpoint.fill(&piece, durable, open, batch);
-            let mark = self.writer.append(piece.bytes, fill);
-            checkpoint.wrote(&piece, mark);
+            let room = self.writer.setup().batch_bytes_max.min(CHUNK_BYTES_MAX);
+            let chunk = checkpoint.next_chunk(&mut self.index, room - BATCH_HEADER_BYTES);
+            let fill = |open: &mut _, batch: &mut _| checkpoint.fill(&chunk, durable, open, batch);
+            let mark = self.writer.append(chunk.bytes, fill);
+            checkpoint.wrote(&chunk, mark);
         }
     }
 

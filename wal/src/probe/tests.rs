@@ -4,7 +4,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-fn folder() -> TempDir {
+fn test_dir() -> TempDir {
     let exe = std::env::current_exe().unwrap();
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
@@ -14,7 +14,7 @@ fn speed_of(micros: u64, per_second: u64) -> SyncSpeed {
 }
 
 #[test]
-fn the_flush_wins_where_it_lets_more_through_and_delays_nobody() {
+fn flush_is_chosen_for_more_throughput_at_similar_latency() {
     let dsync = speed_of(100, 20_000);
     let choice = |flush| SyncChoice::of(dsync, flush).method;
     assert_eq!(choice(speed_of(100, 60_000)), SyncMethod::Flush);
@@ -25,7 +25,7 @@ fn the_flush_wins_where_it_lets_more_through_and_delays_nobody() {
 
 #[test]
 fn the_choice_is_measured_once_and_remembered() {
-    let dir = folder();
+    let dir = test_dir();
     let first = choose_sync(dir.path()).unwrap();
     let (dsync, flush) = first.measured.unwrap();
     println!("dsync {dsync:?}, flush {flush:?}: {}", first.method);

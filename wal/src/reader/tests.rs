@@ -73,7 +73,7 @@ fn the_map_of_the_segment_in_use_is_never_stale() {
 
 /// Each segment is read often and then freed, and its file is recycled while others are read.
 #[test]
-fn segments_that_are_read_often_show_what_they_hold_now() {
+fn huge_page_mappings_are_not_stale_after_recycling() {
     let exe = std::env::current_exe().unwrap();
     let dir = TempDir::new_in(exe.parent().unwrap()).unwrap();
     let config = WalConfig {
@@ -101,7 +101,7 @@ fn segments_that_are_read_often_show_what_they_hold_now() {
 }
 
 #[test]
-fn the_rest_of_a_log_is_weighed_from_any_index() {
+fn rest_counts_the_payload_bytes_after_any_index() {
     let exe = std::env::current_exe().unwrap();
     let dir = TempDir::new_in(exe.parent().unwrap()).unwrap();
     let (mut log, _) = Driver::open(WalConfig::new(dir.path())).unwrap();

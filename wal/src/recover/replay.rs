@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use raft_core::{EntryKind, GroupId, Index};
 
-use super::scan::Proved;
+use super::scan::VerifiedBatch;
 use crate::batch::records;
 use crate::error::OpenError;
 use crate::index::{IdHash, LogIndex, Misfit, Place, Restored};
@@ -25,7 +25,7 @@ struct Target {
 }
 
 /// The collected chunks of a checkpoint.
-pub(super) struct Pieces {
+pub(super) struct CheckpointChunks {
     anchor: Anchor,
     pub(super) live: Vec<LiveSegment>,
     groups: BTreeMap<GroupId, (u64, GroupState)>,
@@ -34,7 +34,7 @@ pub(super) struct Pieces {
     end: Option<u64>,
 }
 
-impl Pieces {
+impl CheckpointChunks {
     pub(super) fn new(anchor: Anchor) -> Self {
         Self { anchor, live: Vec::new(), groups: BTreeMap::new(), records: 0, end: None }
     }
@@ -95,30 +95,30 @@ pub(super) struct Replay {
 
 impl Replay {
     /// Starts from a checkpoint, in a WAL of at most `bytes` bytes.
-    pub(super) fn new(pieces: Pieces, bytes: u64) -> Result<Self, OpenError> {
-        let refused = OpenError::Checkpoint { segment: pieces.anchor.from };
+    pub(super) fn new(chunks: CheckpointChunks, bytes: u64) -> Result<Self, OpenError> {
+        let refused = OpenError::Checkpoint { segment: chunks.anchor.from };
         // Bound allocations by the size of the WAL, whatever the records claim.
         let mut room = bytes / record_bytes(0) as u64;
         let (mut targets, mut open) = (HashMap::default(), BTreeSet::new());
-        for (group, (as_of, state)) in pieces.groups {
+        for (group, (as_of, state)) in chunks.groups {
             let next = state.last_index.wrapping_add(1);
             let len = next.checked_sub(state.first_index).filter(|len| *len <= room);
-            let sound = (1..NUMBER_END).contains(&state.first_index) && next <= NUMBER_END;
-            let Some(len) = len.filter(|_| sound) else { return Err(refused) };
+            let is_valid = (1..NUMBER_END).contains(&state.first_index) && next <= NUMBER_END;
+            let Some(len) = len.filter(|_| is_valid) else { return Err(refused) };
             room -= len;
             let (places, terms) = (vec![0; len as usize], vec![0; len as usize]);
             let found = Restored { state, places, terms, confs: BTreeSet::new() };
             targets.insert(group, Some(Target { as_of, found }));
             open.insert(group);
         }
-        let end = pieces.end.ok_or(refused)?;
+        let end = chunks.end.ok_or(refused)?;
         Ok(Self { targets, open, end, ..Self::default() })
     }
 
     /// Replays a batch of the segment in `slot`.
-    pub(super) fn batch(&mut self, slot: u16, batch: &Proved<'_>) -> Result<(), Misfit> {
+    pub(super) fn batch(&mut self, slot: u16, batch: &VerifiedBatch<'_>) -> Result<(), Misfit> {
         if batch.seq > self.end {
-            self.settle_groups()?;
+            self.restore_groups()?;
             return self.index.apply(slot, batch.offset, batch.bytes);
         }
         for (at, head, data) in records(batch.bytes) {
@@ -150,14 +150,14 @@ impl Replay {
         match target {
             Some(target) if seq <= target.as_of => target.take(kind, head, place).ok_or(unknown),
             Some(_) => {
-                self.settle_group(group)?;
+                self.restore_group(group)?;
                 self.index.apply_record(Mark(seq), at, head, data, place)
             }
             None => self.index.apply_record(Mark(seq), at, head, data, place),
         }
     }
 
-    fn settle_group(&mut self, group: GroupId) -> Result<(), Misfit> {
+    fn restore_group(&mut self, group: GroupId) -> Result<(), Misfit> {
         self.open.remove(&group);
         let target = self.targets.get_mut(&group).and_then(Option::take);
         let Some(Target { found, .. }) = target else { return Ok(()) };
@@ -170,9 +170,9 @@ impl Replay {
     }
 
     /// Restores all remaining groups. Call it once all batches covered by the checkpoint are seen.
-    pub(super) fn settle_groups(&mut self) -> Result<(), Misfit> {
+    pub(super) fn restore_groups(&mut self) -> Result<(), Misfit> {
         while let Some(&group) = self.open.first() {
-            self.settle_group(group)?;
+            self.restore_group(group)?;
         }
         Ok(())
     }

@@ -11,14 +11,14 @@ use crate::record::{BLOCK_BYTES, BatchHeader, LiveSegment, flags};
 use crate::segment::{RECYCLED, SegmentHeader};
 use crate::writer::{IN_FLIGHT_MAX, Tail};
 
-pub(super) struct Proved<'a> {
+pub(super) struct VerifiedBatch<'a> {
     pub(super) offset: u64,
     pub(super) seq: u64,
     pub(super) bytes: &'a [u8],
 }
 
 /// Receives each verified batch in order.
-pub(super) type Sink<'a> = &'a mut dyn FnMut(Proved<'_>) -> Result<(), Misfit>;
+pub(super) type Sink<'a> = &'a mut dyn FnMut(VerifiedBatch<'_>) -> Result<(), Misfit>;
 
 /// A segment reader, positioned after the last verified batch.
 pub(super) struct Scan<'a> {
@@ -102,8 +102,8 @@ impl<'a> Scan<'a> {
         (self.epoch, self.flags) = (header.epoch, flags::NORMAL);
         let fault = self.batches(header, end.map_or(header.segment_bytes, |end| end.end), sink)?;
         match end {
-            Some(end) => self.check_joint(fault, end),
-            None => self.check_end(fault, header),
+            Some(end) => self.check_sealed_end(fault, end),
+            None => self.check_tail(fault, header),
         }
     }
 
@@ -140,8 +140,8 @@ impl<'a> Scan<'a> {
                 Err(fault) => return Ok(Some(fault)),
             };
             let (len, offset) = (batch.total_len as usize, self.tail.end);
-            let proved = Proved { offset, seq: batch.batch_seq, bytes: &rest[..len] };
-            sink(proved).map_err(|misfit| refusal(misfit, segment, offset))?;
+            let verified = VerifiedBatch { offset, seq: batch.batch_seq, bytes: &rest[..len] };
+            sink(verified).map_err(|misfit| open_error(misfit, segment, offset))?;
             self.tail.end += len as u64;
             self.tail.chain = batch.chain();
             self.tail.batch_seq += 1;
@@ -153,7 +153,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Checks that a sealed segment ends at the recorded offset, chain and sequence number.
-    fn check_joint(&self, fault: Option<Fault>, end: LiveSegment) -> Result<(), OpenError> {
+    fn check_sealed_end(&self, fault: Option<Fault>, end: LiveSegment) -> Result<(), OpenError> {
         let tail = &self.tail;
         let joins =
             tail.end == end.end && tail.chain == end.chain && tail.batch_seq == end.last_seq;
@@ -164,7 +164,11 @@ impl<'a> Scan<'a> {
     }
 
     /// Decides whether a fault in the last segment is a torn tail or corruption.
-    fn check_end(&mut self, fault: Option<Fault>, header: &SegmentHeader) -> Result<(), OpenError> {
+    fn check_tail(
+        &mut self,
+        fault: Option<Fault>,
+        header: &SegmentHeader,
+    ) -> Result<(), OpenError> {
         if fault.is_none() {
             return Ok(());
         }
@@ -173,9 +177,9 @@ impl<'a> Scan<'a> {
         self.window.fill(self.medium, (0, all), all)?;
         let rest = self.window.bytes(end, all);
         let due = batch_seq + 1;
-        let of_this =
+        let in_segment =
             |batch: &BatchHeader| batch.salt == header.salt && batch.epoch == header.epoch;
-        let proof = later_batches(rest, due, of_this).any(|batch| {
+        let proof = later_batches(rest, due, in_segment).any(|batch| {
             let beyond = batch.batch_seq > due;
             let far = batch.batch_seq.saturating_sub(due) > IN_FLIGHT_MAX as u64;
             beyond && (batch.durable_seq >= due || far)
@@ -184,11 +188,11 @@ impl<'a> Scan<'a> {
             return Err(OpenError::Corrupt(self.damage(fault)));
         }
         // Stale batches in a recycled file are not a sign of a torn write.
-        let trace = match header.compat & RECYCLED {
+        let has_torn_write = match header.compat & RECYCLED {
             0 => !is_zero(rest),
-            _ => later_batches(rest, due, of_this).next().is_some(),
+            _ => later_batches(rest, due, in_segment).next().is_some(),
         };
-        if trace && self.flags != flags::CLOSE {
+        if has_torn_write && self.flags != flags::CLOSE {
             self.torn_tail = Some(TornTail { segment, offset: end, batch_seq: due });
         }
         Ok(())
@@ -214,7 +218,7 @@ impl<'a> Scan<'a> {
         let newer = segment > self.tail.segment;
         let seen = self.window.bytes(0, whole);
         let blank = newer && !seen.is_empty() && is_zero(seen);
-        if blank && self.is_blank_behind(segment, whole)? {
+        if blank && self.is_rest_zero(segment, whole)? {
             return Ok(Leftover { segment, bytes, clean });
         }
         self.load(segment, whole, false);
@@ -234,7 +238,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Returns whether the first block of every later chunk is zero. The rest is not read.
-    fn is_blank_behind(&mut self, segment: SegmentId, bytes: u64) -> Result<bool, OpenError> {
+    fn is_rest_zero(&mut self, segment: SegmentId, bytes: u64) -> Result<bool, OpenError> {
         let mut block = Blocks::zeroed(BLOCK_BYTES);
         for at in (READ_BYTES as u64..bytes).step_by(READ_BYTES) {
             self.medium.read(segment, at, block.bytes_mut())?;
@@ -286,7 +290,7 @@ fn later_batches(
 }
 
 /// Converts an index error in the batch at offset `batch`.
-fn refusal(misfit: Misfit, segment: SegmentId, batch: u64) -> OpenError {
+fn open_error(misfit: Misfit, segment: SegmentId, batch: u64) -> OpenError {
     match misfit {
         Misfit::Hole { offset, group, expected, found } => {
             let offset = batch + offset as u64;
@@ -300,6 +304,6 @@ fn refusal(misfit: Misfit, segment: SegmentId, batch: u64) -> OpenError {
 }
 
 /// Converts an index error found at the end of the WAL.
-pub(super) fn misplaced(misfit: Misfit, tail: Tail) -> OpenError {
-    refusal(misfit, tail.segment, tail.end)
+pub(super) fn open_error_at_tail(misfit: Misfit, tail: Tail) -> OpenError {
+    open_error(misfit, tail.segment, tail.end)
 }

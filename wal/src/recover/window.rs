@@ -56,8 +56,8 @@ impl Window {
             let len = (wanted - self.filled).min(READ_BYTES as u64) as usize;
             self.make_room(from, len);
             let at = (self.filled - self.base) as usize;
-            let piece = &mut self.buffer.bytes_mut()[at..at + len];
-            if let Err(error) = medium.read(segment, self.filled, piece) {
+            let chunk = &mut self.buffer.bytes_mut()[at..at + len];
+            if let Err(error) = medium.read(segment, self.filled, chunk) {
                 self.segment = None;
                 return Err(error);
             }

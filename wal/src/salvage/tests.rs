@@ -5,18 +5,18 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::WalConfig;
-use crate::disk::{Access, Folder};
+use crate::disk::{Access, SegmentDir};
 use crate::recover::recover;
 use crate::uring::Driver;
 
-fn folder() -> TempDir {
+fn test_dir() -> TempDir {
     let exe = std::env::current_exe().unwrap();
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
 
 /// A medium on which every read that touches a bad block fails as a whole.
 struct Broken {
-    folder: Folder,
+    segment_dir: SegmentDir,
     broken: Vec<BadBlock>,
     bad: Vec<BadBlock>,
     reads: usize,
@@ -24,18 +24,18 @@ struct Broken {
 
 impl Medium for Broken {
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
-        self.folder.segments()
+        self.segment_dir.segments()
     }
 
     fn read(&mut self, segment: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError> {
-        let (folder, broken, reads) = (&mut self.folder, &self.broken, &mut self.reads);
+        let (segment_dir, broken, reads) = (&mut self.segment_dir, &self.broken, &mut self.reads);
         let mut read_at = |out: &mut [u8], at: u64| {
             *reads += 1;
             let touched = at..at + out.len() as u64;
             if broken.iter().any(|&(of, block)| of == segment && touched.contains(&block)) {
                 return Err(io::Error::from_raw_os_error(libc::EIO));
             }
-            folder.read(segment, at, out).map_err(io::Error::other)
+            segment_dir.read(segment, at, out).map_err(io::Error::other)
         };
         let mut bad = Vec::new();
         super::read(&mut read_at, offset, out, &mut bad).unwrap();
@@ -60,18 +60,18 @@ fn recovered(dir: &TempDir, broken: &[u64], closed: bool) -> (Result<Survey, Ope
         drop(log);
     }
     let blocks = broken.iter().map(|block| (SegmentId(1), block * BLOCK_BYTES as u64));
-    let folder = Folder::new(dir.path(), Access::Direct);
+    let segment_dir = SegmentDir::new(dir.path(), Access::Direct);
     let (broken, bad) = (blocks.collect(), Vec::new());
-    let mut medium = Broken { folder, broken, bad, reads: 0 };
+    let mut medium = Broken { segment_dir, broken, bad, reads: 0 };
     let found = recover(&mut medium, 0, 0);
     let bad = medium.bad.clone();
-    let judged = judge(&mut medium, dir.path(), &bad, found);
-    (judged, medium)
+    let checked = check_bad_blocks(&mut medium, dir.path(), &bad, found);
+    (checked, medium)
 }
 
 #[test]
 fn one_bad_block_hides_no_other() {
-    let dir = folder();
+    let dir = test_dir();
     let (found, medium) = recovered(&dir, &[5], true);
     let Err(OpenError::Unreadable { offset, lost: Some(lost), .. }) = found else {
         panic!("{found:?}")
@@ -86,7 +86,7 @@ fn one_bad_block_hides_no_other() {
 
 #[test]
 fn a_log_whose_bad_blocks_were_never_written_opens() {
-    let dir = folder();
+    let dir = test_dir();
     let (found, medium) = recovered(&dir, &[40, 63], true);
     assert_eq!(found.unwrap().tail.batch_seq, 11);
     assert!(!medium.bad.is_empty());
@@ -94,7 +94,7 @@ fn a_log_whose_bad_blocks_were_never_written_opens() {
 
 #[test]
 fn a_tail_that_cannot_be_read_is_not_taken_for_a_torn_one() {
-    let dir = folder();
+    let dir = test_dir();
     // The last entry, whose durability no later batch proves.
     let (found, _) = recovered(&dir, &[10], false);
     let Err(OpenError::Unreadable { offset, .. }) = found else { panic!("{found:?}") };
@@ -104,7 +104,7 @@ fn a_tail_that_cannot_be_read_is_not_taken_for_a_torn_one() {
 /// Fills the first segment, adds one batch in the second if `filled`, and recovers with the
 /// `broken` blocks of the second segment unreadable.
 fn second_segment(broken: &[u64], filled: bool) -> Result<Survey, OpenError> {
-    let dir = folder();
+    let dir = test_dir();
     let config = WalConfig { segment_bytes: 64 << 10, ..WalConfig::new(dir.path()) };
     let (mut log, _) = Driver::open(config).unwrap();
     // A segment has thirteen blocks for normal batches.
@@ -115,12 +115,12 @@ fn second_segment(broken: &[u64], filled: bool) -> Result<Survey, OpenError> {
         log.run_until(mark).unwrap();
     }
     drop(log);
-    let folder = Folder::new(dir.path(), Access::Direct);
+    let segment_dir = SegmentDir::new(dir.path(), Access::Direct);
     let blocks = broken.iter().map(|block| (SegmentId(2), block * BLOCK_BYTES as u64));
-    let mut medium = Broken { folder, broken: blocks.collect(), bad: Vec::new(), reads: 0 };
+    let mut medium = Broken { segment_dir, broken: blocks.collect(), bad: Vec::new(), reads: 0 };
     let found = recover(&mut medium, 0, 0);
     let bad = medium.bad.clone();
-    judge(&mut medium, dir.path(), &bad, found)
+    check_bad_blocks(&mut medium, dir.path(), &bad, found)
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_segment_with_one_batch_and_a_bad_header_is_no_spare() {
 }
 
 #[test]
-fn other_errors_are_handed_on() {
+fn other_errors_are_propagated() {
     let mut calls = 0;
     let mut read_at = |_: &mut [u8], _| {
         calls += 1;

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::arena::Blocks;
-use crate::disk::open_anew;
+use crate::disk::open_uncached;
 use crate::record::BLOCK_BYTES;
 
 /// The size of one read. It is small enough not to delay a WAL write noticeably.
@@ -67,7 +67,7 @@ impl<'a> PacedFile<'a> {
     /// Opens a file to read at most `bytes_max` bytes, which must be whole blocks or `u64::MAX`.
     pub(super) fn open(path: &Path, bytes_max: u64, pacer: &'a mut Pacer) -> io::Result<Self> {
         let file = match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path) {
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open_anew(path)?,
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open_uncached(path)?,
             other => other?,
         };
         let bytes = file.metadata()?.len().min(bytes_max);

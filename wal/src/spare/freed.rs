@@ -13,9 +13,9 @@ use crate::op::SegmentId;
 const FILES_MIN: usize = 2;
 const FILES_MAX: usize = 16;
 /// How long additional files are kept. A WAL that has not used them by then has time to zero-fill.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The free segments of disk space required per additional file. Other WALs and snapshots share it.
-const ROOM_TIMES: usize = 4;
+const ROOM_FACTOR: usize = 4;
 
 /// The pooled files and the current capacity.
 #[derive(Debug, Default)]
@@ -25,19 +25,19 @@ pub(super) struct Freed {
     /// The capacity beyond [`FILES_MIN`].
     more: usize,
     /// When a file was last removed because the pool was full.
-    crowded_at: Option<Instant>,
+    overflowed_at: Option<Instant>,
 }
 
 impl Freed {
     /// Adds a file. `room` is the free disk space, in segments.
     pub(super) fn add(&mut self, segment: SegmentId, room: usize, now: Instant) {
-        self.more = self.more.min(room / ROOM_TIMES);
+        self.more = self.more.min(room / ROOM_FACTOR);
         self.files.push_back((now, segment));
     }
 
     /// Takes a file to recycle, if there is one.
     pub(super) fn take(&mut self, now: Instant) -> Option<SegmentId> {
-        if self.files.is_empty() && self.crowded_at.is_some_and(|at| now < at + PATIENCE) {
+        if self.files.is_empty() && self.overflowed_at.is_some_and(|at| now < at + IDLE_TIMEOUT) {
             self.more = (self.more + 1).min(FILES_MAX - FILES_MIN);
         }
         self.files.pop_front().map(|(_, segment)| segment)
@@ -47,7 +47,7 @@ impl Freed {
     /// space.
     pub(super) fn take_unwanted(&mut self, is_full: bool, now: Instant) -> Option<SegmentId> {
         if self.files.len() > FILES_MIN + self.more {
-            self.crowded_at = Some(now);
+            self.overflowed_at = Some(now);
         } else if is_full || self.next_deadline()? <= now {
             self.more = self.more.saturating_sub(1);
         } else {
@@ -59,7 +59,7 @@ impl Freed {
     /// Returns when the oldest additional file expires.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let (since, _) = self.files.front().filter(|_| self.files.len() > FILES_MIN)?;
-        Some(*since + PATIENCE)
+        Some(*since + IDLE_TIMEOUT)
     }
 }
 
@@ -72,26 +72,26 @@ mod tests {
     }
 
     /// Uses `segments` segments and frees them all at once. Returns the number of files removed.
-    fn wave(freed: &mut Freed, segments: u64, room: usize, now: Instant) -> usize {
+    fn burst(freed: &mut Freed, segments: u64, room: usize, now: Instant) -> usize {
         let used: Vec<_> = (0..segments).map(|n| freed.take(now).unwrap_or(SegmentId(n))).collect();
         used.into_iter().for_each(|segment| freed.add(segment, room, now));
         removed(freed, false, now)
     }
 
     #[test]
-    fn files_that_were_missed_are_kept_the_next_time() {
+    fn the_pool_grows_after_misses() {
         let (mut freed, now) = (Freed::default(), Instant::now());
-        assert_eq!([6; 3].map(|segments| wave(&mut freed, segments, 1000, now)), [4, 0, 0]);
-        assert_eq!(wave(&mut freed, 40, 1000, now), 40 - FILES_MAX);
-        assert_eq!(removed(&mut freed, false, now + PATIENCE), FILES_MAX - FILES_MIN);
+        assert_eq!([6; 3].map(|segments| burst(&mut freed, segments, 1000, now)), [4, 0, 0]);
+        assert_eq!(burst(&mut freed, 40, 1000, now), 40 - FILES_MAX);
+        assert_eq!(removed(&mut freed, false, now + IDLE_TIMEOUT), FILES_MAX - FILES_MIN);
         assert_eq!(freed.next_deadline(), None);
-        assert_eq!(wave(&mut freed, 6, 1000, now + PATIENCE), 4, "a slow log keeps few");
+        assert_eq!(burst(&mut freed, 6, 1000, now + IDLE_TIMEOUT), 4, "a slow log keeps few");
     }
 
     #[test]
-    fn few_are_kept_where_room_is_short_and_none_where_there_is_none() {
+    fn few_files_are_kept_on_low_space_and_none_on_a_full_disk() {
         let (mut freed, now) = (Freed::default(), Instant::now());
-        assert_eq!([6; 3].map(|segments| wave(&mut freed, segments, 3, now)), [4; 3]);
+        assert_eq!([6; 3].map(|segments| burst(&mut freed, segments, 3, now)), [4; 3]);
         assert_eq!(removed(&mut freed, true, now), FILES_MIN);
     }
 }

@@ -16,7 +16,7 @@ use crate::recover::READ_BYTES;
 const DEPTH: u32 = 4;
 
 /// A read that is in flight or has completed.
-struct Piece {
+struct PendingRead {
     segment: SegmentId,
     offset: u64,
     slot: usize,
@@ -27,7 +27,7 @@ struct Piece {
 }
 
 /// A segment queued to be read from its start.
-struct Coming {
+struct QueuedSegment {
     segment: SegmentId,
     file: Rc<File>,
     next: u64,
@@ -35,15 +35,15 @@ struct Coming {
 }
 
 /// The reads in progress, in the order in which they will be consumed.
-pub(crate) struct Ahead {
+pub(crate) struct ReadAhead {
     ring: IoUring,
     slots: Vec<Blocks>,
     free: Vec<usize>,
-    pieces: VecDeque<Piece>,
-    coming: VecDeque<Coming>,
+    reads: VecDeque<PendingRead>,
+    queued: VecDeque<QueuedSegment>,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Allocates the buffers and a ring. Fails if io_uring is unavailable.
     pub(crate) fn new() -> io::Result<Self> {
         let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(DEPTH)?;
@@ -51,12 +51,12 @@ impl Ahead {
         // other.
         let slots = (0..DEPTH).map(|_| Blocks::zeroed(READ_BYTES.max(HUGE_BYTES))).collect();
         let free = (0..DEPTH as usize).collect();
-        Ok(Self { ring, slots, free, pieces: VecDeque::new(), coming: VecDeque::new() })
+        Ok(Self { ring, slots, free, reads: VecDeque::new(), queued: VecDeque::new() })
     }
 
     /// Returns whether another segment should be queued.
     pub(crate) fn wants_more(&self) -> bool {
-        self.coming.len() < 2
+        self.queued.len() < 2
     }
 
     /// Queues a segment to be read from its start to `end`.
@@ -66,13 +66,13 @@ impl Ahead {
         file: Rc<File>,
         end: u64,
     ) -> io::Result<()> {
-        self.coming.push_back(Coming { segment, file, next: 0, end });
+        self.queued.push_back(QueuedSegment { segment, file, next: 0, end });
         self.start()
     }
 
     /// Discards the queued segments and all pending reads.
     pub(crate) fn forget(&mut self) -> io::Result<()> {
-        self.coming.clear();
+        self.queued.clear();
         self.drain()
     }
 
@@ -83,17 +83,18 @@ impl Ahead {
         offset: u64,
         out: &mut [u8],
     ) -> io::Result<bool> {
-        let first = self.pieces.front();
-        let expected = first.is_some_and(|piece| {
-            (piece.segment, piece.offset, piece.len) == (segment, offset, out.len())
+        let first = self.reads.front();
+        let expected = first.is_some_and(|pending| {
+            (pending.segment, pending.offset, pending.len) == (segment, offset, out.len())
         });
         if !expected {
             return Ok(false);
         }
-        while self.pieces.front().is_some_and(|piece| piece.result.is_none()) {
+        while self.reads.front().is_some_and(|pending| pending.result.is_none()) {
             self.wait()?;
         }
-        let Some(Piece { slot, len, result: Some(result), .. }) = self.pieces.pop_front() else {
+        let Some(PendingRead { slot, len, result: Some(result), .. }) = self.reads.pop_front()
+        else {
             return Ok(false);
         };
         let whole = usize::try_from(result).is_ok_and(|read| read == len);
@@ -108,13 +109,13 @@ impl Ahead {
 
     /// Submits reads while buffers are free.
     fn start(&mut self) -> io::Result<()> {
-        while let (Some(coming), Some(&slot)) = (self.coming.front_mut(), self.free.last()) {
-            let len = (coming.end - coming.next).min(READ_BYTES as u64) as usize;
+        while let (Some(queued), Some(&slot)) = (self.queued.front_mut(), self.free.last()) {
+            let len = (queued.end - queued.next).min(READ_BYTES as u64) as usize;
             if len == 0 {
-                self.coming.pop_front();
+                self.queued.pop_front();
                 continue;
             }
-            let (segment, offset, file) = (coming.segment, coming.next, Rc::clone(&coming.file));
+            let (segment, offset, file) = (queued.segment, queued.next, Rc::clone(&queued.file));
             let bytes = &mut self.slots[slot].bytes_mut()[..len];
             let read =
                 opcode::Read::new(types::Fd(file.as_raw_fd()), bytes.as_mut_ptr(), len as u32);
@@ -124,9 +125,16 @@ impl Ahead {
             if unsafe { self.ring.submission().push(&read) }.is_err() {
                 break;
             }
-            coming.next += len as u64;
+            queued.next += len as u64;
             self.free.pop();
-            self.pieces.push_back(Piece { segment, offset, slot, len, result: None, _file: file });
+            self.reads.push_back(PendingRead {
+                segment,
+                offset,
+                slot,
+                len,
+                result: None,
+                _file: file,
+            });
         }
         self.ring.submit().map(|_| ())
     }
@@ -138,9 +146,9 @@ impl Ahead {
         }
         for done in self.ring.completion() {
             let slot = done.user_data() as usize;
-            let mut flying = self.pieces.iter_mut().filter(|piece| piece.result.is_none());
-            if let Some(piece) = flying.find(|piece| piece.slot == slot) {
-                piece.result = Some(done.result());
+            let mut in_flight = self.reads.iter_mut().filter(|pending| pending.result.is_none());
+            if let Some(pending) = in_flight.find(|pending| pending.slot == slot) {
+                pending.result = Some(done.result());
             }
         }
         Ok(())
@@ -148,20 +156,20 @@ impl Ahead {
 
     /// Waits for the reads in flight and discards them.
     fn drain(&mut self) -> io::Result<()> {
-        while self.pieces.iter().any(|piece| piece.result.is_none()) {
+        while self.reads.iter().any(|pending| pending.result.is_none()) {
             self.wait()?;
         }
-        self.free.extend(self.pieces.drain(..).map(|piece| piece.slot));
+        self.free.extend(self.reads.drain(..).map(|pending| pending.slot));
         Ok(())
     }
 }
 
-impl Drop for Ahead {
+impl Drop for ReadAhead {
     fn drop(&mut self) {
         if self.drain().is_err() {
             // Leak the buffers, because the kernel may still write to them.
             std::mem::take(&mut self.slots).into_iter().for_each(std::mem::forget);
-            std::mem::take(&mut self.pieces).into_iter().for_each(std::mem::forget);
+            std::mem::take(&mut self.reads).into_iter().for_each(std::mem::forget);
         }
     }
 }

@@ -180,10 +180,10 @@ mod tests {
 
     use super::*;
     use crate::disk::Access;
-    use crate::spare::workshop;
+    use crate::spare::worker;
 
     #[test]
-    fn who_sleeps_elsewhere_is_woken_for_what_has_become_durable() {
+    fn the_eventfd_signals_completions() {
         let exe = std::env::current_exe().unwrap();
         let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
         let (mut log, _) = Driver::open(WalConfig::new(dir.path())).unwrap();
@@ -208,14 +208,14 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_ends_when_the_segment_it_waits_for_may_be_there() {
+    fn a_turn_wakes_to_poll_for_a_spare_segment() {
         let exe = std::env::current_exe().unwrap();
         let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
         let config = WalConfig { segment_bytes: 64 << 10, ..WalConfig::new(dir.path()) };
-        let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Direct);
-        let slow = Box::new(move |order, signals: &crate::spare::Signals| {
+        let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Direct);
+        let slow = Box::new(move |job, signals: &crate::spare::Signals| {
             std::thread::sleep(Duration::from_millis(30));
-            real(order, signals)
+            real(job, signals)
         });
         let (wal, _) = Wal::open_with(config, Access::Direct, slow).unwrap();
         let mut log = Driver { wal, ring: IoUring::new(8).unwrap() };

@@ -20,7 +20,7 @@ impl Wal {
     /// internal cap. It starts on the next [`Wal::submit`]; [`Wal::take_fetched`] reports
     /// completion.
     pub fn fetch(&mut self, group: GroupId, from: Index, to: Index, bytes_max: u64) {
-        self.fetching.wish(group, from, to, bytes_max);
+        self.fetching.request(group, from, to, bytes_max);
     }
 
     /// Returns a group whose [`Wal::fetch`] has finished. The entries stay cached at least until
@@ -32,9 +32,9 @@ impl Wal {
     /// Pushes the reads that can start now, and returns their number.
     pub(super) fn start_reads(&mut self, sq: &mut SubmissionQueue<'_>) -> usize {
         let tag = u64::from(self.tag) << 56;
-        let (log, mut held) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
-        self.fetching.admit(&log, &mut held);
-        self.fetching.start(&mut held, &mut |read: Read<'_>| {
+        let (log, mut cache) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
+        self.fetching.admit(&log, &mut cache);
+        self.fetching.start(&mut cache, &mut |read: Read<'_>| {
             let fd = types::Fd(read.file.as_raw_fd());
             let entry = opcode::Read::new(fd, read.bytes.as_mut_ptr(), read.bytes.len() as u32);
             let entry = entry.offset(read.offset).build().user_data(tag | READ | read.id);
@@ -46,17 +46,17 @@ impl Wal {
 
     /// Executes the pending reads on the calling thread, for the blocking backend.
     pub(super) fn read_now(&mut self) {
-        let (log, mut held) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
+        let (log, mut cache) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
         let mut done = Vec::new();
-        self.fetching.admit(&log, &mut held);
+        self.fetching.admit(&log, &mut cache);
         loop {
-            let started = self.fetching.start(&mut held, &mut |read: Read<'_>| {
+            let started = self.fetching.start(&mut cache, &mut |read: Read<'_>| {
                 let result = read.file.read_exact_at(read.bytes, read.offset);
                 done.push((read.id, result.map_or(-libc::EIO, |()| read.bytes.len() as i32)));
                 true
             });
             for (id, result) in done.drain(..) {
-                self.fetching.complete(id, result, &mut held);
+                self.fetching.complete(id, result, &mut cache);
             }
             if started == 0 {
                 return;
@@ -69,8 +69,8 @@ impl Wal {
         if user_data & READ == 0 {
             return false;
         }
-        let mut held = self.shared.fetched.borrow_mut();
-        self.fetching.complete(user_data & (READ - 1), result, &mut held);
+        let mut cache = self.shared.fetched.borrow_mut();
+        self.fetching.complete(user_data & (READ - 1), result, &mut cache);
         true
     }
 

@@ -12,28 +12,28 @@ use crate::arena::Blocks;
 use crate::spare::Signals;
 
 /// The size of one write in bytes. A concurrent append queues behind it.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// The number of writes in flight for an urgent file, enough to keep a disk busy.
 const DEPTH_MAX: u32 = 8;
 
 /// When throttled, each write is followed by a pause this many times as long. Otherwise a slow disk
 /// would have no bandwidth left for appends.
-const REST_TIMES: u32 = 3;
+const PAUSE_FACTOR: u32 = 3;
 
 /// The longest pause.
-const REST_MAX: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Returns the pause after background I/O that took `work`.
-pub(crate) fn rest_after(work: Duration) -> Duration {
-    (work * REST_TIMES).min(REST_MAX)
+pub(crate) fn pause_after(work: Duration) -> Duration {
+    (work * PAUSE_FACTOR).min(PAUSE_MAX)
 }
 
 /// The buffer and ring for zero-filling files with direct writes.
 pub(crate) struct Filler {
     ring: IoUring,
     zeros: Blocks,
-    flying: u32,
+    in_flight: u32,
     /// The ring has failed, so the state of the writes in flight is unknown.
     broken: bool,
 }
@@ -42,10 +42,10 @@ impl Filler {
     /// Fails if io_uring is unavailable.
     pub(crate) fn new() -> io::Result<Self> {
         let ring = IoUring::new(DEPTH_MAX)?;
-        Ok(Self { ring, zeros: Blocks::zeroed(PIECE_BYTES), flying: 0, broken: false })
+        Ok(Self { ring, zeros: Blocks::zeroed(CHUNK_BYTES), in_flight: 0, broken: false })
     }
 
-    pub(crate) const fn is_sound(&self) -> bool {
+    pub(crate) const fn is_usable(&self) -> bool {
         !self.broken
     }
 
@@ -57,8 +57,8 @@ impl Filler {
         while at < bytes && filled.is_ok() {
             let depth = if signals.is_urgent() { DEPTH_MAX } else { 1 };
             let begun = Instant::now();
-            while at < bytes && self.flying < depth {
-                let len = (bytes - at).min(PIECE_BYTES as u64) as u32;
+            while at < bytes && self.in_flight < depth {
+                let len = (bytes - at).min(CHUNK_BYTES as u64) as u32;
                 let fd = types::Fd(file.as_raw_fd());
                 let write = opcode::Write::new(fd, self.zeros.bytes().as_ptr(), len).offset(at);
                 let write = write.build().user_data(u64::from(len));
@@ -68,17 +68,17 @@ impl Filler {
                 if unsafe { self.ring.submission().push(&write) }.is_err() {
                     break;
                 }
-                self.flying += 1;
+                self.in_flight += 1;
                 at += u64::from(len);
             }
             filled = self.wait();
-            if signals.is_over() {
+            if signals.is_stopped() {
                 filled = filled.and(Err(io::ErrorKind::Interrupted.into()));
             } else if at < bytes && !signals.is_urgent() {
-                thread::sleep(rest_after(begun.elapsed()));
+                thread::sleep(pause_after(begun.elapsed()));
             }
         }
-        while self.flying > 0 && !self.broken {
+        while self.in_flight > 0 && !self.broken {
             let ended = self.wait();
             filled = filled.and(ended);
         }
@@ -95,7 +95,7 @@ impl Filler {
         }
         let mut whole = Ok(());
         for done in self.ring.completion() {
-            self.flying -= 1;
+            self.in_flight -= 1;
             if done.result() < 0 {
                 whole = Err(io::Error::from_raw_os_error(-done.result()));
             } else if done.result() as u64 != done.user_data() {
@@ -108,7 +108,7 @@ impl Filler {
 
 impl Drop for Filler {
     fn drop(&mut self) {
-        if self.flying > 0 {
+        if self.in_flight > 0 {
             // Leak the buffer, because the kernel may still read it.
             std::mem::forget(std::mem::replace(&mut self.zeros, Blocks::zeroed(0)));
         }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_of_a_file_is_filled_slowly_and_in_haste() {
+    fn throttled_and_urgent_fills_write_the_whole_range() {
         let exe = std::env::current_exe().unwrap();
         let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
         let path = dir.path().join("file");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_ends_early_and_a_failure_is_told() {
+    fn a_stopped_fill_ends_early_and_errors_are_reported() {
         let exe = std::env::current_exe().unwrap();
         let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
         let path = dir.path().join("file");
@@ -153,7 +153,7 @@ mod tests {
         let read_only = File::open(&path).unwrap();
         let error = filler.fill(&read_only, 1 << 20, &Signals::new(false, true)).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::EBADF));
-        assert!(filler.is_sound());
+        assert!(filler.is_usable());
         filler.fill(&file, 1 << 20, &Signals::new(false, false)).unwrap();
     }
 }

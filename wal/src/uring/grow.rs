@@ -12,22 +12,22 @@ use crate::op::Mark;
 use crate::record::BLOCK_BYTES;
 
 /// The time without writes after which the cache of recent entries is released.
-pub(super) const REST_AFTER: Duration = Duration::from_secs(5);
+pub(super) const RELEASE_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Grow {
+pub(super) struct SlabAllocator {
     /// Receives the slab that is being allocated, if any.
-    coming: Option<Receiver<Blocks>>,
+    pending: Option<Receiver<Blocks>>,
     /// The durable mark at the last turn.
     durable: Mark,
     /// When `durable` last changed; `None` once the cache has been released.
     changed: Option<Instant>,
 }
 
-impl Grow {
+impl SlabAllocator {
     /// Returns when [`SlabAllocator::turn`] will release the cache, if that has more than one slab.
     pub(super) fn next_deadline(&self, arena: &Arena) -> Option<Instant> {
-        self.changed.filter(|_| arena.slabs() > 1).map(|at| at + REST_AFTER)
+        self.changed.filter(|_| arena.slabs() > 1).map(|at| at + RELEASE_AFTER)
     }
 
     /// Passes a finished slab to the arena, and starts the next if the arena will need it. If no
@@ -35,16 +35,17 @@ impl Grow {
     pub(super) fn turn(&mut self, arena: &mut Arena, durable: Mark, now: Instant) {
         if self.durable != durable {
             (self.durable, self.changed) = (durable, Some(now));
-        } else if self.changed.is_some_and(|at| now.saturating_duration_since(at) >= REST_AFTER) {
+        } else if self.changed.is_some_and(|at| now.saturating_duration_since(at) >= RELEASE_AFTER)
+        {
             self.changed = None;
-            arena.rest();
+            arena.release_cache();
         }
-        match self.coming.as_ref().map(Receiver::try_recv) {
+        match self.pending.as_ref().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return,
-            Some(Ok(slab)) => arena.give(slab),
+            Some(Ok(slab)) => arena.add_idle(slab),
             Some(Err(TryRecvError::Disconnected)) | None => {}
         }
-        self.coming = arena.wants().and_then(|bytes| {
+        self.pending = arena.wanted_slab_bytes().and_then(|bytes| {
             let (made, slab) = channel();
             let thread = thread::Builder::new().name("wal-memory".to_owned());
             // The thread is detached, because joining is slow too. If the WAL is gone, the slab is

@@ -11,7 +11,7 @@ use raft_core::GroupId;
 
 use super::{Wal, grow, is_full, newest};
 use crate::config::{Recovered, RecoveredGroup, WalConfig};
-use crate::disk::{self, Access, Folder, Segments};
+use crate::disk::{self, Access, SegmentDir, Segments};
 use crate::error::OpenError;
 use crate::fetch::Fetching;
 use crate::log::{Durations, Log};
@@ -19,7 +19,7 @@ use crate::op::SegmentId;
 use crate::reader::Shared;
 use crate::recover::Survey;
 use crate::scrub::DurableSegments;
-use crate::spare::{Spares, Workshop, workshop};
+use crate::spare::{Spares, Worker, worker};
 use crate::writer::Setup;
 
 /// A file whose ID is at least this far above the last segment is foreign. Continuing from its ID
@@ -42,21 +42,21 @@ impl Wal {
         config: WalConfig,
         access: Access,
     ) -> Result<(Self, Recovered), OpenError> {
-        let workshop = workshop(config.dir.clone(), config.segment_bytes, access);
-        Self::open_with(config, access, workshop)
+        let worker = worker(config.dir.clone(), config.segment_bytes, access);
+        Self::open_with(config, access, worker)
     }
 
     pub(crate) fn open_with(
         config: WalConfig,
         access: Access,
-        workshop: Workshop,
+        worker: Worker,
     ) -> Result<(Self, Recovered), OpenError> {
         config.check()?;
         let lock = disk::lock(&config.dir)?;
-        let mut folder = Folder::new(&config.dir, access);
-        let (survey, lost) = folder.recover(config.store, config.core, config.on_damage)?;
+        let mut segment_dir = SegmentDir::new(&config.dir, access);
+        let (survey, lost) = segment_dir.recover(config.store, config.core, config.on_damage)?;
         let recovered = Recovered { lost, ..recovered(&survey) };
-        let spares = start_spares(&config, &survey, folder.is_settled(), workshop)
+        let spares = start_spares(&config, &survey, segment_dir.is_drained(), worker)
             .map_err(|error| disk::io_error("start a thread for", &config.dir, error))?;
         let setup = Setup {
             store: config.store,
@@ -84,7 +84,7 @@ impl Wal {
             access,
             files: VecDeque::new(),
             spares,
-            grow: grow::Grow::default(),
+            slab_allocator: grow::SlabAllocator::default(),
             no_spare: None,
             full: 0,
             submitted: VecDeque::new(),
@@ -101,10 +101,10 @@ impl Wal {
             scrubbable,
             lock,
         };
-        wal.spares.order(Instant::now());
+        wal.spares.request(Instant::now());
         match wal.spares.wait() {
             Some(Ok(spare)) => wal.take_spare(spare),
-            Some(Err(error)) if is_full(&error) => wal.lacks_spare(&error),
+            Some(Err(error)) if is_full(&error) => wal.on_spare_error(&error),
             Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => {
                 return Err(OpenError::NoDirectIo { dir: config.dir });
             }
@@ -140,15 +140,15 @@ fn recovered(survey: &Survey) -> Recovered {
 fn start_spares(
     config: &WalConfig,
     survey: &Survey,
-    settled: bool,
-    workshop: Workshop,
+    drained: bool,
+    worker: Worker,
 ) -> io::Result<Spares> {
     let (mut adopt, mut remove) = (VecDeque::new(), Vec::new());
     let mut last = survey.tail.segment;
     for leftover in &survey.leftovers {
         let beyond = leftover.segment.0.saturating_sub(survey.tail.segment.0);
         let ours = beyond < STRAY_FROM;
-        if ours && settled && leftover.clean && leftover.bytes == config.segment_bytes {
+        if ours && drained && leftover.clean && leftover.bytes == config.segment_bytes {
             adopt.push_back(leftover.segment);
         } else {
             remove.push(leftover.segment);
@@ -157,5 +157,5 @@ fn start_spares(
             last = last.max(leftover.segment);
         }
     }
-    Spares::start(workshop, remove, adopt, SegmentId(last.0 + 1))
+    Spares::start(worker, remove, adopt, SegmentId(last.0 + 1))
 }

@@ -43,11 +43,11 @@ impl Wal {
     }
 
     /// Orders a larger segment if one is needed, even if enough smaller ones are ready.
-    pub(super) fn order_larger(&mut self, now: Instant) {
+    pub(super) fn request_larger(&mut self, now: Instant) {
         if self.is_growing() {
-            self.spares.hurry(true);
-            if self.spares.ordered() == 0 {
-                self.spares.order(now);
+            self.spares.set_urgent(true);
+            if self.spares.outstanding() == 0 {
+                self.spares.request(now);
             }
         }
     }

@@ -9,9 +9,9 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::config::WalConfig;
-use crate::spare::{Order, Signals, Workshop, workshop};
+use crate::spare::{Job, Signals, Worker, worker};
 
-fn folder() -> TempDir {
+fn test_dir() -> TempDir {
     let exe = std::env::current_exe().unwrap();
     TempDir::new_in(exe.parent().unwrap()).unwrap()
 }
@@ -75,9 +75,9 @@ fn two_in_flight(dir: &TempDir, ring: &mut IoUring) -> (Wal, Mark) {
 
 #[test]
 fn memory_is_ready_before_it_is_needed() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
-    let wants = |wal: &Wal| wal.shared.log.borrow().writer().arena().wants();
+    let wants = |wal: &Wal| wal.shared.log.borrow().writer().arena().wanted_slab_bytes();
     assert_eq!((submit(&mut wal, &mut ring), wants(&wal)), (0, None), "nothing was written");
     append(&mut wal, 1, 100);
     assert_eq!(wants(&wal), Some(crate::HUGE_BYTES));
@@ -93,8 +93,8 @@ fn memory_is_ready_before_it_is_needed() {
 }
 
 #[test]
-fn a_log_that_is_left_alone_gives_memory_back() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+fn an_idle_wal_releases_its_cache() {
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(WalConfig { segment_bytes: 16 << 20, ..config(&dir) }).unwrap();
     for index in 1..=12 {
         append(&mut wal, index, 400 << 10);
@@ -109,7 +109,7 @@ fn a_log_that_is_left_alone_gives_memory_back() {
     assert!(many > 2, "{many}");
     wal.submit(now, &mut ring.submission());
     // An idle caller submits only after completions and deadlines.
-    let end = now + BEACON_AFTER + grow::REST_AFTER;
+    let end = now + BEACON_AFTER + grow::RELEASE_AFTER;
     while let Some(due) = wal.next_deadline().filter(|due| *due <= end) {
         wal.submit(due, &mut ring.submission());
         while wal.in_flight() > 0 {
@@ -127,7 +127,7 @@ fn a_log_that_is_left_alone_gives_memory_back() {
 #[test]
 fn a_failed_write_is_final() {
     for result in [-libc::EIO, -libc::ECANCELED, -libc::ENOSPC, 512, 0] {
-        let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+        let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
         let (mut wal, first) = two_in_flight(&dir, &mut ring);
         reap(&mut wal, &mut ring, |_| result);
         let error = *wal.poisoned().unwrap();
@@ -151,7 +151,7 @@ fn a_failed_write_is_final() {
 
 #[test]
 fn only_the_contiguous_prefix_is_acknowledged() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let (mut wal, first) = two_in_flight(&dir, &mut ring);
     ring.submit_and_wait(2).unwrap();
     let mut done: Vec<_> = ring.completion().map(|c| (c.user_data(), c.result())).collect();
@@ -166,7 +166,7 @@ fn only_the_contiguous_prefix_is_acknowledged() {
 
 #[test]
 fn memory_of_writes_in_flight_outlives_the_log() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let (wal, _) = two_in_flight(&dir, &mut ring);
     let reader = wal.reader();
     drop(wal);
@@ -176,7 +176,7 @@ fn memory_of_writes_in_flight_outlives_the_log() {
 
 #[test]
 fn a_full_queue_only_delays() {
-    let (dir, mut ring) = (folder(), IoUring::new(1).unwrap());
+    let (dir, mut ring) = (test_dir(), IoUring::new(1).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     let mark = append(&mut wal, 1, 100);
     assert_eq!(submit(&mut wal, &mut ring), 1);
@@ -189,7 +189,7 @@ fn a_full_queue_only_delays() {
 
 #[test]
 fn an_idle_log_writes_one_beacon_and_then_nothing() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     assert_eq!((submit(&mut wal, &mut ring), wal.next_deadline()), (0, None));
     append(&mut wal, 1, 100);
@@ -208,8 +208,8 @@ fn an_idle_log_writes_one_beacon_and_then_nothing() {
 }
 
 #[test]
-fn a_log_with_work_always_says_what_it_waits_for() {
-    let (dir, mut ring) = (folder(), IoUring::new(128).unwrap());
+fn pending_work_always_has_a_completion_or_a_deadline() {
+    let (dir, mut ring) = (test_dir(), IoUring::new(128).unwrap());
     let config = WalConfig { batch_bytes_max: 16 << 10, depth: 3, ..config(&dir) };
     let (mut wal, _) = Wal::open(config).unwrap();
     let (mut random, mut index, mut last) = (7_u64, 0, Mark(0));
@@ -236,11 +236,11 @@ fn a_log_with_work_always_says_what_it_waits_for() {
 }
 
 /// Returns a worker that fails with the errno in `error` while that is nonzero.
-fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Workshop {
+fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Worker {
     let (error, mut real) =
-        (Arc::clone(error), workshop(dir.path().to_owned(), 64 << 10, Access::Direct));
-    Box::new(move |order, stop| match error.load(Ordering::Relaxed) {
-        0 => real(order, stop),
+        (Arc::clone(error), worker(dir.path().to_owned(), 64 << 10, Access::Direct));
+    Box::new(move |job, stop| match error.load(Ordering::Relaxed) {
+        0 => real(job, stop),
         error => Err(io::Error::from_raw_os_error(error as i32)),
     })
 }
@@ -248,7 +248,7 @@ fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Workshop {
 #[test]
 fn a_full_disk_refuses_after_a_while_and_resumes() {
     for (number, full) in [(libc::ENOSPC, true), (libc::EIO, false)] {
-        let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+        let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
         let error = Arc::new(AtomicU32::new(if full { number as u32 } else { 0 }));
         let (mut wal, _) =
             Wal::open_with(config(&dir), Access::Direct, failing(&dir, &error)).unwrap();
@@ -284,16 +284,16 @@ fn a_full_disk_refuses_after_a_while_and_resumes() {
 }
 
 #[test]
-fn memory_is_bounded_while_a_segment_takes_its_time() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+fn memory_is_bounded_while_segment_creation_is_slow() {
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let go = Arc::new(AtomicU32::new(1));
     let (gate, mut real) =
-        (Arc::clone(&go), workshop(dir.path().to_owned(), 64 << 10, Access::Direct));
-    let slow = move |order, signals: &Signals| {
-        while gate.load(Ordering::Relaxed) == 0 && !signals.is_over() {
+        (Arc::clone(&go), worker(dir.path().to_owned(), 64 << 10, Access::Direct));
+    let slow = move |job, signals: &Signals| {
+        while gate.load(Ordering::Relaxed) == 0 && !signals.is_stopped() {
             std::thread::sleep(Duration::from_millis(1));
         }
-        real(order, signals)
+        real(job, signals)
     };
     let (mut wal, _) = Wal::open_with(config(&dir), Access::Direct, Box::new(slow)).unwrap();
     go.store(0, Ordering::Relaxed);
@@ -317,21 +317,21 @@ fn memory_is_bounded_while_a_segment_takes_its_time() {
 }
 
 #[test]
-fn segments_are_made_in_haste_only_when_they_are_wanted_soon() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
-    let (urgent, told) = std::sync::mpsc::channel();
-    let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Direct);
+fn segment_creation_is_urgent_only_when_a_spare_is_needed_soon() {
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (urgent, urgencies) = std::sync::mpsc::channel();
+    let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Direct);
     let mut opened = false;
-    let slow = move |order, signals: &Signals| {
+    let slow = move |job, signals: &Signals| {
         urgent.send(signals.is_urgent()).unwrap();
-        while opened && !signals.is_urgent() && !signals.is_over() {
+        while opened && !signals.is_urgent() && !signals.is_stopped() {
             std::thread::sleep(Duration::from_millis(1));
         }
         opened = true;
-        real(order, signals)
+        real(job, signals)
     };
     let (mut wal, _) = Wal::open_with(config(&dir), Access::Direct, Box::new(slow)).unwrap();
-    assert_eq!(told.recv(), Ok(true), "the opening waits");
+    assert_eq!(urgencies.recv(), Ok(true), "the opening waits");
     // With the second entry the segment is more than half full.
     for (index, len) in [(1, 100), (2, 40_000)] {
         let mark = append(&mut wal, index, len);
@@ -341,7 +341,7 @@ fn segments_are_made_in_haste_only_when_they_are_wanted_soon() {
         assert_eq!(wal.stats().spares, 0, "{index}");
         submit(&mut wal, &mut ring);
     }
-    assert_eq!(told.recv(), Ok(false));
+    assert_eq!(urgencies.recv(), Ok(false));
     while wal.stats().spares < 2 {
         submit(&mut wal, &mut ring);
         std::thread::sleep(Duration::from_millis(1));
@@ -349,12 +349,12 @@ fn segments_are_made_in_haste_only_when_they_are_wanted_soon() {
 }
 
 #[test]
-fn a_full_disk_is_told_once_and_the_thread_sleeps() {
-    let dir = folder();
+fn a_full_disk_is_reported_once_and_the_thread_sleeps() {
+    let dir = test_dir();
     let error = Arc::new(AtomicU32::new(libc::ENOSPC as u32));
     let mut spares =
         Spares::start(failing(&dir, &error), Vec::new(), VecDeque::new(), SegmentId(1)).unwrap();
-    spares.order(Instant::now());
+    spares.request(Instant::now());
     assert!(spares.wait().unwrap().is_err());
     std::thread::sleep(Duration::from_millis(350));
     assert!(spares.poll().is_none(), "the same reason again");
@@ -367,19 +367,19 @@ fn a_full_disk_is_told_once_and_the_thread_sleeps() {
 
 #[test]
 fn unused_files_are_adopted_and_others_removed() {
-    let dir = folder();
-    let orders = Arc::new(Mutex::new(Vec::new()));
+    let dir = test_dir();
+    let jobs = Arc::new(Mutex::new(Vec::new()));
     drop(Wal::open(config(&dir)).unwrap());
     std::fs::write(dir.path().join(SegmentId(5).to_string()), b"half").unwrap();
     let (seen, mut real) =
-        (Arc::clone(&orders), workshop(dir.path().to_owned(), 64 << 10, Access::Direct));
-    let spy = move |order, stop: &_| {
-        seen.lock().unwrap().push(order);
-        real(order, stop)
+        (Arc::clone(&jobs), worker(dir.path().to_owned(), 64 << 10, Access::Direct));
+    let spy = move |job, stop: &_| {
+        seen.lock().unwrap().push(job);
+        real(job, stop)
     };
     drop(Wal::open_with(config(&dir), Access::Direct, Box::new(spy)).unwrap());
-    let expected = [Order::Remove(SegmentId(5)), Order::Adopt(SegmentId(1))];
-    assert_eq!(*orders.lock().unwrap(), expected);
+    let expected = [Job::Remove(SegmentId(5)), Job::Adopt(SegmentId(1))];
+    assert_eq!(*jobs.lock().unwrap(), expected);
 }
 
 /// Appends and purges all but the newest entry until three more segments are freed.
@@ -398,29 +398,29 @@ fn churn(wal: &mut Wal, ring: &mut IoUring, from: u64) -> u64 {
 
 #[test]
 fn freed_files_serve_again_unless_another_process_wrote_them() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
-    let orders = Arc::new(Mutex::new(Vec::new()));
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let jobs = Arc::new(Mutex::new(Vec::new()));
     let open = || {
         let (seen, mut real) =
-            (Arc::clone(&orders), workshop(dir.path().to_owned(), 64 << 10, Access::Direct));
-        let spy = move |order, stop: &_| {
-            seen.lock().unwrap().push(order);
-            real(order, stop)
+            (Arc::clone(&jobs), worker(dir.path().to_owned(), 64 << 10, Access::Direct));
+        let spy = move |job, stop: &_| {
+            seen.lock().unwrap().push(job);
+            real(job, stop)
         };
         Wal::open_with(config(&dir), Access::Direct, Box::new(spy)).unwrap().0
     };
-    let recycled = |orders: &[Order]| {
-        let old = |order: &Order| match order {
-            Order::Recycle { old, new } => Some((*old, *new)),
+    let recycled = |jobs: &[Job]| {
+        let old = |job: &Job| match job {
+            Job::Recycle { old, new } => Some((*old, *new)),
             _ => None,
         };
-        orders.iter().filter_map(old).collect::<Vec<_>>()
+        jobs.iter().filter_map(old).collect::<Vec<_>>()
     };
     let mut wal = open();
     let next = churn(&mut wal, &mut ring, 1);
     let next = churn(&mut wal, &mut ring, next);
     drop(wal);
-    let first = std::mem::take(&mut *orders.lock().unwrap());
+    let first = std::mem::take(&mut *jobs.lock().unwrap());
     assert!(!recycled(&first).is_empty(), "{first:?}");
     assert!(recycled(&first).iter().all(|(old, new)| old < new));
     let mut wal = open();
@@ -428,20 +428,20 @@ fn freed_files_serve_again_unless_another_process_wrote_them() {
     let end = churn(&mut wal, &mut ring, next);
     submit(&mut wal, &mut ring);
     let start = Instant::now();
-    while !orders.lock().unwrap().contains(&Order::Remove(boundary)) {
-        assert!(start.elapsed() < Duration::from_secs(20), "{:?}", orders.lock().unwrap());
+    while !jobs.lock().unwrap().contains(&Job::Remove(boundary)) {
+        assert!(start.elapsed() < Duration::from_secs(20), "{:?}", jobs.lock().unwrap());
         std::thread::sleep(Duration::from_millis(1));
     }
     drop(wal);
-    let second = std::mem::take(&mut *orders.lock().unwrap());
+    let second = std::mem::take(&mut *jobs.lock().unwrap());
     assert!(recycled(&second).iter().all(|(old, _)| *old > boundary), "{second:?}");
     assert_eq!(open().reader().last_index(GroupId(1)), Index(end - 1));
 }
 
 /// A segment is freed in steps from its end, so a crash leaves its header followed by holes.
 #[test]
-fn half_of_a_segment_that_was_freed_does_no_harm() {
-    let (dir, mut ring) = (folder(), IoUring::new(8).unwrap());
+fn a_partly_removed_freed_segment_is_harmless() {
+    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     append(&mut wal, 1, 40_000);
     let mark = append(&mut wal, 2, 40_000);
@@ -463,21 +463,21 @@ fn half_of_a_segment_that_was_freed_does_no_harm() {
 }
 
 #[test]
-fn a_file_that_cannot_serve_again_is_replaced() {
-    let dir = folder();
+fn a_file_that_cannot_be_recycled_is_replaced() {
+    let dir = test_dir();
     let (old, new) = (SegmentId(3), SegmentId(9));
     std::fs::write(dir.path().join(old.to_string()), vec![7; 5000]).unwrap();
-    let mut real = workshop(dir.path().to_owned(), 64 << 10, Access::Direct);
-    let spare = real(Order::Recycle { old, new }, &Signals::new(false, true)).unwrap().unwrap();
+    let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Direct);
+    let spare = real(Job::Recycle { old, new }, &Signals::new(false, true)).unwrap().unwrap();
     assert!(!spare.recycled && spare.id == new && spare.file.metadata().unwrap().len() == 64 << 10);
     assert!(!dir.path().join(old.to_string()).exists());
-    let spare = real(Order::Recycle { old: new, new: SegmentId(10) }, &Signals::new(false, true));
+    let spare = real(Job::Recycle { old: new, new: SegmentId(10) }, &Signals::new(false, true));
     assert!(spare.unwrap().unwrap().recycled && !dir.path().join(new.to_string()).exists());
 }
 
 #[test]
 fn the_probe_measures_something() {
-    let dir = folder();
+    let dir = test_dir();
     let median = crate::probe_fsync(dir.path()).unwrap();
     assert!(median > Duration::ZERO && median < Duration::from_secs(5), "{median:?}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -29,7 +29,8 @@ impl Wal {
         self.work_deadline().or_else(|| {
             let log = self.shared.log.borrow();
             let writer = log.writer();
-            let release = self.grow.next_deadline(writer.arena()).filter(|_| !writer.is_closed());
+            let release =
+                self.slab_allocator.next_deadline(writer.arena()).filter(|_| !writer.is_closed());
             let due = release.into_iter().chain(self.spares.next_deadline()).min();
             due.filter(|_| writer.poisoned().is_none())
         })

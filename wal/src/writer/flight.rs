@@ -6,25 +6,25 @@ use crate::op::{Completion, OpId, SegmentId, SyncMethod, SyncOp, WriteOp};
 use crate::record::flags;
 
 /// The contents of a write in flight.
-pub(super) enum Load {
+pub(super) enum Contents {
     Header,
     Batch { seq: u64, flags: u16, durable: Durable },
 }
 
 /// A submitted write that is not yet part of the acknowledged prefix.
-pub(super) struct Flight {
+pub(super) struct InFlightWrite {
     pub(super) op: WriteOp,
-    pub(super) load: Load,
+    pub(super) contents: Contents,
     pub(super) state: State,
 }
 
-impl Flight {
+impl InFlightWrite {
     const fn is_batch(&self) -> bool {
-        matches!(self.load, Load::Batch { .. })
+        matches!(self.contents, Contents::Batch { .. })
     }
 
-    fn is_begun(&self) -> bool {
-        self.state == State::Begun
+    fn is_submitted(&self) -> bool {
+        self.state == State::Submitted
     }
 }
 
@@ -32,7 +32,7 @@ impl Flight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     /// Submitted and not completed.
-    Begun,
+    Submitted,
     /// Completed but not flushed, so a power failure can still lose it.
     Written,
     /// Covered by the flush in flight.
@@ -43,7 +43,7 @@ pub(super) enum State {
 impl Writer {
     /// Returns the number of batches that are submitted but not acknowledged.
     pub(super) fn batches(&self) -> usize {
-        self.flying.iter().filter(|flight| flight.is_batch()).count()
+        self.unacked.iter().filter(|flight| flight.is_batch()).count()
     }
 
     /// Returns whether the next batch should wait and grow, because another is in flight. Writes
@@ -51,26 +51,26 @@ impl Writer {
     pub(super) fn is_busy(&self) -> bool {
         match self.setup.sync {
             SyncMethod::Dsync => self.batches() > 0,
-            SyncMethod::Flush => self.flying.iter().any(|f| f.is_batch() && f.is_begun()),
+            SyncMethod::Flush => self.unacked.iter().any(|f| f.is_batch() && f.is_submitted()),
         }
     }
 
     /// Returns the number of submitted writes that have not completed.
     pub(super) fn writing(&self) -> usize {
-        self.flying.iter().filter(|flight| flight.is_begun()).count()
+        self.unacked.iter().filter(|flight| flight.is_submitted()).count()
     }
 
     /// Returns the next flush, if it would extend the durable prefix and none is in flight. Call it
     /// once per turn, after submitting writes. It covers only writes that have completed.
     pub fn next_sync(&mut self) -> Option<SyncOp> {
-        let oldest = self.flying.front().filter(|flight| flight.state == State::Written)?;
+        let oldest = self.unacked.front().filter(|flight| flight.state == State::Written)?;
         if self.syncing.is_some() || self.poisoned.is_some() {
             return None;
         }
         // A segment starts only when all earlier writes are durable, so one file is enough.
         let sync = SyncOp { id: OpId(self.next_op), segment: oldest.op.segment };
         self.next_op += 1;
-        for flight in self.flying.iter_mut().filter(|flight| flight.state == State::Written) {
+        for flight in self.unacked.iter_mut().filter(|flight| flight.state == State::Written) {
             flight.state = State::Syncing;
         }
         self.syncing = Some(sync);
@@ -83,13 +83,13 @@ impl Writer {
         if let Some(sync) = self.syncing.take_if(|sync| sync.id == completion.id) {
             return self.synced(sync, completion.result);
         }
-        let Some(at) = self.flying.iter().position(|flight| flight.op.id == completion.id) else {
+        let Some(at) = self.unacked.iter().position(|flight| flight.op.id == completion.id) else {
             return;
         };
-        if !self.flying[at].is_begun() {
+        if !self.unacked[at].is_submitted() {
             return;
         }
-        let op = self.flying[at].op;
+        let op = self.unacked[at].op;
         let (segment, offset) = (op.segment, op.offset);
         let error = match u32::try_from(completion.result) {
             Ok(written) if written == op.len => None,
@@ -97,12 +97,12 @@ impl Writer {
             Err(_) => Some(WalError::Write { segment, offset, os_error: -completion.result }),
         };
         if error.is_some() || self.poisoned.is_some() {
-            self.flying.remove(at);
+            self.unacked.remove(at);
         }
         if let Some(error) = error {
             self.poison(error);
         } else if self.poisoned.is_none() {
-            self.flying[at].state = match self.setup.sync {
+            self.unacked[at].state = match self.setup.sync {
                 SyncMethod::Dsync => State::Durable,
                 SyncMethod::Flush => State::Written,
             };
@@ -113,7 +113,7 @@ impl Writer {
         if result != 0 {
             return self.poison(WalError::Flush { segment: sync.segment, os_error: -result });
         }
-        for flight in self.flying.iter_mut().filter(|flight| flight.state == State::Syncing) {
+        for flight in self.unacked.iter_mut().filter(|flight| flight.state == State::Syncing) {
             flight.state = State::Durable;
         }
     }
@@ -122,7 +122,7 @@ impl Writer {
     /// [`crate::log::Log::newest_recorded`].
     #[must_use]
     pub fn unrecorded_segment(&self) -> Option<SegmentId> {
-        let oldest = self.flying.front().filter(|flight| flight.state == State::Durable)?;
+        let oldest = self.unacked.front().filter(|flight| flight.state == State::Durable)?;
         Some(oldest.op.segment).filter(|segment| self.recorded.is_some_and(|id| id < *segment))
     }
 
@@ -133,12 +133,12 @@ impl Writer {
     /// Returns the next batch of the contiguous durable prefix. Its memory stays in use until it is
     /// released.
     pub fn pop_durable(&mut self) -> Option<Durable> {
-        let durable = |flight: &Flight| flight.state == State::Durable;
-        while self.poisoned.is_none() && self.flying.front().is_some_and(durable) {
+        let durable = |flight: &InFlightWrite| flight.state == State::Durable;
+        while self.poisoned.is_none() && self.unacked.front().is_some_and(durable) {
             if self.unrecorded_segment().is_some() {
                 break;
             }
-            let Load::Batch { seq, flags, durable } = self.flying.pop_front()?.load else {
+            let Contents::Batch { seq, flags, durable } = self.unacked.pop_front()?.contents else {
                 continue;
             };
             self.durable_seq = seq;
@@ -155,6 +155,6 @@ impl Writer {
     pub fn poison(&mut self, error: WalError) {
         self.poisoned.get_or_insert(error);
         // Completed writes that are not acknowledged yet never will be.
-        self.flying.retain(Flight::is_begun);
+        self.unacked.retain(InFlightWrite::is_submitted);
     }
 }

@@ -9,9 +9,9 @@ use crate::op::{Completion, SegmentId, SyncMethod, WriteOp};
 use crate::recover::{Medium, recover};
 
 /// An empty directory.
-struct Nothing;
+struct EmptyDir;
 
-impl Medium for Nothing {
+impl Medium for EmptyDir {
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
         Ok(Vec::new())
     }
@@ -33,7 +33,7 @@ fn log() -> Log {
         sync: SyncMethod::Dsync,
         tail_cache_bytes_max: 32 << 20,
     };
-    let mut log = Log::new(setup, recover(&mut Nothing, 0, 0).unwrap());
+    let mut log = Log::new(setup, recover(&mut EmptyDir, 0, 0).unwrap());
     log.offer(SegmentId(1), 1, 0);
     log
 }
@@ -54,7 +54,7 @@ fn round(log: &mut Log, next: &mut u64, kib: u64) -> Vec<u32> {
 }
 
 #[test]
-fn what_comes_at_once_is_written_in_two_halves() {
+fn a_burst_is_written_in_two_halves() {
     let (mut log, mut next) = (log(), 1);
     assert_eq!(round(&mut log, &mut next, 1), [4096, 4096], "the segment begins");
     for kib in [1000, 400, 1500] {

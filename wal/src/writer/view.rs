@@ -82,7 +82,7 @@ impl Writer {
     /// Returns whether nothing is pending or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.flying.is_empty() && self.full.is_empty() && self.open.is_empty()
+        self.unacked.is_empty() && self.full.is_empty() && self.open.is_empty()
     }
 
     /// Returns whether a BEACON is due once the WAL has been idle for long enough.
@@ -103,7 +103,7 @@ impl Writer {
     pub fn ready_bytes(&self) -> u64 {
         let room = self.setup.batch_room() as u64;
         let rest = self.rest();
-        rest + self.fresh.len() as u64 * room
+        rest + self.spares.len() as u64 * room
     }
 
     /// The bytes left for records in the segment in use.
@@ -116,7 +116,7 @@ impl Writer {
     /// spare: the reserve for purging on a full disk.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
-        let mut spares = self.fresh.len();
+        let mut spares = self.spares.len();
         let mut rest = self.rest();
         let mut place = |len: usize| {
             if rest < len as u64 {
@@ -150,13 +150,13 @@ impl Writer {
     /// Returns the number of segments that are offered but not in use yet.
     #[must_use]
     pub fn spares(&self) -> usize {
-        self.fresh.len()
+        self.spares.len()
     }
 
     /// Returns whether a spare is needed soon: at most the reserve is ready, and the active segment
     /// is more than half full.
-    pub(crate) fn is_short(&self) -> bool {
-        self.fresh.len() < 2 && self.current.as_ref().is_none_or(|c| c.end > c.bytes / 2)
+    pub(crate) fn needs_spare_soon(&self) -> bool {
+        self.spares.len() < 2 && self.current.as_ref().is_none_or(|c| c.end > c.bytes / 2)
     }
 
     /// Returns whether `segment` will not be written again.

@@ -24,9 +24,9 @@ fn through_segments(log: &mut Driver, rounds: u64) {
 }
 
 #[test]
-fn a_ring_that_knows_files_and_memory_writes_the_same() {
+fn registered_files_and_buffers_write_the_same_data() {
     for sync in [SyncMethod::Dsync, SyncMethod::Flush] {
-        let dir = folder();
+        let dir = test_dir();
         let settings = WalConfig {
             batch_bytes_max: 16 << 10,
             tail_cache_bytes_max: 64 << 10,
@@ -49,8 +49,8 @@ fn a_ring_that_knows_files_and_memory_writes_the_same() {
 }
 
 #[test]
-fn an_update_that_fails_costs_nothing_but_the_saving() {
-    let dir = folder();
+fn writes_continue_after_a_failed_file_table_update() {
+    let dir = test_dir();
     let (mut log, _) = Driver::open(config(&dir)).unwrap();
     assert!(log.register(usize::MAX).files);
     let mark = append(log.wal_mut(), 1, 100);
@@ -62,7 +62,7 @@ fn an_update_that_fails_costs_nothing_but_the_saving() {
 }
 
 /// Runs `act` on a thread without `CAP_IPC_LOCK`. Returns `None` if that cannot be dropped.
-fn without_right<R: Send>(act: impl FnOnce() -> R + Send) -> Option<R> {
+fn without_ipc_lock<R: Send>(act: impl FnOnce() -> R + Send) -> Option<R> {
     const CAP_IPC_LOCK: u32 = 14;
     #[repr(C)]
     struct Header(u32, i32);
@@ -82,13 +82,13 @@ fn without_right<R: Send>(act: impl FnOnce() -> R + Send) -> Option<R> {
 }
 
 #[test]
-fn what_may_not_be_locked_is_written_without() {
+fn writes_work_when_buffers_exceed_the_memlock_limit() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer refers to a valid `rlimit`.
     unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
     let slab = (limit.rlim_cur.min(64 << 20) as usize / 2).next_multiple_of(4096);
-    let ran = without_right(|| {
-        let dir = folder();
+    let ran = without_ipc_lock(|| {
+        let dir = test_dir();
         let settings = WalConfig {
             segment_bytes: 128 << 20,
             batch_bytes_max: slab,
