@@ -28,33 +28,35 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use common::{Driver, check, config, entry, fill, folder, hard};
+use common::{Driver, check, config, entry, fill, hard, test_dir};
 use raft_core::{GroupId, Index};
 use tempfile::TempDir;
 use wal::inspect::{Files, Verdict, verify};
 use wal::{OpenError, WalConfig, blocking, uring};
 
-fn by_ring(config: WalConfig) -> Driver {
+fn open_uring(config: WalConfig) -> Driver {
     Driver::Ring(uring::Driver::open(config).unwrap().0)
 }
 
-fn by_files(config: WalConfig) -> Driver {
+fn open_blocking(config: WalConfig) -> Driver {
     Driver::Blocking(blocking::Driver::open(config).unwrap().0)
 }
 
 #[test]
-fn the_tests_of_the_log_run_through_plain_files_here() {
-    let dir = folder();
+fn this_binary_uses_the_blocking_backend() {
+    let dir = test_dir();
     let (log, _) = Driver::open(config(dir.path())).unwrap();
     assert!(matches!(log, Driver::Blocking(_)));
 }
 
 #[test]
-fn a_log_written_by_one_adapter_opens_with_the_other() {
+fn a_wal_written_by_one_backend_opens_with_the_other() {
     for cut_short in [false, true] {
-        let dir = folder();
+        let dir = test_dir();
         let mut next = 1;
-        for open in [by_ring, by_files, by_files, by_ring, by_ring, by_files] {
+        for open in
+            [open_uring, open_blocking, open_blocking, open_uring, open_uring, open_blocking]
+        {
             let mut log = open(config(dir.path()));
             check(&log.wal().reader(), 1, &vec![1; next as usize - 1], 900);
             fill(&mut log, 1, 1, next..next + 90, 900);
@@ -72,7 +74,7 @@ fn a_log_written_by_one_adapter_opens_with_the_other() {
 
 /// Writes a WAL, then reopens and reads it.
 fn write_and_read(dir: &Path) {
-    let mut log = by_files(config(dir));
+    let mut log = open_blocking(config(dir));
     fill(&mut log, 1, 1, 1..301, 2000);
     let state = Some(hard(1, 2, 300));
     let mark = log.wal_mut().append(GroupId(2), state, &[entry(2, 1, 1, 0)]).unwrap();
@@ -90,7 +92,7 @@ fn write_and_read(dir: &Path) {
 }
 
 #[test]
-fn a_log_in_memory_is_written_and_read_again() {
+fn a_wal_on_tmpfs_is_written_and_read_back() {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     if !mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
         test_support::skip("/dev/shm is not a tmpfs");
@@ -100,9 +102,9 @@ fn a_log_in_memory_is_written_and_read_again() {
 }
 
 /// A mounted file system without direct I/O, unmounted on drop.
-struct Plain(PathBuf);
+struct Ramfs(PathBuf);
 
-impl Plain {
+impl Ramfs {
     fn mounted(point: &Path) -> Option<Self> {
         let mut mount = Command::new("mount");
         let mount = mount.args(["-t", "ramfs", "none"]).arg(point).stderr(Stdio::null());
@@ -111,7 +113,7 @@ impl Plain {
     }
 }
 
-impl Drop for Plain {
+impl Drop for Ramfs {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg(&self.0).status();
     }
@@ -119,12 +121,12 @@ impl Drop for Plain {
 
 #[test]
 fn a_file_system_without_direct_io_will_do() {
-    let dir = folder();
-    let Some(plain) = Plain::mounted(dir.path()) else {
+    let dir = test_dir();
+    let Some(ramfs) = Ramfs::mounted(dir.path()) else {
         test_support::skip("cannot mount a file system");
         return;
     };
-    let home = plain.0.join("wal");
+    let home = ramfs.0.join("wal");
     let Err(uring::DriverError::Open(refused)) = uring::Driver::open(config(&home)) else {
         panic!("the ring needs direct I/O")
     };
@@ -153,8 +155,8 @@ fn refuse_rings() {
 }
 
 #[test]
-fn a_kernel_without_rings_will_do() {
-    let dir = folder();
+fn a_kernel_without_io_uring_is_supported() {
+    let dir = test_dir();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             refuse_rings();
@@ -166,8 +168,8 @@ fn a_kernel_without_rings_will_do() {
 }
 
 #[test]
-fn an_idle_log_is_proven_by_a_beacon_when_its_time_has_come() {
-    let dir = folder();
+fn an_idle_wal_writes_a_beacon_at_its_deadline() {
+    let dir = test_dir();
     let (mut log, _) = blocking::Driver::open(config(dir.path())).unwrap();
     assert_eq!((log.turn(), log.wal().next_deadline()), (Ok(0), None));
     let mark = log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 10)]).unwrap();

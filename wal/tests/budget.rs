@@ -4,7 +4,7 @@
 
 mod common;
 
-use common::{Driver, check, config, entry, folder};
+use common::{Driver, check, config, entry, test_dir};
 use raft_core::{Entry, GroupId, Index};
 use wal::WalConfig;
 
@@ -20,12 +20,12 @@ fn half_alive(log: &mut Driver, rounds: u64) {
 }
 
 #[test]
-fn above_the_budget_segments_that_are_half_dead_are_emptied() {
+fn above_the_budget_half_dead_segments_are_compacted() {
     const ROUNDS: u64 = 900;
     let live = ROUNDS * 1940;
     let mut takes = Vec::new();
     for budget in [u64::MAX, live + 6 * (256 << 10)] {
-        let dir = folder();
+        let dir = test_dir();
         let settings = WalConfig { space_bytes_max: budget, ..config(dir.path()) };
         let (mut log, _) = Driver::open(settings).unwrap();
         half_alive(&mut log, ROUNDS);
@@ -43,9 +43,9 @@ fn above_the_budget_segments_that_are_half_dead_are_emptied() {
 
 /// The worst case for a segmented log: a single live entry pins each segment.
 #[test]
-fn an_entry_that_lives_in_every_segment_holds_none_of_them() {
+fn one_live_entry_per_segment_pins_no_segments() {
     const IDLE: u64 = 100;
-    let dir = folder();
+    let dir = test_dir();
     let settings = config(dir.path());
     let segment = settings.segment_bytes;
     let (mut log, _) = Driver::open(settings).unwrap();
@@ -70,14 +70,14 @@ fn an_entry_that_lives_in_every_segment_holds_none_of_them() {
 }
 
 #[test]
-fn a_group_with_much_to_copy_is_asked_to_compact_first() {
-    let dir = folder();
+fn a_large_group_is_asked_to_purge_before_it_is_copied() {
+    let dir = test_dir();
     let settings = WalConfig { segment_bytes: 1 << 20, ..config(dir.path()) };
     let (mut log, _) = Driver::open(settings).unwrap();
     let small: Vec<Entry> = (1..=1200).map(|index| entry(5, 1, index, 64)).collect();
     let mark = log.wal_mut().append(GroupId(5), None, &small).unwrap();
     log.run_until(mark).unwrap();
-    let (mut index, mut told) = (0, 0);
+    let (mut index, mut reported) = (0, 0);
     while log.wal().stats().relocated < 1200 {
         index += 1;
         assert!(index < 5000, "{:?}", log.wal().stats());
@@ -90,9 +90,9 @@ fn a_group_with_much_to_copy_is_asked_to_compact_first() {
                 (GroupId(5), 0),
                 "before it is copied"
             );
-            told += 1;
+            reported += 1;
         }
     }
-    assert_eq!(told, 1);
+    assert_eq!(reported, 1);
     check(&log.wal().reader(), 5, &[1; 1200], 64);
 }

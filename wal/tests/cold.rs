@@ -7,14 +7,14 @@ mod common;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use common::{Driver, config, entry, fill, folder, open, used};
+use common::{Driver, config, entry, fill, open, test_dir, used};
 use raft_core::{Entry, GroupId, Index, StorageError};
 use wal::{Wal, WalConfig};
 
 const TURN: Duration = Duration::from_millis(5);
 
 /// Reads a group's entries from `from` on, without blocking.
-fn look(log: &Driver, group: u64, from: u64) -> Result<Vec<Entry>, StorageError> {
+fn try_read(log: &Driver, group: u64, from: u64) -> Result<Vec<Entry>, StorageError> {
     let reader = log.wal().reader();
     let (id, to, mut out) = (GroupId(group), reader.last_index(GroupId(group)).next(), Vec::new());
     reader.try_entries(id, Index(from), to, usize::MAX, &mut out).map(|()| out)
@@ -49,16 +49,16 @@ fn reopened(dir: &std::path::Path, groups: u64, entries: u64, len: usize) -> Dri
 
 #[test]
 fn cold_entries_are_pending_until_they_were_fetched() {
-    let dir = folder();
+    let dir = test_dir();
     let mut log = reopened(dir.path(), 3, 700, 1500);
     let (mut next, mut rounds) = (1, 0);
     while next <= 700 {
-        let found = match look(&log, 2, next) {
+        let found = match try_read(&log, 2, next) {
             Err(StorageError::Pending) => {
                 log.wal_mut().fetch(GroupId(2), Index(next), Index(700), u64::MAX);
                 assert_eq!(fetched(&mut log), GroupId(2));
                 rounds += 1;
-                look(&log, 2, next).unwrap()
+                try_read(&log, 2, next).unwrap()
             }
             found => found.unwrap(),
         };
@@ -71,7 +71,7 @@ fn cold_entries_are_pending_until_they_were_fetched() {
     assert!((2..50).contains(&rounds), "in pieces, but not one at a time: {rounds}");
     // A new entry is cached immediately.
     fill(&mut log, 2, 1, 701..702, 1500);
-    assert_eq!(look(&log, 2, 701).unwrap(), [entry(2, 1, 701, 1500)]);
+    assert_eq!(try_read(&log, 2, 701).unwrap(), [entry(2, 1, 701, 1500)]);
     // A fetch with nothing to read still completes.
     log.wal_mut().fetch(GroupId(2), Index(701), Index(900), u64::MAX);
     assert_eq!(fetched(&mut log), GroupId(2));
@@ -80,23 +80,23 @@ fn cold_entries_are_pending_until_they_were_fetched() {
 }
 
 #[test]
-fn no_more_is_fetched_than_was_asked_for_but_one_entry_always() {
-    let dir = folder();
+fn a_fetch_respects_its_limit_but_reads_at_least_one_entry() {
+    let dir = test_dir();
     let mut log = reopened(dir.path(), 1, 100, 4000);
     for (bytes_max, read) in [(1, 1..=2), (100_000, 20..=30)] {
         log.wal_mut().fetch(GroupId(1), Index(1), Index(100), bytes_max);
         assert_eq!(fetched(&mut log), GroupId(1));
-        let found = look(&log, 1, 1).unwrap();
+        let found = try_read(&log, 1, 1).unwrap();
         assert!(read.contains(&found.len()), "{} entries for {bytes_max} bytes", found.len());
     }
 }
 
 #[test]
-fn more_groups_than_there_is_room_for_get_theirs_in_turn() {
-    let dir = folder();
+fn fetches_that_exceed_the_cache_are_served_in_turn() {
+    let dir = test_dir();
     // Sixty requests of 320 kB each exceed the 8 MiB fetch cache.
     let mut log = reopened(dir.path(), 60, 80, 4000);
-    assert!((1..=60).all(|group| look(&log, group, 1) == Err(StorageError::Pending)));
+    assert!((1..=60).all(|group| try_read(&log, group, 1) == Err(StorageError::Pending)));
     for group in 1..=60 {
         log.wal_mut().fetch(GroupId(group), Index(1), Index(80), u64::MAX);
     }
@@ -105,7 +105,7 @@ fn more_groups_than_there_is_room_for_get_theirs_in_turn() {
         let group = fetched(&mut log);
         assert!(left.remove(&group), "group {group} was told twice");
         // All fetched entries stay cached until the next turn.
-        let found = look(&log, group.0, 1).unwrap();
+        let found = try_read(&log, group.0, 1).unwrap();
         assert_eq!(found.len(), 80);
         assert!(found.iter().zip(1..).all(|(e, index)| *e == entry(group.0, 1, index, 4000)));
     }
@@ -113,13 +113,13 @@ fn more_groups_than_there_is_room_for_get_theirs_in_turn() {
 
 #[test]
 fn a_file_that_was_cut_short_is_a_damaged_entry_and_no_signal() {
-    let dir = folder();
+    let dir = test_dir();
     let mut log = reopened(dir.path(), 1, 40, 2000);
     let file = std::fs::OpenOptions::new().write(true).open(&used(dir.path())[0]).unwrap();
     file.set_len(16 << 10).unwrap();
     let mut next = 1;
     let error = loop {
-        match look(&log, 1, next) {
+        match try_read(&log, 1, next) {
             Ok(found) => next += found.len() as u64,
             Err(StorageError::Pending) => {
                 log.wal_mut().fetch(GroupId(1), Index(next), Index(40), u64::MAX);
@@ -133,8 +133,8 @@ fn a_file_that_was_cut_short_is_a_damaged_entry_and_no_signal() {
 }
 
 #[test]
-fn damage_is_found_in_what_was_fetched() {
-    let dir = folder();
+fn corruption_in_fetched_entries_is_detected() {
+    let dir = test_dir();
     let mut log = reopened(dir.path(), 1, 5, 3900);
     common::flip(&used(dir.path())[0], 3 * common::BLOCK + 100);
     log.wal_mut().fetch(GroupId(1), Index(1), Index(5), u64::MAX);
@@ -150,8 +150,8 @@ fn damage_is_found_in_what_was_fetched() {
 }
 
 #[test]
-fn a_log_that_is_dropped_while_it_reads_leaves_the_memory_to_the_kernel() {
-    let dir = folder();
+fn dropping_a_wal_leaks_the_buffers_of_reads_in_flight() {
+    let dir = test_dir();
     drop(reopened(dir.path(), 1, 100, 3000));
     for _ in 0..20 {
         let mut ring = io_uring::IoUring::new(64).unwrap();
@@ -167,8 +167,8 @@ fn a_log_that_is_dropped_while_it_reads_leaves_the_memory_to_the_kernel() {
 }
 
 #[test]
-fn a_segment_that_is_freed_meanwhile_gives_nothing_wrong() {
-    let dir = folder();
+fn freeing_a_segment_during_a_fetch_returns_no_wrong_data() {
+    let dir = test_dir();
     let uncached = WalConfig { tail_cache_bytes_max: 0, ..config(dir.path()) };
     let (mut log, _) = Driver::open(uncached).unwrap();
     for round in 0..40 {
@@ -181,7 +181,7 @@ fn a_segment_that_is_freed_meanwhile_gives_nothing_wrong() {
         log.run_until(mark).unwrap();
         fetched(&mut log);
         let first = log.wal().reader().first_index(GroupId(1)).0;
-        match look(&log, 1, first) {
+        match try_read(&log, 1, first) {
             Ok(found) => assert_eq!(found[0], entry(1, 1, first, 2000)),
             Err(error) => assert_eq!(error, StorageError::Pending),
         }

@@ -7,14 +7,14 @@ mod common;
 use std::path::Path;
 
 use common::{
-    BLOCK, Driver, STORE, check, config, entry, fill, flip, folder, open, patch, segments, used,
+    BLOCK, Driver, STORE, check, config, entry, fill, flip, open, patch, segments, test_dir, used,
 };
 use raft_core::{Entry, GroupId, Index, StorageError};
 use wal::batch::{Builder, Expected};
 use wal::uring::DriverError;
 use wal::{OpenError, WalConfig};
 
-fn refusal(config: WalConfig) -> OpenError {
+fn open_error(config: WalConfig) -> OpenError {
     match Driver::open(config) {
         Err(DriverError::Open(error)) => error,
         Err(other) => panic!("{other}"),
@@ -31,11 +31,11 @@ fn written(dir: &Path, n: u64) {
 
 #[test]
 fn a_flipped_bit_in_the_newest_segment_is_found_and_named() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 10);
     let file = &used(dir.path())[0];
     flip(file, 5 * BLOCK + 64 + 40 + 1000);
-    let error = refusal(config(dir.path()));
+    let error = open_error(config(dir.path()));
     let OpenError::Corrupt(damage) = &error else { panic!("{error}") };
     assert_eq!(damage.identity, Some((GroupId(7), Index(5))));
     assert_eq!((damage.offset, damage.batch_seq), (5 * BLOCK + 64, 5));
@@ -50,21 +50,21 @@ fn a_flipped_bit_in_the_newest_segment_is_found_and_named() {
 
 #[test]
 fn the_last_acknowledged_batch_is_protected_by_beacon_and_close() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..4, 2000);
     log.run_until_idle().unwrap();
     assert_eq!(log.wal().stats().writes, 4, "three batches and one BEACON");
     drop(log);
     flip(&used(dir.path())[0], 3 * BLOCK + 500);
-    assert!(matches!(refusal(config(dir.path())), OpenError::Corrupt(_)));
+    assert!(matches!(open_error(config(dir.path())), OpenError::Corrupt(_)));
 }
 
 /// The length in the misdirected header spans the BEACON, the only proof that the batch was
 /// durable.
 #[test]
-fn the_beginning_of_a_long_batch_in_the_wrong_place_is_no_torn_tail() {
-    let dir = folder();
+fn a_misdirected_header_of_a_long_batch_is_not_a_torn_tail() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..2, 10_000);
     fill(&mut log, 7, 1, 2..4, 2000);
@@ -73,14 +73,14 @@ fn the_beginning_of_a_long_batch_in_the_wrong_place_is_no_torn_tail() {
     let file = &used(dir.path())[0];
     let long = std::fs::read(file).unwrap()[BLOCK as usize..][..BLOCK as usize].to_vec();
     patch(file, 5 * BLOCK, |bytes| bytes.copy_from_slice(&long), BLOCK as usize);
-    let error = refusal(config(dir.path()));
+    let error = open_error(config(dir.path()));
     let OpenError::Corrupt(damage) = &error else { panic!("{error}") };
     assert_eq!((damage.offset, damage.batch_seq), (5 * BLOCK, 3));
 }
 
 #[test]
 fn a_damaged_payload_of_zeros_is_no_torn_tail() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     for index in 1..=3 {
         let zeros = Entry { data: vec![0; 3000].into(), ..entry(7, 1, index, 1) };
@@ -89,30 +89,30 @@ fn a_damaged_payload_of_zeros_is_no_torn_tail() {
     }
     log.close().unwrap();
     flip(&used(dir.path())[0], 2 * BLOCK + 1500);
-    let error = refusal(config(dir.path()));
+    let error = open_error(config(dir.path()));
     let OpenError::Corrupt(damage) = &error else { panic!("{error}") };
     assert_eq!(damage.identity, Some((GroupId(7), Index(2))));
 }
 
 #[test]
 fn damage_of_an_older_segment_is_found() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 150);
     let files = used(dir.path());
     assert!(files.len() >= 3);
     flip(&files[0], 60 * BLOCK + 100);
-    assert!(matches!(refusal(config(dir.path())), OpenError::Corrupt(_)));
+    assert!(matches!(open_error(config(dir.path())), OpenError::Corrupt(_)));
     flip(&files[0], 60 * BLOCK + 100);
     flip(&files[1], 20);
-    assert!(matches!(refusal(config(dir.path())), OpenError::DamagedHeader { .. }));
+    assert!(matches!(open_error(config(dir.path())), OpenError::DamagedHeader { .. }));
     std::fs::remove_file(&files[1]).unwrap();
-    let error = refusal(config(dir.path()));
+    let error = open_error(config(dir.path()));
     assert!(matches!(error, OpenError::MissingSegment { .. }), "{error}");
 }
 
 #[test]
 fn a_torn_tail_is_cut_and_the_log_goes_on() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..6, 2000);
     drop(log);
@@ -131,7 +131,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on() {
 #[test]
 fn garbage_lengths_are_bounded() {
     for garbage in [u32::MAX, 0, 4095, 0x8000_0000] {
-        let dir = folder();
+        let dir = test_dir();
         let (mut log, _) = open(dir.path());
         fill(&mut log, 7, 1, 1..3, 100);
         drop(log);
@@ -144,13 +144,13 @@ fn garbage_lengths_are_bounded() {
         patch(file, 2 * BLOCK, sealed, 64);
         assert_eq!(open(dir.path()).1.groups[&GroupId(7)].last.index, Index(1));
         patch(file, BLOCK + 64 + 24, |len| len.copy_from_slice(&garbage.to_le_bytes()), 4);
-        refusal(config(dir.path()));
+        open_error(config(dir.path()));
     }
 }
 
 #[test]
 fn files_that_were_never_in_use_are_no_part_of_the_log() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 5);
     for (name, bytes) in [(0x50, vec![]), (0x51, vec![0; 70_000]), (0x52, vec![0xEE; 8192])] {
         std::fs::write(dir.path().join(format!("{name:016x}.seg")), bytes).unwrap();
@@ -170,24 +170,24 @@ fn files_that_were_never_in_use_are_no_part_of_the_log() {
 
 #[test]
 fn a_shortened_file_is_refused() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 5);
     let file = std::fs::OpenOptions::new().write(true).open(&used(dir.path())[0]).unwrap();
     file.set_len(100 << 10).unwrap();
-    let error = refusal(config(dir.path()));
+    let error = open_error(config(dir.path()));
     assert!(matches!(error, OpenError::Truncated { expected: 262_144, .. }), "{error}");
 }
 
 #[test]
 fn another_store_or_core_is_refused() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 1);
     let other = WalConfig { store: STORE + 1, ..config(dir.path()) };
     assert!(
-        matches!(refusal(other), OpenError::WrongStore { expected, .. } if expected == STORE + 1)
+        matches!(open_error(other), OpenError::WrongStore { expected, .. } if expected == STORE + 1)
     );
     let other = WalConfig { core: 4, ..config(dir.path()) };
-    assert!(matches!(refusal(other), OpenError::WrongCore { found: 3, expected: 4, .. }));
+    assert!(matches!(open_error(other), OpenError::WrongCore { found: 3, expected: 4, .. }));
 }
 
 /// Changes the header of a segment and repairs its checksum.
@@ -203,22 +203,22 @@ fn rewrite_header(file: &Path, at: usize, bytes: &[u8]) {
 
 #[test]
 fn a_newer_format_is_refused_and_a_compatible_one_opens() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 3);
     let file = &used(dir.path())[0];
     rewrite_header(file, 24, &[0xFF; 8]);
     rewrite_header(file, 10, &[9, 0]);
     check(&open(dir.path()).0.wal().reader(), 7, &[1; 3], 2000);
     rewrite_header(file, 16, &[4]);
-    assert!(matches!(refusal(config(dir.path())), OpenError::Features { bits: 4, .. }));
+    assert!(matches!(open_error(config(dir.path())), OpenError::Features { bits: 4, .. }));
     rewrite_header(file, 8, &[2]);
-    let error = refusal(config(dir.path())).to_string();
+    let error = open_error(config(dir.path())).to_string();
     assert!(error.contains("format version 2"), "{error}");
 }
 
 #[test]
-fn numbers_at_their_end_are_refused_without_a_panic() {
-    let dir = folder();
+fn out_of_range_numbers_are_rejected_without_a_panic() {
+    let dir = test_dir();
     written(dir.path(), 3);
     for name in [0, u64::MAX, 1 << 62] {
         std::fs::write(dir.path().join(format!("{name:016x}.seg")), [0; 8192]).unwrap();
@@ -237,7 +237,7 @@ fn numbers_at_their_end_are_refused_without_a_panic() {
         let before = std::fs::read(&last).unwrap();
         for number in [u64::MAX, u64::MAX - 1, 1 << 62] {
             rewrite_header(&last, at, &number.to_le_bytes());
-            assert!(matches!(refusal(config(dir.path())), OpenError::DamagedHeader { .. }));
+            assert!(matches!(open_error(config(dir.path())), OpenError::DamagedHeader { .. }));
         }
         rewrite_header(&last, at, &before[at..at + 8]);
     }
@@ -245,7 +245,7 @@ fn numbers_at_their_end_are_refused_without_a_panic() {
 }
 
 #[test]
-fn an_index_at_its_end_is_a_hole_without_a_panic() {
+fn an_out_of_range_index_is_a_hole_without_a_panic() {
     for index in [0, 1 << 62, u64::MAX] {
         let (mut batch, mut builder) = (vec![0; 4096], Builder::default());
         builder.push_entry(&mut batch, GroupId(1), &entry(1, 1, index, 100));
@@ -258,7 +258,7 @@ fn an_index_at_its_end_is_a_hole_without_a_panic() {
 }
 
 #[test]
-fn a_kind_of_entry_that_nobody_knows_is_refused() {
+fn an_unknown_entry_kind_is_rejected() {
     let (mut batch, mut builder) = (vec![0; 4096], Builder::default());
     builder.push_entry(&mut batch, GroupId(1), &entry(1, 1, 1, 100));
     let expected = Expected { salt: 1, epoch: 1, batch_seq: 1, prev_chain: 0 };
@@ -273,9 +273,9 @@ fn a_kind_of_entry_that_nobody_knows_is_refused() {
 
 #[test]
 fn a_second_opener_is_refused() {
-    let dir = folder();
+    let dir = test_dir();
     let first = open(dir.path());
-    let error = refusal(config(dir.path()));
+    let error = open_error(config(dir.path()));
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
     drop(first);
     drop(open(dir.path()));
@@ -283,7 +283,7 @@ fn a_second_opener_is_refused() {
 
 #[test]
 fn settings_out_of_range_are_refused() {
-    let dir = folder();
+    let dir = test_dir();
     let base = || config(dir.path());
     for bad in [
         WalConfig { segment_bytes: 100_000, ..base() },
@@ -293,14 +293,14 @@ fn settings_out_of_range_are_refused() {
         WalConfig { depth: 65, ..base() },
         WalConfig { batch_bytes_max: 0, ..base() },
     ] {
-        assert!(matches!(refusal(bad), OpenError::Config(_)));
+        assert!(matches!(open_error(bad), OpenError::Config(_)));
     }
     assert!(segments(dir.path()).is_empty());
 }
 
 #[test]
-fn a_damaged_entry_is_never_handed_out() {
-    let dir = folder();
+fn a_corrupt_entry_is_never_returned() {
+    let dir = test_dir();
     written(dir.path(), 5);
     let (log, _) = open(dir.path());
     let reader = log.wal().reader();

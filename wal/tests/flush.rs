@@ -18,12 +18,12 @@ mod space;
 
 mod common;
 
-use common::{Driver, config, fill, folder};
+use common::{Driver, config, fill, test_dir};
 use wal::SyncMethod;
 
 #[test]
-fn the_tests_of_the_log_run_with_a_flush_here() {
-    let dir = folder();
+fn this_binary_uses_the_flush_method() {
+    let dir = test_dir();
     assert_eq!(config(dir.path()).sync, SyncMethod::Flush);
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     fill(&mut log, 1, 1, 1..11, 100);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{Driver, check, config, entry, folder};
+use common::{Driver, check, config, entry, test_dir};
 use raft_core::{GroupId, Index};
 use wal::{AppendError, Mark, WalConfig};
 
@@ -58,7 +58,7 @@ fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
 
 #[test]
 fn a_disk_that_is_really_full_refuses_and_resumes() {
-    let dir = folder();
+    let dir = test_dir();
     let Some(small) = Small::mounted(dir.path()) else {
         test_support::skip("cannot mount a file system");
         return;

@@ -8,9 +8,9 @@ use std::path::Path;
 
 #[test]
 fn the_corpus_breaks_no_law() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus");
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus");
     let mut tally = play::Tally::default();
-    for file in std::fs::read_dir(folder).unwrap() {
+    for file in std::fs::read_dir(corpus).unwrap() {
         let path = file.unwrap().path();
         let guard = Guard(path.display().to_string());
         tally += play::run(&std::fs::read(&path).unwrap());

@@ -17,9 +17,9 @@ const BUSY: GroupId = GroupId(1);
 /// The number of slow groups, which never purge.
 const SLOW: u64 = 500;
 
-struct Nothing;
+struct EmptyDir;
 
-impl Medium for Nothing {
+impl Medium for EmptyDir {
     fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
         Ok(Vec::new())
     }
@@ -35,7 +35,7 @@ struct Busy {
     /// The disk is full, so new segments come only from recycling.
     full: bool,
     segments: u64,
-    flying: VecDeque<WriteOp>,
+    in_flight: VecDeque<WriteOp>,
     next: BTreeMap<GroupId, u64>,
     /// Entries of slow groups so far.
     slow: u64,
@@ -55,9 +55,9 @@ impl Busy {
             sync: SyncMethod::Dsync,
             tail_cache_bytes_max: 4 << 20,
         };
-        let log = Log::new(setup, recover(&mut Nothing, 1, 0).unwrap());
-        let (flying, next, data) = (VecDeque::new(), BTreeMap::new(), vec![0; 1 << 20].into());
-        Self { log, full: false, segments: 0, flying, next, slow: 0, data }
+        let log = Log::new(setup, recover(&mut EmptyDir, 1, 0).unwrap());
+        let (in_flight, next, data) = (VecDeque::new(), BTreeMap::new(), vec![0; 1 << 20].into());
+        Self { log, full: false, segments: 0, in_flight, next, slow: 0, data }
     }
 
     fn entry(&self, index: u64, len: usize) -> Entry {
@@ -102,7 +102,7 @@ impl Busy {
             self.log.offer(SegmentId(self.segments), self.segments, 0);
         }
         self.log.set_full(self.full);
-        if let Some(op) = self.flying.pop_front() {
+        if let Some(op) = self.in_flight.pop_front() {
             self.log.complete(Completion { id: op.id, result: op.len as i32 });
         }
         while self.log.take_should_compact().is_some() {}
@@ -116,13 +116,13 @@ impl Busy {
             self.log.relocate(&what, &entry);
         }
         while let Some(op) = self.log.next_op() {
-            self.flying.push_back(op);
+            self.in_flight.push_back(op);
         }
     }
 }
 
 #[test]
-fn what_lives_for_long_does_not_hold_what_died() {
+fn long_lived_entries_do_not_pin_dead_space() {
     let mut busy = Busy::new();
     for _ in 0..3000 {
         busy.turn();
@@ -136,7 +136,7 @@ fn what_lives_for_long_does_not_hold_what_died() {
 
 /// Compaction relies on the spares, which appends may use up once the disk is full.
 #[test]
-fn a_disk_that_gets_full_while_entries_are_copied_has_room_again() {
+fn a_disk_that_fills_during_compaction_can_be_freed() {
     let mut busy = Busy::new();
     while busy.log.stats().segments < 13 {
         busy.turn();

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use common::{
-    BLOCK, Driver, STORE, check, config, entry, fill, flip, folder, hard, open, patch, segments,
+    BLOCK, Driver, STORE, check, config, entry, fill, flip, hard, open, patch, segments, test_dir,
     used,
 };
 use raft_core::{EntryKind, GroupId, Index, LogId};
@@ -47,8 +47,8 @@ fn damage(dir: &Path) -> OpenError {
 }
 
 #[test]
-fn a_sound_log_is_verified_counted_and_walked_without_a_trace() {
-    let dir = folder();
+fn inspecting_an_intact_wal_changes_nothing() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..101, 2000);
     let state = Some(hard(3, 2, 1));
@@ -97,7 +97,7 @@ fn a_sound_log_is_verified_counted_and_walked_without_a_trace() {
 
 #[test]
 fn the_last_batches_are_found_over_many_segments() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 500);
     let mut files = Files::open(dir.path()).unwrap();
     assert!(stat(&mut files).unwrap().segments.len() > 6);
@@ -112,8 +112,8 @@ fn the_last_batches_are_found_over_many_segments() {
 }
 
 #[test]
-fn what_is_added_to_a_log_is_followed_over_segments() {
-    let dir = folder();
+fn new_batches_are_followed_across_segments() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..6, 2000);
     let mut files = Files::live(dir.path()).unwrap();
@@ -139,8 +139,8 @@ fn what_is_added_to_a_log_is_followed_over_segments() {
 }
 
 #[test]
-fn damage_and_a_torn_tail_are_told_apart() {
-    let dir = folder();
+fn corruption_is_distinguished_from_a_torn_tail() {
+    let dir = test_dir();
     written(dir.path(), 10);
     let file = used(dir.path())[0].clone();
     flip(&file, 5 * BLOCK + 64 + 40 + 1000);
@@ -159,7 +159,7 @@ fn damage_and_a_torn_tail_are_told_apart() {
     let (last, gaps) = tail(&mut Files::open(dir.path()).unwrap(), 4).unwrap();
     assert!(last.iter().all(|batch| batch.behind_gap) && gaps == [second]);
 
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..6, 2000);
     drop(log);
@@ -173,7 +173,7 @@ fn damage_and_a_torn_tail_are_told_apart() {
 
 #[test]
 fn a_log_in_use_is_refused_or_read_as_it_is() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..20, 2000);
     let refused = Files::open(dir.path()).unwrap_err();
@@ -195,8 +195,8 @@ fn a_log_in_use_is_refused_or_read_as_it_is() {
 }
 
 #[test]
-fn folders_without_a_log_are_named() {
-    let dir = folder();
+fn a_directory_without_a_wal_is_reported() {
+    let dir = test_dir();
     let refused = Files::open(dir.path()).unwrap_err();
     assert!(matches!(refused, InspectError::NoLog { .. }), "{refused}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "not even a lock is made");
@@ -207,7 +207,7 @@ fn folders_without_a_log_are_named() {
 
 #[test]
 fn a_group_is_exported_as_a_node_would_find_it() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..150, 2000);
     fill(&mut log, 7, 2, 140..145, 2000);
@@ -272,8 +272,8 @@ fn quarantined(dir: &Path) -> u64 {
 }
 
 #[test]
-fn a_damaged_batch_and_all_behind_it_go_to_the_quarantine() {
-    let dir = folder();
+fn a_corrupt_batch_and_all_later_ones_are_quarantined() {
+    let dir = test_dir();
     written(dir.path(), 10);
     flip(&used(dir.path())[0], 5 * BLOCK + 64 + 40 + 1000);
     // Without spares, the corrupt file is the last one read before it is replaced.
@@ -293,7 +293,7 @@ fn a_damaged_batch_and_all_behind_it_go_to_the_quarantine() {
 }
 
 #[test]
-fn damage_of_any_segment_is_taken_away() {
+fn corruption_in_any_segment_is_quarantined() {
     // Each injected fault, with the expected range of the last remaining index.
     type Plant = fn(&[std::path::PathBuf]);
     let plants: [(Plant, std::ops::Range<u64>); 6] = [
@@ -311,7 +311,7 @@ fn damage_of_any_segment_is_taken_away() {
         (|files| flip(&files[2], 7 * BLOCK + 4000), 100..150),
     ];
     for (i, (plant, left)) in plants.into_iter().enumerate() {
-        let dir = folder();
+        let dir = test_dir();
         written(dir.path(), 180);
         let files = used(dir.path());
         assert!(files.len() >= 3);
@@ -323,9 +323,9 @@ fn damage_of_any_segment_is_taken_away() {
 
 #[test]
 fn what_is_in_the_quarantine_is_never_overwritten() {
-    let dir = folder();
+    let dir = test_dir();
     for round in 0..3 {
-        written_on(dir.path(), 10);
+        append_more(dir.path(), 10);
         let newest = used(dir.path()).pop().unwrap();
         flip(&newest, 3 * BLOCK + 64 + 40 + 100);
         let held = dir.path().join("quarantine");
@@ -339,7 +339,7 @@ fn what_is_in_the_quarantine_is_never_overwritten() {
 }
 
 /// Appends `n` more batches of group 7, in a new segment.
-fn written_on(dir: &Path, n: u64) {
+fn append_more(dir: &Path, n: u64) {
     let (mut log, found) = open(dir);
     let next = found.groups.get(&GroupId(7)).map_or(1, |group| group.last.index.0 + 1);
     fill(&mut log, 7, 1, next..next + n, 2000);
@@ -348,7 +348,7 @@ fn written_on(dir: &Path, n: u64) {
 
 #[test]
 fn files_of_two_stores_are_left_to_people() {
-    let (dir, other) = (folder(), folder());
+    let (dir, other) = (test_dir(), test_dir());
     written(dir.path(), 10);
     let settings = wal::WalConfig { store: STORE + 1, ..config(other.path()) };
     let (mut log, _) = Driver::open(settings).unwrap();

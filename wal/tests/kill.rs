@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use common::{Driver, check, config, entry, folder, hard, open, test_name};
+use common::{Driver, check, config, entry, hard, open, test_dir, test_name};
 use raft_core::{GroupId, Index};
 use wal::WalConfig;
 
@@ -43,7 +43,7 @@ fn what_a_killed_process_acknowledged_is_there() {
         child(Path::new(&dir));
     }
     let name = test_name(module_path!(), "what_a_killed_process_acknowledged_is_there");
-    let dir = folder();
+    let dir = test_dir();
     let mut before = 0;
     for round in 0..6 {
         let mut process = Command::new(std::env::current_exe().unwrap())
@@ -76,12 +76,12 @@ fn what_a_killed_process_acknowledged_is_there() {
         before = acked;
         // The groups may differ by one append. The next round continues from their common index.
         let last = found.groups.values().map(|group| group.last.index).min().unwrap();
-        level(log, last);
+        align_groups(log, last);
     }
 }
 
 /// Truncates all groups to the same last index by overwriting the entry there.
-fn level(mut log: Driver, last: Index) {
+fn align_groups(mut log: Driver, last: Index) {
     for group in 1..=GROUPS {
         let entries = [entry(group, 1, last.0, 700)];
         let mark =

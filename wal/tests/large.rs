@@ -7,7 +7,7 @@ mod common;
 
 use std::path::Path;
 
-use common::{Driver, config, entry, flip, folder, patch, segments, used};
+use common::{Driver, config, entry, flip, patch, segments, test_dir, used};
 use raft_core::{Entry, GroupId, Index};
 use wal::uring::DriverError;
 use wal::{OpenError, WalConfig};
@@ -47,7 +47,7 @@ fn check(log: &Driver, last: u64) {
     assert!(out.iter().zip(1..).all(|(found, index)| *found == entry_at(index)));
 }
 
-fn refusal(dir: &Path) -> OpenError {
+fn open_error(dir: &Path) -> OpenError {
     match Driver::open(large(dir)) {
         Err(DriverError::Open(error)) => error,
         Err(other) => panic!("{other}"),
@@ -56,8 +56,8 @@ fn refusal(dir: &Path) -> OpenError {
 }
 
 #[test]
-fn every_piece_of_a_large_segment_is_proved() {
-    let dir = folder();
+fn every_chunk_of_a_large_segment_is_verified() {
+    let dir = test_dir();
     written(dir.path(), 260);
     let files = used(dir.path());
     assert!(files.len() >= 3, "{files:?}");
@@ -68,7 +68,7 @@ fn every_piece_of_a_large_segment_is_proved() {
     // Within a chunk, on both sides of a chunk boundary, and far past the first chunks.
     for at in [4096 + 300, (1 << 20) - 4000, (1 << 20) + 11, (5 << 20) + 77, (11 << 20) + 3] {
         flip(&files[0], at);
-        let error = refusal(dir.path());
+        let error = open_error(dir.path());
         match error {
             OpenError::Corrupt(damage) => {
                 assert!(damage.offset <= at && at < damage.offset + (8 << 20), "{at}: {damage}");
@@ -82,7 +82,7 @@ fn every_piece_of_a_large_segment_is_proved() {
 
 #[test]
 fn a_segment_that_lost_its_header_is_no_spare() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 260);
     let files = used(dir.path());
     let last = files.last().unwrap();
@@ -91,13 +91,13 @@ fn a_segment_that_lost_its_header_is_no_spare() {
     // This holds even if more is zeroed than recovery reads of a spare.
     for lost in [4096, 1 << 20, 4 << 20] {
         patch(last, 0, |start| start.fill(0), lost);
-        assert!(matches!(refusal(dir.path()), OpenError::DamagedHeader { .. }), "{lost}");
+        assert!(matches!(open_error(dir.path()), OpenError::DamagedHeader { .. }), "{lost}");
     }
 }
 
 #[test]
 fn spares_are_not_read_to_their_end() {
-    let dir = folder();
+    let dir = test_dir();
     written(dir.path(), 3);
     segments(dir.path()).iter().skip(1).for_each(|spare| std::fs::remove_file(spare).unwrap());
     let spare = dir.path().join("0000000000000002.seg");

@@ -5,13 +5,15 @@
 
 mod common;
 
-use common::{BLOCK, Driver, check, config, entry, fill, flip, folder, hard, open, segments, used};
+use common::{
+    BLOCK, Driver, check, config, entry, fill, flip, hard, open, segments, test_dir, used,
+};
 use raft_core::{Entry, EntryKind, GroupId, Index, LogId, StorageError, Term};
 use wal::{AppendError, Mark, WalConfig};
 
 #[test]
-fn what_was_appended_is_recovered() {
-    let dir = folder();
+fn appended_entries_are_recovered() {
+    let dir = test_dir();
     let (mut log, found) = open(dir.path());
     assert_eq!(found, wal::Recovered::default());
     let first =
@@ -36,7 +38,7 @@ fn what_was_appended_is_recovered() {
 
 #[test]
 fn a_log_over_many_segments_is_read_from_memory_and_from_files() {
-    let dir = folder();
+    let dir = test_dir();
     let small = || WalConfig { tail_cache_bytes_max: 64 << 10, ..config(dir.path()) };
     let (mut log, _) = Driver::open(small()).unwrap();
     for round in 0..40 {
@@ -62,8 +64,8 @@ fn a_log_over_many_segments_is_read_from_memory_and_from_files() {
 }
 
 #[test]
-fn an_entry_replaces_the_suffix_it_lands_on() {
-    let dir = folder();
+fn an_entry_replaces_the_suffix_from_its_index() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..11, 50);
     fill(&mut log, 1, 2, 6..9, 50);
@@ -104,7 +106,7 @@ fn changes(log: &Driver, from: u64) -> Result<Vec<(u64, u64)>, StorageError> {
 
 #[test]
 fn changes_of_the_configuration_are_found_without_reading_the_rest() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     assert_eq!(changes(&log, 1), Ok(vec![]), "nothing was ever written");
     fill_with_changes(&mut log, 1, 1..206);
@@ -139,8 +141,8 @@ fn changes_of_the_configuration_are_found_without_reading_the_rest() {
 }
 
 #[test]
-fn a_damaged_change_of_the_configuration_is_never_handed_out() {
-    let dir = folder();
+fn a_corrupt_configuration_change_is_never_returned() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill_with_changes(&mut log, 1, 1..12);
     log.close().unwrap();
@@ -150,8 +152,8 @@ fn a_damaged_change_of_the_configuration_is_never_handed_out() {
 }
 
 #[test]
-fn entries_come_in_pieces_of_the_wanted_size() {
-    let dir = folder();
+fn reads_respect_the_byte_limit() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..11, 100);
     let reader = log.wal().reader().clone();
@@ -174,8 +176,8 @@ fn entries_come_in_pieces_of_the_wanted_size() {
 }
 
 #[test]
-fn refused_units_change_nothing() {
-    let dir = folder();
+fn rejected_appends_change_nothing() {
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..4, 10);
     let mut refused = |entries: &[_]| log.wal_mut().append(GroupId(1), None, entries).unwrap_err();
@@ -188,7 +190,7 @@ fn refused_units_change_nothing() {
 
 #[test]
 fn empty_and_largest_units_and_many_groups_are_fine() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) =
         Driver::open(WalConfig { batch_bytes_max: 4096, ..config(dir.path()) }).unwrap();
     assert_eq!(log.wal_mut().append(GroupId(1), None, &[]).unwrap(), Mark(0));
@@ -215,7 +217,7 @@ fn empty_and_largest_units_and_many_groups_are_fine() {
 
 #[test]
 fn a_log_opens_with_other_limits_than_it_was_written_with() {
-    let dir = folder();
+    let dir = test_dir();
     for (turn, segment_bytes) in [256, 64, 1024, 128].into_iter().enumerate() {
         let (depth, batch_bytes_max) = (1 + 3 * turn, 4096 << turn);
         let segment_bytes = segment_bytes << 10;
@@ -230,8 +232,8 @@ fn a_log_opens_with_other_limits_than_it_was_written_with() {
 }
 
 #[test]
-fn openings_without_appends_leave_no_segments_behind() {
-    let dir = folder();
+fn opens_without_appends_do_not_accumulate_segments() {
+    let dir = test_dir();
     for _ in 0..5 {
         open(dir.path()).0.close().unwrap();
     }

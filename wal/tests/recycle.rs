@@ -7,7 +7,7 @@ mod common;
 use std::path::Path;
 use std::time::Duration;
 
-use common::{Driver, check, config, entry, fill, folder, hard, segments};
+use common::{Driver, check, config, entry, fill, hard, segments, test_dir};
 use raft_core::{Entry, GroupId, Index};
 use wal::uring::DriverError;
 use wal::{LogReader, OpenError, WalConfig};
@@ -45,7 +45,7 @@ fn check_hot(reader: &LogReader, n: u64) {
 
 #[test]
 fn a_log_that_is_purged_takes_bounded_space_and_time() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     churn(&mut log, 3000);
     log.run_until_idle().unwrap();
@@ -70,7 +70,7 @@ fn a_log_that_is_purged_takes_bounded_space_and_time() {
 
 #[test]
 fn a_reader_never_sees_a_byte_of_another_segment() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     let reader = log.wal().reader();
     // About every fifth segment gets a long-lived entry, which compaction then moves.
@@ -90,7 +90,7 @@ fn a_reader_never_sees_a_byte_of_another_segment() {
     assert!(found.segments <= 6, "all that lives fits into one: {found:?}");
 }
 
-fn refusal(dir: &Path) -> OpenError {
+fn open_error(dir: &Path) -> OpenError {
     match Driver::open(uncached(dir)) {
         Err(DriverError::Open(error)) => error,
         Err(other) => panic!("{other}"),
@@ -100,7 +100,7 @@ fn refusal(dir: &Path) -> OpenError {
 
 #[test]
 fn a_needed_segment_is_missed_and_a_freed_one_is_not() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 5, 1, 1..50, 3900);
     churn(&mut log, 600);
@@ -119,16 +119,16 @@ fn a_needed_segment_is_missed_and_a_freed_one_is_not() {
     drop(log);
     assert!(!freed.exists());
     common::flip(&files[0], 4096 + 64 + 40 + 7);
-    assert!(matches!(refusal(dir.path()), OpenError::Corrupt(_)));
+    assert!(matches!(open_error(dir.path()), OpenError::Corrupt(_)));
     common::flip(&files[0], 20);
-    assert!(matches!(refusal(dir.path()), OpenError::DamagedHeader { .. }));
+    assert!(matches!(open_error(dir.path()), OpenError::DamagedHeader { .. }));
     std::fs::remove_file(&files[0]).unwrap();
-    assert!(matches!(refusal(dir.path()), OpenError::MissingSegment { .. }));
+    assert!(matches!(open_error(dir.path()), OpenError::MissingSegment { .. }));
 }
 
 #[test]
 fn what_was_deleted_stays_away_when_nobody_remembers_the_deletion() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     let id = GroupId(5);
     // One segment holds both long-lived entries and entries of the group to be deleted.
@@ -153,8 +153,8 @@ fn what_was_deleted_stays_away_when_nobody_remembers_the_deletion() {
 }
 
 #[test]
-fn a_log_of_many_idle_groups_comes_to_rest() {
-    let dir = folder();
+fn a_wal_with_many_idle_groups_stops_checkpointing() {
+    let dir = test_dir();
     let small = WalConfig { segment_bytes: 64 << 10, ..config(dir.path()) };
     let (mut log, _) = Driver::open(small.clone()).unwrap();
     for round in 1..4 {
@@ -177,7 +177,7 @@ fn a_log_of_many_idle_groups_comes_to_rest() {
 /// An idle group next to a continuously busy one.
 #[test]
 fn an_idle_entry_pins_no_space_and_stays_readable() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 5, 1, 1..2, 2000);
     for round in 1..40 {
@@ -198,8 +198,8 @@ fn an_idle_entry_pins_no_space_and_stays_readable() {
 }
 
 #[test]
-fn starts_that_write_little_do_not_hold_a_segment_each() {
-    let dir = folder();
+fn restarts_with_few_writes_do_not_pin_a_segment_each() {
+    let dir = test_dir();
     for round in 1..=40 {
         let (mut log, _) = Driver::open(config(dir.path())).unwrap();
         fill(&mut log, 5, 1, round..round + 1, 20);
@@ -210,8 +210,8 @@ fn starts_that_write_little_do_not_hold_a_segment_each() {
 }
 
 #[test]
-fn what_is_deleted_is_given_back_though_little_more_is_written() {
-    let dir = folder();
+fn a_deletion_frees_space_without_many_more_writes() {
+    let dir = test_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     fill(&mut log, 5, 1, 1..500, 10_000);
     let before = segments(dir.path()).len();
@@ -231,7 +231,7 @@ fn what_is_deleted_is_given_back_though_little_more_is_written() {
 /// segments written after that.
 #[test]
 fn a_file_with_a_stray_number_hides_nothing() {
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     fill(&mut log, 5, 1, 1..20, 10_000);
     log.close().unwrap();

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use common::{Driver, config, entry, folder, hard};
+use common::{Driver, config, entry, hard, test_dir};
 use raft_core::{GroupId, Index, LogId, Term};
 use wal::WalConfig;
 
@@ -45,7 +45,7 @@ static ALLOCATOR: Counting = Counting;
 fn an_append_allocates_nothing_but_its_share_of_the_index() {
     const GROUPS: u64 = 50;
     let _alone = ALONE.lock();
-    let dir = folder();
+    let dir = test_dir();
     // The cache allocates until it is full, so make it fill before counting starts.
     let (segment_bytes, tail_cache_bytes_max) = (8 << 20, 4 << 20);
     let settings = WalConfig { segment_bytes, tail_cache_bytes_max, ..config(dir.path()) };
@@ -82,9 +82,9 @@ fn cpu() -> Duration {
 }
 
 #[test]
-fn an_idle_log_takes_no_time() {
+fn an_idle_wal_uses_no_cpu_time() {
     let _alone = ALONE.lock();
-    let dir = folder();
+    let dir = test_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     let mark = log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 10)]).unwrap();
     log.run_until(mark).unwrap();

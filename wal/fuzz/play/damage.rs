@@ -13,13 +13,13 @@ pub(super) fn damage(disk: &mut Disk, reader: &mut Reader<'_>) {
             0 => flip(disk, segment, reader),
             1..=4 => field(disk, segment, reader),
             5..=6 => header_field(disk, segment, reader),
-            7 => mend(disk, segment),
+            7 => repair_checksums(disk, segment),
             8 => block(disk, segment, reader),
             9 => length(disk, segment, reader),
             10 => file(disk, segment, reader),
             _ => {
                 for segment in disk.files.keys().copied().collect::<Vec<_>>() {
-                    mend(disk, segment);
+                    repair_checksums(disk, segment);
                 }
             }
         }
@@ -127,12 +127,12 @@ pub(super) fn seal_header(file: &mut [u8]) {
 }
 
 /// Repairs all batch checksums of a segment, and the chain into the next segment.
-fn mend(disk: &mut Disk, segment: SegmentId) {
+fn repair_checksums(disk: &mut Disk, segment: SegmentId) {
     let Some(file) = disk.files.get_mut(&segment) else { return };
     let mut chain = u32_at(file, 112) as u32;
     let mut at = BLOCK;
     while file.get(at..at + 4) == Some(b"FWB1") {
-        let body = mend_records(file, at);
+        let body = repair_records(file, at);
         put(file, at + 48, body);
         put(file, at + 52, chain);
         let crc = crc32c::crc32c(&file[at + 8..at + 64]);
@@ -148,7 +148,7 @@ fn mend(disk: &mut Disk, segment: SegmentId) {
 }
 
 /// Repairs the record checksums of a batch, and returns the checksum over their headers.
-fn mend_records(file: &mut [u8], batch: usize) -> u32 {
+fn repair_records(file: &mut [u8], batch: usize) -> u32 {
     let (mut at, mut body) = (batch + 64, 0);
     for _ in 0..u32_at(file, batch + 40) {
         let data = at + 40..at + 40 + u32_at(file, at + 24);

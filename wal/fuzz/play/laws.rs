@@ -18,7 +18,7 @@ use super::lives::{ends, finish, setup, supply};
 use super::tally::Tally;
 
 /// Above this, IDs are close to the limit at which the WAL rejects them.
-const NEAR_THE_END: u64 = 1 << 61;
+const NEAR_LIMIT: u64 = 1 << 61;
 
 /// Checks recovery, and if `deep` inspection too.
 pub(super) fn check(disk: &mut Disk, deep: bool, tally: &mut Tally) {
@@ -32,20 +32,20 @@ pub(super) fn check(disk: &mut Disk, deep: bool, tally: &mut Tally) {
         _ => panic!("Equal Disks Are Equal Logs"),
     }
     if deep && !disk.files.is_empty() {
-        inspected(disk, &found, tally);
+        check_inspection(disk, &found, tally);
     }
     match found {
         Ok(survey) => {
             tally.note("opened");
-            readable(disk, &survey);
-            continued(disk, survey, tally);
+            check_index(disk, &survey);
+            check_append(disk, survey, tally);
         }
         Err(error) => tally.note_refusal(&error),
     }
 }
 
 /// Checks that every index entry points to its record.
-fn readable(disk: &Disk, survey: &Survey) {
+fn check_index(disk: &Disk, survey: &Survey) {
     for (group, log) in survey.index.groups() {
         let last = log.last();
         assert!(log.first().0 >= 1 && last.0 + 1 >= log.first().0);
@@ -66,9 +66,9 @@ fn readable(disk: &Disk, survey: &Survey) {
 }
 
 /// Checks that a recovered WAL accepts an append, and recovers again with it.
-fn continued(disk: &mut Disk, survey: Survey, tally: &mut Tally) {
+fn check_append(disk: &mut Disk, survey: Survey, tally: &mut Tally) {
     let newest = disk.files.keys().next_back().map_or(0, |id| id.0);
-    let far = [survey.tail.batch_seq, survey.epoch, newest].iter().any(|&n| n > NEAR_THE_END);
+    let far = [survey.tail.batch_seq, survey.epoch, newest].iter().any(|&n| n > NEAR_LIMIT);
     if far || disk.files.len() >= 12 {
         return;
     }
@@ -92,15 +92,15 @@ fn continued(disk: &mut Disk, survey: Survey, tally: &mut Tally) {
 }
 
 /// Returns a directory for this process, on tmpfs if possible.
-fn folder() -> PathBuf {
+fn scratch_dir() -> PathBuf {
     let shm = Path::new("/dev/shm");
     let base = if shm.is_dir() { shm.to_owned() } else { std::env::temp_dir() };
     base.join(format!("wal-play-{}", std::process::id()))
 }
 
 /// Checks that inspection agrees with recovery, and that the WAL opens after a quarantine.
-fn inspected(disk: &Disk, found: &Result<Survey, OpenError>, tally: &mut Tally) {
-    let dir = folder();
+fn check_inspection(disk: &Disk, found: &Result<Survey, OpenError>, tally: &mut Tally) {
+    let dir = scratch_dir();
     let _ = fs::remove_dir_all(&dir);
     fs::create_dir(&dir).expect("a folder");
     for (segment, bytes) in &disk.files {
@@ -124,9 +124,9 @@ fn inspected(disk: &Disk, found: &Result<Survey, OpenError>, tally: &mut Tally) 
         // `stat` also counts dead segments that are no longer part of the WAL, and an
         // unacknowledged write after a CLOSE may appear as a gap.
         if counted.bytes == survey.bytes && counted.gaps.is_empty() {
-            followed(&mut files, survey.batches);
+            check_follow(&mut files, survey.batches);
         }
-        exported(&mut files, survey);
+        check_export(&mut files, survey);
     }
     if let (Err(OpenError::Corrupt(damage)), Ok(report)) = (found, &report) {
         let Verdict::Damaged(OpenError::Corrupt(seen)) = &report.verdict else {
@@ -134,7 +134,7 @@ fn inspected(disk: &Disk, found: &Result<Survey, OpenError>, tally: &mut Tally) 
         };
         assert_eq!(seen, damage);
     }
-    quarantined(&mut files, matches!(report, Ok(ref report) if is_damaged(report)), tally);
+    check_quarantine(&mut files, matches!(report, Ok(ref report) if is_damaged(report)), tally);
     fs::remove_dir_all(&dir).expect("the folder goes");
 }
 
@@ -144,7 +144,7 @@ fn is_damaged(report: &Report) -> bool {
 
 /// Checks that corruption can be quarantined, unless files of two WALs or a newer format are
 /// present.
-fn quarantined(files: &mut Files, damaged: bool, tally: &mut Tally) {
+fn check_quarantine(files: &mut Files, damaged: bool, tally: &mut Tally) {
     match Quarantine::plan(files) {
         Ok(Some(quarantine)) => quarantine.carry_out().expect("nothing is in the way"),
         Ok(None) => return assert!(!damaged, "A Quarantine Is For What Is Damaged"),
@@ -162,7 +162,7 @@ fn quarantined(files: &mut Files, damaged: bool, tally: &mut Tally) {
 }
 
 /// Checks that following the WAL from its first batch yields all later batches.
-fn followed(files: &mut Files, batches: u64) {
+fn check_follow(files: &mut Files, batches: u64) {
     let (all, _) = tail(files, usize::MAX).expect("a log that opens has an end");
     assert_eq!(all.len() as u64, batches);
     let Some(first) = all.first() else { return };
@@ -171,7 +171,7 @@ fn followed(files: &mut Files, batches: u64) {
     assert_eq!(rest, all[1..]);
 }
 
-fn exported(files: &mut Files, survey: &Survey) {
+fn check_export(files: &mut Files, survey: &Survey) {
     let mut export = Export::open(files).expect("the log opens");
     for (group, (first, last)) in ends(survey) {
         let log = export.log(group).expect("the group is there");

@@ -29,7 +29,7 @@ pub(super) fn setup(epoch: u64, choice: usize) -> Setup {
 struct World {
     disk: Disk,
     log: Log,
-    flying: Vec<(WriteOp, Vec<u8>)>,
+    in_flight: Vec<(WriteOp, Vec<u8>)>,
     term: u64,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn written(reader: &mut Reader<'_>, tally: &mut Tally) -> Disk {
     let mut disk = Disk::default();
     let survey = disk.recover().expect("an empty folder opens");
     let log = Log::new(setup(1, reader.below(16)), survey);
-    let mut world = World { disk, log, flying: Vec::new(), term: 1 };
+    let mut world = World { disk, log, in_flight: Vec::new(), term: 1 };
     while !reader.is_empty() {
         match reader.below(20) {
             0..=4 => world.append(reader),
@@ -125,14 +125,14 @@ impl World {
     fn start(&mut self) {
         while let Some(op) = self.log.next_op() {
             let bytes = self.log.writer().op_bytes(&op).to_vec();
-            self.flying.push((op, bytes));
+            self.in_flight.push((op, bytes));
         }
     }
 
     fn finish(&mut self, reader: &mut Reader<'_>) {
-        if !self.flying.is_empty() {
-            let at = reader.below(self.flying.len());
-            let (op, bytes) = self.flying.remove(at);
+        if !self.in_flight.is_empty() {
+            let at = reader.below(self.in_flight.len());
+            let (op, bytes) = self.in_flight.remove(at);
             finish(&mut self.disk, &mut self.log, &op, &bytes);
         }
     }
@@ -142,10 +142,10 @@ impl World {
         for _ in 0..64 {
             supply(&mut self.disk, &mut self.log);
             self.start();
-            if self.flying.is_empty() {
+            if self.in_flight.is_empty() {
                 return;
             }
-            for (op, bytes) in std::mem::take(&mut self.flying) {
+            for (op, bytes) in std::mem::take(&mut self.in_flight) {
                 finish(&mut self.disk, &mut self.log, &op, &bytes);
             }
         }
@@ -154,7 +154,7 @@ impl World {
     /// Applies, drops, tears or garbles each write in flight, then restarts the node.
     fn crash(&mut self, reader: &mut Reader<'_>, tally: &mut Tally) {
         let acked = self.log.writer().durable().0;
-        for (op, bytes) in std::mem::take(&mut self.flying) {
+        for (op, bytes) in std::mem::take(&mut self.in_flight) {
             let Some(file) = self.disk.files.get_mut(&op.segment) else { continue };
             let place = &mut file[op.offset as usize..][..bytes.len()];
             match reader.below(4) {

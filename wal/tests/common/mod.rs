@@ -16,7 +16,7 @@ pub const STORE: u128 = 0x1234_5678_9ABC_DEF0_0FED_CBA9_8765_4321;
 pub const BLOCK: u64 = 4096;
 
 /// Creates a directory on a real file system, since the system's temporary one may be a tmpfs.
-pub fn folder() -> TempDir {
+pub fn test_dir() -> TempDir {
     TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 

@@ -61,9 +61,9 @@ impl Disk {
     pub fn tear(&mut self, segment: SegmentId, offset: u64, bytes: &[u8], rng: &mut Rng) {
         let file = self.files.get_mut(&segment).unwrap();
         let place = &mut file[offset as usize..][..bytes.len()];
-        let fate = rng.below(4);
+        let outcome = rng.below(4);
         for (old, new) in place.chunks_mut(SECTOR).zip(bytes.chunks(SECTOR)) {
-            let sector = if fate < 3 { fate } else { rng.below(3) };
+            let sector = if outcome < 3 { outcome } else { rng.below(3) };
             match sector {
                 0 => old.copy_from_slice(new),
                 1 => {}

@@ -20,7 +20,7 @@ fn seeds() -> std::ops::Range<u64> {
 }
 
 /// Runs a few cycles of writes and crashes, and returns the state after the last recovery.
-fn live(seed: u64) -> World {
+fn simulate(seed: u64) -> World {
     let mut world = World::new(seed);
     for _ in 0..1 + world.rng.below(4) {
         for _ in 0..world.rng.below(500) {
@@ -39,7 +39,7 @@ fn live(seed: u64) -> World {
 fn a_crash_leaves_the_longest_valid_prefix() {
     let mut tally = Tally::default();
     for seed in seeds() {
-        match std::panic::catch_unwind(|| live(seed)) {
+        match std::panic::catch_unwind(|| simulate(seed)) {
             Ok(world) => tally.add(world.tally),
             Err(_) => panic!("seed {seed}"),
         }
@@ -73,11 +73,11 @@ fn is_proven(issued: &[Issued], at: usize) -> bool {
         (None, _) => true,
         (Some(later), Some(this)) => later.durable_seq >= this.batch_seq,
         // A header is proven by the durability of the first batch after it.
-        (Some(later), None) => later.durable_seq >= first_behind(issued, at),
+        (Some(later), None) => later.durable_seq >= first_seq_from(issued, at),
     })
 }
 
-fn first_behind(issued: &[Issued], at: usize) -> u64 {
+fn first_seq_from(issued: &[Issued], at: usize) -> u64 {
     let seq = issued[at..].iter().find_map(|issued| issued.batch);
     seq.map_or(u64::MAX, |batch: BatchHeader| batch.batch_seq)
 }
@@ -85,7 +85,7 @@ fn first_behind(issued: &[Issued], at: usize) -> u64 {
 /// Returns the sequence number of the batch before a write. That batch may be in a freed segment.
 fn last_before(issued: &[Issued], at: usize) -> u64 {
     let before = issued[..at].iter().rev().find_map(|issued| issued.batch);
-    match first_behind(issued, at) {
+    match first_seq_from(issued, at) {
         u64::MAX => before.map_or(0, |batch| batch.batch_seq),
         next => next - 1,
     }
@@ -103,7 +103,7 @@ fn damaged(world: &mut World, at: usize) -> Disk {
 fn damage_of_proven_data_is_never_missed() {
     let (mut tried, mut proven) = (0, 0);
     for seed in seeds() {
-        let mut world = live(seed ^ 0xDA_4A6E << 32);
+        let mut world = simulate(seed ^ 0xDA_4A6E << 32);
         if world.rng.one_in(2) {
             world.settle();
         }
@@ -125,7 +125,7 @@ fn damage_of_proven_data_is_never_missed() {
 #[test]
 fn a_missing_or_shortened_segment_is_refused() {
     for seed in 0..100 {
-        let mut world = live(seed);
+        let mut world = simulate(seed);
         world.settle();
         let segments = world.disk.recover().unwrap().segments;
         for segment in &segments {
@@ -144,7 +144,7 @@ fn a_missing_or_shortened_segment_is_refused() {
 fn deleting_the_newest_segments_never_loses_a_batch_silently() {
     let (mut refused, mut missed_without_record) = (0, 0);
     for seed in 0..40 {
-        let mut world = live(seed);
+        let mut world = simulate(seed);
         for _ in 0..12 {
             (0..9).for_each(|_| world.step());
             let mut disk = world.disk.clone();
@@ -169,7 +169,7 @@ fn deleting_the_newest_segments_never_loses_a_batch_silently() {
 fn garbage_is_never_believed() {
     let mut rng = Rng(7);
     for _ in 0..100 {
-        let mut world = live(rng.next());
+        let mut world = simulate(rng.next());
         for file in world.disk.files.values_mut() {
             for _ in 0..rng.below(40) {
                 damage(&mut rng, file);

@@ -12,7 +12,7 @@ use super::disk::Disk;
 
 /// One operation on the WAL.
 #[derive(Clone)]
-pub enum Deed {
+pub enum Action {
     Append { hard: Option<HardState>, entries: Vec<Entry> },
     Purge { up_to: Index },
     Restart { snapshot: LogId, hard: HardState, entries: Vec<Entry> },
@@ -22,20 +22,20 @@ pub enum Deed {
 #[derive(Clone)]
 pub struct Unit {
     pub group: GroupId,
-    pub deed: Deed,
+    pub action: Action,
 }
 
 impl Unit {
     /// Applies the operation and returns its mark, or `None` if the disk is full.
     pub fn append_to(&self, log: &mut Log) -> Option<u64> {
         let group = self.group;
-        let mark = match &self.deed {
-            Deed::Append { hard, entries } => log.append(group, *hard, entries),
-            Deed::Purge { up_to } => log.purge(group, *up_to),
-            Deed::Restart { snapshot, hard, entries } => {
+        let mark = match &self.action {
+            Action::Append { hard, entries } => log.append(group, *hard, entries),
+            Action::Purge { up_to } => log.purge(group, *up_to),
+            Action::Restart { snapshot, hard, entries } => {
                 log.restart(group, *snapshot, Some(*hard), entries)
             }
-            Deed::Delete => log.delete(group),
+            Action::Delete => log.delete(group),
         };
         match mark {
             Err(AppendError::StorageFull { .. }) => None,
@@ -104,22 +104,22 @@ impl Model {
 
     pub fn apply(&mut self, unit: &Unit) {
         let group = || unit.group;
-        match &unit.deed {
-            Deed::Delete => {
+        match &unit.action {
+            Action::Delete => {
                 self.groups.remove(&unit.group);
             }
-            Deed::Purge { up_to } => {
+            Action::Purge { up_to } => {
                 if let Some(log) = self.groups.get_mut(&unit.group) {
                     log.purge(up_to.0);
                 }
             }
-            Deed::Append { hard: None, entries } if entries.is_empty() => {}
-            Deed::Append { hard, entries } => {
+            Action::Append { hard: None, entries } if entries.is_empty() => {}
+            Action::Append { hard, entries } => {
                 let log = self.groups.entry(group()).or_default();
                 log.extend(entries);
                 log.hard = hard.unwrap_or(log.hard);
             }
-            Deed::Restart { snapshot, hard, entries } => {
+            Action::Restart { snapshot, hard, entries } => {
                 let log = self.groups.entry(group()).or_default();
                 let (first, before) = (snapshot.index.0 + 1, snapshot.term);
                 *log = Group { hard: *hard, first, before, entries: entries.clone() };

@@ -10,7 +10,7 @@ use wal::table::Freed;
 use wal::writer::Setup;
 
 use super::disk::{Disk, Rng, STORE};
-use super::model::{Deed, Model, Unit};
+use super::model::{Action, Model, Unit};
 
 pub const SEGMENT_BYTES: u64 = 64 << 10;
 const BLOCK: usize = 4096;
@@ -63,7 +63,7 @@ pub struct World {
     pub disk: Disk,
     pub tally: Tally,
     log: Log,
-    flying: Vec<WriteOp>,
+    in_flight: Vec<WriteOp>,
     /// With `SyncMethod::Flush`, the completed writes that a power failure can still lose.
     written: Vec<WriteOp>,
     /// The flush in flight, and the writes that it covers.
@@ -72,7 +72,7 @@ pub struct World {
     pub issued: Vec<Issued>,
     units: Vec<(u64, Unit)>,
     /// The WAL's contents once all appends are durable.
-    ahead: Model,
+    expected_state: Model,
     /// Segments that were freed and whose files are still there.
     freed: Vec<Freed>,
     next_segment: u64,
@@ -105,20 +105,20 @@ impl World {
             disk,
             tally: Tally::default(),
             log,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             written: Vec::new(),
             syncing: None,
             issued: Vec::new(),
             units: Vec::new(),
-            ahead: Model::default(),
+            expected_state: Model::default(),
             freed: Vec::new(),
             next_segment: 1,
             term: 1,
         };
         for group in (1..=GROUPS).filter(|_| crowded) {
             let hard = HardState { term: Term(group), ..HardState::default() };
-            let deed = Deed::Append { hard: Some(hard), entries: Vec::new() };
-            world.unit(GroupId(group), deed);
+            let action = Action::Append { hard: Some(hard), entries: Vec::new() };
+            world.unit(GroupId(group), action);
         }
         world
     }
@@ -131,7 +131,7 @@ impl World {
     pub fn step(&mut self) {
         match self.rng.below(14) {
             0..=3 => self.append(),
-            4 => self.give_up(),
+            4 => self.discard(),
             5..=7 => self.pump(),
             8..=9 => self.finish_one(),
             10 => self.supply(),
@@ -163,7 +163,7 @@ impl World {
 
     fn append(&mut self) {
         let group = self.group();
-        let log = self.ahead.groups.get(&group).cloned().unwrap_or_default();
+        let log = self.expected_state.groups.get(&group).cloned().unwrap_or_default();
         let next = log.next();
         let overwrite = self.rng.one_in(6);
         self.term += u64::from(overwrite);
@@ -176,15 +176,15 @@ impl World {
         let hard = HardState { term: Term(self.term), vote, commit: Index(end - 1) };
         // Overwriting also resets the commit index. Real groups never overwrite committed entries.
         let hard = (overwrite || self.rng.one_in(2)).then_some(hard);
-        self.unit(group, Deed::Append { hard, entries });
+        self.unit(group, Action::Append { hard, entries });
     }
 
     /// Purges, restarts or deletes a group.
-    fn give_up(&mut self) {
+    fn discard(&mut self) {
         let group = self.group();
-        let log = self.ahead.groups.get(&group).cloned().unwrap_or_default();
-        let deed = match self.rng.below(8) {
-            0 => Deed::Delete,
+        let log = self.expected_state.groups.get(&group).cloned().unwrap_or_default();
+        let action = match self.rng.below(8) {
+            0 => Action::Delete,
             1 => {
                 self.term += 1;
                 let index = log.next() + self.rng.below(20);
@@ -192,21 +192,21 @@ impl World {
                 let entries = self.entries(index + 1);
                 let commit = Index(index);
                 let hard = HardState { term: Term(self.term), vote: None, commit };
-                Deed::Restart { snapshot, hard, entries }
+                Action::Restart { snapshot, hard, entries }
             }
-            2 => Deed::Purge { up_to: Index(self.rng.below(log.next() + 5)) },
-            _ => Deed::Purge { up_to: Index(log.next() - self.rng.below(4).min(log.next())) },
+            2 => Action::Purge { up_to: Index(self.rng.below(log.next() + 5)) },
+            _ => Action::Purge { up_to: Index(log.next() - self.rng.below(4).min(log.next())) },
         };
-        self.unit(group, deed);
+        self.unit(group, action);
     }
 
-    fn unit(&mut self, group: GroupId, deed: Deed) {
-        let unit = Unit { group, deed };
+    fn unit(&mut self, group: GroupId, action: Action) {
+        let unit = Unit { group, action };
         let Some(mark) = unit.append_to(&mut self.log) else {
             self.tally.refused += 1;
             return;
         };
-        self.ahead.apply(&unit);
+        self.expected_state.apply(&unit);
         self.units.push((mark, unit));
     }
 
@@ -250,7 +250,7 @@ impl World {
             let bytes = self.log.writer().op_bytes(&op).to_vec();
             let batch = (op.offset > 0).then(|| BatchHeader::read(&bytes).unwrap());
             self.issued.push(Issued { op, bytes, batch });
-            self.flying.push(op);
+            self.in_flight.push(op);
         }
         if let Some(sync) = self.log.next_sync() {
             assert!(self.syncing.is_none(), "one flush at a time");
@@ -282,20 +282,20 @@ impl World {
             return self.take_freed();
         }
         let flush = usize::from(self.syncing.is_some());
-        let choices = self.flying.len() + flush;
+        let choices = self.in_flight.len() + flush;
         if choices == 0 {
             return;
         }
         let at = self.rng.below(choices as u64) as usize;
-        let done = if at == self.flying.len() {
+        let done = if at == self.in_flight.len() {
             let Some((sync, covered)) = self.syncing.take() else { return };
             self.written.retain(|op| !covered.contains(op));
-            covered.into_iter().for_each(|op| self.land(op));
+            covered.into_iter().for_each(|op| self.persist(op));
             Completion { id: sync.id, result: 0 }
         } else {
-            let op = self.flying.remove(at);
+            let op = self.in_flight.remove(at);
             match self.log.writer().setup().sync {
-                SyncMethod::Dsync => self.land(op),
+                SyncMethod::Dsync => self.persist(op),
                 SyncMethod::Flush => self.written.push(op),
             }
             Completion { id: op.id, result: op.len as i32 }
@@ -312,7 +312,7 @@ impl World {
     }
 
     /// Makes a write durable.
-    fn land(&mut self, op: WriteOp) {
+    fn persist(&mut self, op: WriteOp) {
         let issued = self.issued.iter().rfind(|issued| issued.op == op).unwrap();
         let file = self.disk.files.get_mut(&op.segment).unwrap();
         file[op.offset as usize..][..op.len as usize].copy_from_slice(&issued.bytes);
@@ -340,7 +340,7 @@ impl World {
         self.tally.unflushed += u64::from(!self.written.is_empty());
         self.syncing = None;
         let unflushed = std::mem::take(&mut self.written);
-        for op in std::mem::take(&mut self.flying).into_iter().chain(unflushed) {
+        for op in std::mem::take(&mut self.in_flight).into_iter().chain(unflushed) {
             let issued = self.issued.iter().rfind(|issued| issued.op == op).unwrap();
             self.disk.tear(op.segment, op.offset, &issued.bytes, &mut self.rng);
         }
@@ -375,8 +375,8 @@ impl World {
         assert_eq!(survey.tail.batch_seq, expected, "the longest valid prefix");
         assert!(expected >= self.acked(), "acknowledged batches are lost");
         self.units.retain(|(mark, _)| *mark <= expected);
-        self.ahead = Model::of(self.units.iter().map(|(_, unit)| unit));
-        self.ahead.check(&survey, &self.disk);
+        self.expected_state = Model::of(self.units.iter().map(|(_, unit)| unit));
+        self.expected_state.check(&survey, &self.disk);
         self.tally.anchored += u64::from(survey.anchor.is_some());
         let gap = survey.segments.first().is_some_and(|first| first.0 > 1);
         self.tally.with_gaps += u64::from(gap);
