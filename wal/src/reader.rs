@@ -58,7 +58,8 @@ impl LogReader {
         self.collect(group, (from, to), bytes_max, out, Self::read)
     }
 
-    /// Like [`LogReader::entries`], but never blocks: stops at the first entry not in memory.
+    /// Like [`LogReader::entries`], but stops at the first entry not in memory. It blocks only for
+    /// an entry of about 16 MiB or more, or one whose fetch failed or returned invalid data.
     ///
     /// # Errors
     /// See [`LogReader::entries`]. [`StorageError::Pending`] if `from` is not in memory: call
