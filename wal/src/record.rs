@@ -239,6 +239,14 @@ impl RecordHeader {
         self.kind == RecordKind::Entry as u8 || self.kind == RecordKind::RelocEntry as u8
     }
 
+    /// Returns the group, unless this kind of record has a checkpoint ID in its place.
+    pub(crate) fn group_id(&self) -> Option<GroupId> {
+        match RecordKind::from_u8(self.kind) {
+            Some(RecordKind::CheckpointSegments | RecordKind::CheckpointEnd) => None,
+            _ => Some(GroupId(self.group)),
+        }
+    }
+
     /// Returns the entry kind, or `None` if this version does not know it.
     #[must_use]
     pub const fn entry_kind(&self) -> Option<EntryKind> {

@@ -112,6 +112,22 @@ fn the_last_batches_are_found_over_many_segments() {
 }
 
 #[test]
+fn a_checkpoint_id_is_not_counted_as_a_group() {
+    let dir = test_dir();
+    let (mut log, _) = open(dir.path());
+    for first in (1..400).step_by(10) {
+        fill(&mut log, 7000, 1, first..first + 10, 2000);
+        log.wal_mut().purge(GroupId(7000), Index(first)).unwrap();
+    }
+    log.close().unwrap();
+    let mut files = Files::open(dir.path()).unwrap();
+    let found = stat(&mut files).unwrap();
+    assert!(found.kinds.contains_key(&(wal::record::RecordKind::CheckpointEnd as u8)));
+    assert_eq!(Vec::from_iter(found.groups.into_keys()), [GroupId(7000)]);
+    assert!(tail(&mut files, 10_000).unwrap().0.iter().all(|batch| batch.groups <= 1));
+}
+
+#[test]
 fn new_batches_are_followed_across_segments() {
     let dir = test_dir();
     let (mut log, _) = open(dir.path());

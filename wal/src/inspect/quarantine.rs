@@ -185,7 +185,7 @@ fn lost(plan: &mut Plan<'_>) -> Result<Lost, InspectError> {
             lost.batches += u64::from(taken);
             for record in records {
                 lost.entries += u64::from(record.header.kind == RecordKind::Entry as u8);
-                lost.groups.insert(GroupId(record.header.group));
+                lost.groups.extend(record.header.group_id());
             }
         }
         ControlFlow::Continue(())

@@ -114,7 +114,8 @@ impl Stat {
             kind.records += 1;
             kind.data_bytes += record.data.len() as u64;
             kind.bytes += bytes;
-            let group = self.groups.entry(GroupId(record.header.group)).or_default();
+            let Some(group) = record.header.group_id() else { continue };
+            let group = self.groups.entry(group).or_default();
             group.records += 1;
             group.bytes += bytes;
             if record.header.kind == RecordKind::Entry as u8 {

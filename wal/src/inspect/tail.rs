@@ -29,7 +29,7 @@ pub struct TailBatch {
 
 impl TailBatch {
     fn of(batch: &Batch<'_>) -> Self {
-        let mut groups: Vec<u64> = batch.records().map(|record| record.header.group).collect();
+        let mut groups = Vec::from_iter(batch.records().filter_map(|it| it.header.group_id()));
         groups.sort_unstable();
         groups.dedup();
         let (segment, offset) = (batch.segment, batch.offset);
