@@ -95,7 +95,7 @@ struct PatchedMedium<'a> {
 
 impl PatchedMedium<'_> {
     /// Patches the record so that it passes verification. Returns `None` unless it is an entry with
-    /// an intact header and a payload of at least four bytes.
+    /// an intact header.
     fn patch_entry(&mut self, damage: &Damage) -> Result<Option<LostEntry>, OpenError> {
         let Some((group, index)) = damage.identity else { return Ok(None) };
         let (segment, offset) = (damage.segment, damage.offset);
@@ -104,15 +104,17 @@ impl PatchedMedium<'_> {
         }
         let head = self.bytes(segment, offset, RECORD_HEADER_BYTES)?;
         let head = head.as_deref().and_then(RecordHeader::read);
-        let ours = |head: &RecordHeader| head.is_intact() && head.is_entry() && head.data_len >= 4;
+        let ours = |head: &RecordHeader| head.is_intact() && head.is_entry();
         let Some(head) = head.filter(ours) else { return Ok(None) };
         let len = head.data_len as usize;
         let Some(mut record) = self.bytes(segment, offset, RECORD_HEADER_BYTES + len)? else {
             return Ok(None);
         };
-        let end = record.len() - 4;
+        let end = record.len() - len.min(4);
         let crc = crc32c::crc32c_append(head.hdr_crc, &record[RECORD_HEADER_BYTES..end]);
-        record[end..].copy_from_slice(&bytes_between(crc, head.data_crc));
+        let Some(patch) = bytes_between(crc, head.data_crc, len.min(4)) else { return Ok(None) };
+        record.truncate(end);
+        record.extend(patch);
         record.resize(RECORD_HEADER_BYTES + len.next_multiple_of(8), 0);
         self.patches.push((segment, offset, record));
         Ok(Some(LostEntry { group, index, segment, offset }))
@@ -166,14 +168,14 @@ impl Medium for PatchedMedium<'_> {
     }
 }
 
-/// Returns the four bytes that extend the CRC32C `from` to `to`.
-fn bytes_between(from: u32, to: u32) -> [u8; 4] {
-    // CRC32C is linear, and the effects of the 32 input bits are linearly independent. Solve for
+/// Returns the `len` bytes, at most four, that extend the CRC32C `from` to `to`. Four such bytes
+/// always exist. Fewer do if `to` was computed from some.
+fn bytes_between(from: u32, to: u32, len: usize) -> Option<Vec<u8>> {
+    // CRC32C is linear, and the effects of the input bits are linearly independent. Solve for
     // them by Gaussian elimination over GF(2).
-    let base = crc32c::crc32c_append(from, &[0; 4]);
-    let mut rows: Vec<(u32, u32)> = (0..32)
-        .map(|bit| (crc32c::crc32c_append(from, &(1_u32 << bit).to_le_bytes()) ^ base, 1 << bit))
-        .collect();
+    let crc = |bytes: u32| crc32c::crc32c_append(from, &bytes.to_le_bytes()[..len]);
+    let base = crc(0);
+    let mut rows = Vec::from_iter((0..8 * len).map(|bit| (crc(1 << bit) ^ base, 1_u32 << bit)));
     let (mut wanted, mut found) = (to ^ base, 0);
     for bit in (0..32).rev() {
         let Some(at) = rows.iter().position(|(sum, _)| sum >> bit & 1 == 1) else { continue };
@@ -185,5 +187,5 @@ fn bytes_between(from: u32, to: u32) -> [u8; 4] {
             (wanted, found) = (wanted ^ sum, found ^ bytes);
         }
     }
-    found.to_le_bytes()
+    (wanted == 0).then(|| found.to_le_bytes()[..len].to_vec())
 }

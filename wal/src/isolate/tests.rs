@@ -67,7 +67,7 @@ fn four_bytes_make_any_checksum() {
     for _ in 0..200 {
         state = state.wrapping_mul(747_796_405).wrapping_add(2_891_336_453);
         let (from, to) = (state, state.rotate_left(13) ^ 0xDEAD_BEEF);
-        assert_eq!(crc32c::crc32c_append(from, &bytes_between(from, to)), to);
+        assert_eq!(crc32c::crc32c_append(from, &bytes_between(from, to, 4).unwrap()), to);
     }
 }
 
@@ -112,6 +112,22 @@ fn a_corrupt_entry_affects_only_its_group() {
         if round > 0 {
             assert!(log.wal().stats().checkpoints > 0, "{:?}", log.wal().stats());
         }
+    }
+}
+
+#[test]
+fn a_corrupt_entry_shorter_than_its_checksum_is_isolated() {
+    for len in 1..=3 {
+        let dir = test_dir();
+        let (mut log, _) = Driver::open(config(&dir)).unwrap();
+        let id = LogId::new(Term(1), Index(1));
+        let entry = Entry { id, kind: EntryKind::Normal, data: vec![7; len].into() };
+        let mark = log.wal_mut().append(GroupId(2), None, &[entry]).unwrap();
+        log.run_until(mark).unwrap();
+        log.close().unwrap();
+        damage(&dir, place(&dir, 2, 1), RECORD_HEADER_BYTES as u64);
+        let (_, found) = Driver::open(config(&dir)).unwrap();
+        assert_eq!(groups_of(&found.lost), BTreeSet::from([GroupId(2)]), "{len} bytes");
     }
 }
 
