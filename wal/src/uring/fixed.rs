@@ -69,7 +69,7 @@ impl Fixed {
 
     /// Prepares the next update and returns its slot. Unregisters closed files before registering
     /// new ones.
-    fn next(&mut self, files: &VecDeque<(SegmentId, File)>) -> Option<usize> {
+    pub(super) fn next(&mut self, files: &VecDeque<(SegmentId, File)>) -> Option<usize> {
         let known = |segment| files.iter().find(|(id, _)| *id == segment);
         let gone = |place: &Place| matches!(place, Place::Holds(id) if known(*id).is_none());
         let (at, segment, fd) = if let Some(at) = self.places.iter().position(gone) {

@@ -55,9 +55,12 @@ fn writes_continue_after_a_failed_file_table_update() {
     assert!(log.register(usize::MAX).files);
     let mark = append(log.wal_mut(), 1, 100);
     log.run_until(mark).unwrap();
+    log.run_until_idle().unwrap();
+    // Begin to unregister the active segment, and fail that update.
+    log.wal_mut().fixed.as_mut().unwrap().next(&[].into()).unwrap();
     let update = 9 << 56 | 1 << 54;
-    log.wal_mut().fixed.as_mut().unwrap().stale = true;
     log.wal_mut().complete(update, -libc::EBADF);
+    assert!(log.wal().fixed.is_none());
     through_segments(&mut log, 1);
 }
 
