@@ -204,11 +204,26 @@ impl Socket {
         }
     }
 
-    /// Closes the socket with `error`, unless it is already closing without a flush.
+    /// Closes the socket with `error`, unless it is already closing without a flush. A TLS error
+    /// whose alert could not be sent remains the cause.
     pub(super) fn fail(&mut self, error: io::Error) {
         if self.close_state != CloseState::Now {
             self.close_state = CloseState::Now;
-            self.error = Some(error);
+            self.error.get_or_insert(error);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_to_send_the_alert_does_not_hide_the_tls_error() {
+        let mut socket = Socket::new(None, Role::Stream);
+        socket.fail_tls(TlsError::Missing("key"));
+        socket.fail(io::ErrorKind::BrokenPipe.into());
+        assert_eq!(socket.close_state, CloseState::Now);
+        assert_eq!(socket.error.unwrap().kind(), io::ErrorKind::PermissionDenied);
     }
 }
