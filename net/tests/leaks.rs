@@ -7,7 +7,7 @@ mod common;
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use net::{SocketEvent, SocketId, SocketLimits};
@@ -67,7 +67,7 @@ impl World {
     }
 }
 
-fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addr: std::net::SocketAddr) {
+fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addrs: [SocketAddr; 2]) {
     let action = random.below(11);
     if action < 3 {
         let (id, there) = driver.pair();
@@ -75,7 +75,7 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addr: std::n
         return;
     }
     if action == 3 {
-        let refused = ([127, 0, 0, 1], 1).into();
+        let [addr, refused] = addrs;
         let target = if random.below(4) == 0 { refused } else { addr };
         world.open.insert(driver.sockets.connect(target), None);
         return;
@@ -117,9 +117,13 @@ fn run_seed(seed: u64) -> usize {
     let mut random = Random(seed);
     let mut driver = Driver::with(SocketLimits::default(), 16);
     let (listener, addr) = driver.listen();
+    // A port that is bound but does not listen refuses connections.
+    let closed = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let refused = closed.local_addr().unwrap().as_socket().unwrap();
     let mut world = World::default();
     for _ in 0..1500 {
-        act(&mut world, &mut driver, &mut random, addr);
+        act(&mut world, &mut driver, &mut random, [addr, refused]);
         if random.below(3) == 0 {
             let wait = Duration::from_micros(random.below(200) as u64);
             world.handle_events(&mut driver, wait);
