@@ -15,7 +15,7 @@ add-nodes COUNT [voters=(1,2,3)] [learners=(4)] [index=I] [term=T] [content=..] 
       pre-vote=false check-quorum=false async-storage-writes=false
       read-only=safe (or lease-based, which is lease=election-tick - 1) lease=0
       max-inflight=64 max-inflight-bytes=4194304 max-size-per-msg=262144 max-uncommitted=4194304
-      max-committed-size-per-ready=4194304 max-entry-size=4194304 log-cache=1048576
+      max-committed-size-per-ready=4194304 max-entry-size=4194304 log-cache=262144
 campaign N                      the node starts an election, if it may
 propose N DATA                  proposes a command; DATA is the rest of the line, quoted or not
 propose-conf-change N [v1=true] [transition=auto|implicit|explicit] [STEPS]
