@@ -27,6 +27,7 @@ struct Servers {
     cluster: Cluster,
     client: Connection,
     memory_bytes_max: u64,
+    elections: Option<u64>,
 }
 
 impl Servers {
@@ -45,7 +46,7 @@ impl Servers {
             (1..=3).all(|node| groups.values().filter(|group| group.leader == node).count() == 2)
         });
         let client = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
-        Self { cluster, client, memory_bytes_max }
+        Self { cluster, client, memory_bytes_max, elections: None }
     }
 
     fn connect(&self, node: usize) -> Connection {
@@ -83,15 +84,23 @@ impl Servers {
         }
     }
 
-    fn total(&self, field: &str) -> u64 {
-        (1..=3).map(|node| info_number(self.cluster.client(node), field)).sum()
+    fn elections_won(&self) -> u64 {
+        // A follower may still be applying a slow command, so this needs the long timeout.
+        let of_node = |node| {
+            let mut connection = Connection::open(self.cluster.client(node), TIMEOUT).unwrap();
+            let info = connection.call(&["INFO"]).unwrap();
+            let count = info.text().lines().find_map(|line| line.strip_prefix("elections_won:"));
+            count.unwrap().trim().parse::<u64>().unwrap()
+        };
+        (1..=3).map(of_node).sum()
     }
 
-    /// Runs `act`. Asserts that no election is won, and that no node takes twice its memory limit.
+    /// Runs `act`. Asserts that no election has been won since the first call, and that no node
+    /// takes twice its memory limit.
     fn assert_stable<T>(&mut self, what: &str, act: impl FnOnce(&mut Self) -> T) -> T {
-        let elections = self.total("elections_won");
+        self.elections = self.elections.or_else(|| Some(self.elections_won()));
         let result = act(self);
-        assert_eq!(self.total("elections_won"), elections, "elections during {what}");
+        assert_eq!(Some(self.elections_won()), self.elections, "elections up to {what}");
         for node in 1..=3 {
             let peak = peak_bytes(self.cluster.process(node).pid());
             assert!(peak < 2 * self.memory_bytes_max, "node {node} took {peak} bytes for {what}");
