@@ -26,6 +26,9 @@ use crate::shard::{Effects, Shard};
 
 /// How long the oldest attempt of a round may take, in election timeouts.
 pub(super) const ATTEMPT_TIMEOUTS: u64 = 6;
+/// How often that time is granted again while the receiver still leads. Its command may be slow,
+/// and a repetition would only queue behind it.
+const EXTENSIONS_MAX: u8 = 3;
 /// How long a request is retried, in election timeouts. Allows a retry after a lost attempt.
 const RETRY_TIMEOUTS: u64 = 8;
 /// The longest pause between rounds, and between checks for a new leader, in ticks.
@@ -44,6 +47,7 @@ struct Queued {
 struct Attempt {
     id: u64,
     lost_at: Tick,
+    extensions: u8,
     request: Queued,
     /// A later write of its caller has ended with an unknown outcome.
     is_overtaken: bool,
@@ -336,6 +340,11 @@ impl<S: Storage> Shard<S> {
     ) -> Option<Tick> {
         if let Some(oldest) = stream.sent.front_mut().filter(|oldest| oldest.lost_at <= self.now) {
             oldest.lost_at = self.backlog_until(stream.receiver, group);
+            let leads = self.view.leader(group) == Some(stream.receiver);
+            if oldest.lost_at <= self.now && leads && oldest.extensions < EXTENSIONS_MAX {
+                oldest.lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
+                oldest.extensions += 1;
+            }
         }
         match stream.sent.front() {
             Some(oldest) if oldest.lost_at <= self.now => {
@@ -437,6 +446,7 @@ impl<S: Storage> Shard<S> {
             stream.sent.push_back(Attempt {
                 id,
                 lost_at: self.after_timeouts(ATTEMPT_TIMEOUTS),
+                extensions: 0,
                 request,
                 is_overtaken: false,
             });

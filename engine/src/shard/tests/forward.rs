@@ -226,17 +226,30 @@ fn a_lost_read_is_not_repeated_after_a_later_write_was_lost() {
 }
 
 #[test]
+fn a_slow_read_is_not_repeated_while_its_receiver_leads() {
+    let mut cluster = Cluster::led();
+    cluster.members[2].shard.open_forwarding(NodeId(1), true);
+    forward(&mut cluster, GROUP, 1, READ);
+    // The longest stall that costs a node no leader, twice.
+    cluster.pass(2 * 100 * u64::from(net::BUSY_GRACE_TIMEOUTS));
+    receive(&mut cluster, REPLY, 1);
+    cluster.pass(1);
+    assert_eq!(cluster.outcome(2, 1), Some(&Ok("".into())));
+    assert_eq!(cluster.members[2].shard.metrics.messaging().forwarded_sent.read(), 1);
+}
+
+#[test]
 fn a_write_in_a_moving_queue_does_not_time_out() {
     let mut cluster = Cluster::led();
     forward_unseen(&mut cluster, 4);
     for id in 1..=3 {
-        cluster.pass(400);
+        cluster.pass(1600);
         receive(&mut cluster, REPLY, id);
     }
-    cluster.pass(400);
+    cluster.pass(1600);
     (1..=3).for_each(|ticket| assert_eq!(cluster.outcome(2, ticket), Some(&Ok("".into()))));
     assert_eq!(cluster.outcome(2, 4), None);
-    cluster.pass(300);
+    cluster.pass(900);
     assert_eq!(cluster.outcome(2, 4), Some(&Err(RequestError::LOST)));
 }
 
@@ -244,16 +257,16 @@ fn a_write_in_a_moving_queue_does_not_time_out() {
 fn a_write_behind_a_moving_backlog_does_not_time_out() {
     let mut cluster = Cluster::led();
     forward_unseen(&mut cluster, 1);
-    // The first 384 KiB of a reply of 16 MiB.
+    // The first MiB of a reply of 16 MiB.
     let mut chunk = vec![0; 128 << 10];
     (chunk[3], chunk[4]) = (1, REPLY);
-    for _ in 0..3 {
+    for _ in 0..8 {
         cluster.pass(400);
         let Member { shard, world, .. } = &mut cluster.members[2];
         shard.receive_forwarding(NodeId(1), &chunk, 0, world).unwrap();
     }
     assert_eq!(cluster.outcome(2, 1), None);
-    cluster.pass(700);
+    cluster.pass(2500);
     assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
 }
 
