@@ -29,7 +29,11 @@ pub(super) const ATTEMPT_TIMEOUTS: u64 = 6;
 /// How often that time is granted again while the receiver still leads. Its command may be slow,
 /// and a repetition would only queue behind it.
 const EXTENSIONS_MAX: u8 = 3;
-/// How long a request is retried, in election timeouts. Allows a retry after a lost attempt.
+/// How long a deferred reply may take, in election timeouts. By then the receiver has given up or
+/// repeated the deferral, even after the longest stall that costs it no leader.
+const DEFERRED_TIMEOUTS: u64 =
+    DEFERRAL_TIMEOUTS + net::BUSY_GRACE_TIMEOUTS as u64 + ATTEMPT_TIMEOUTS;
+/// How long a request is retried, in election timeouts since it was queued.
 const RETRY_TIMEOUTS: u64 = 8;
 /// The longest pause between rounds, and between checks for a new leader, in ticks.
 const BACKOFF_TICKS_MAX: u64 = 10;
@@ -282,8 +286,7 @@ impl<S: Storage> Shard<S> {
 
     fn settle_forwarded(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
-            // Before this, the receiver gives up or repeats the deferral, unless it is frozen.
-            let lost_at = self.after_timeouts(DEFERRAL_TIMEOUTS + ATTEMPT_TIMEOUTS);
+            let lost_at = self.after_timeouts(DEFERRED_TIMEOUTS);
             let next_lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
             let origin = &mut self.forwarding.origin;
             if outcome.is_none() && origin.deferred.renew(id, lost_at) {
@@ -340,7 +343,8 @@ impl<S: Storage> Shard<S> {
     ) -> Option<Tick> {
         if let Some(oldest) = stream.sent.front_mut().filter(|oldest| oldest.lost_at <= self.now) {
             oldest.lost_at = self.backlog_until(stream.receiver, group);
-            let leads = self.view.leader(group) == Some(stream.receiver);
+            // A closed round holds up all later requests.
+            let leads = stream.round.is_some() && self.view.leader(group) == Some(stream.receiver);
             if oldest.lost_at <= self.now && leads && oldest.extensions < EXTENSIONS_MAX {
                 oldest.lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
                 oldest.extensions += 1;

@@ -285,6 +285,30 @@ fn a_deferred_reply_is_awaited_while_the_deferral_is_repeated() {
 }
 
 #[test]
+fn a_deferred_reply_is_awaited_through_a_stall_of_its_receiver() {
+    let mut cluster = Cluster::led();
+    forward_unseen(&mut cluster, 1);
+    receive(&mut cluster, DEFERRED, 1);
+    cluster.pass(2000 + 100 * u64::from(net::BUSY_GRACE_TIMEOUTS));
+    receive(&mut cluster, REPLY, 1);
+    cluster.pass(1);
+    assert_eq!(cluster.outcome(2, 1), Some(&Ok("".into())));
+}
+
+#[test]
+fn a_receiver_that_regains_leadership_gets_no_more_time() {
+    let mut cluster = Cluster::led();
+    forward_unseen(&mut cluster, 1);
+    for (from, to) in [(0, NodeId(2)), (1, NodeId(1))] {
+        cluster.members[from].shard.raft.transfer_leader(GROUP, to).unwrap();
+        cluster.pass(20);
+        assert_eq!(cluster.leader(), Some(1 - from));
+    }
+    cluster.pass(100);
+    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
+}
+
+#[test]
 fn a_congested_link_refuses_a_write_before_it_is_proposed() {
     let mut cluster = connected();
     forward(&mut cluster, GROUP, 1, write(1));
