@@ -168,8 +168,8 @@ impl Medium for PatchedMedium<'_> {
     }
 }
 
-/// Returns the `len` bytes, at most four, that extend the CRC32C `from` to `to`. Four such bytes
-/// always exist. Fewer do if `to` was computed from some.
+/// Returns the `len` bytes, at most four, that extend the CRC32C `from` to `to`. Returns `None` if
+/// there are no such bytes, which is possible only if `len` is below four.
 fn bytes_between(from: u32, to: u32, len: usize) -> Option<Vec<u8>> {
     // CRC32C is linear, and the effects of the input bits are linearly independent. Solve for
     // them by Gaussian elimination over GF(2).

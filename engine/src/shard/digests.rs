@@ -14,8 +14,7 @@ const EXPIRY_TIMEOUTS: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// The index is not applied yet.
-    Ahead,
+    AwaitingIndex,
     /// An on-disk state machine computes the digest.
     Computing,
     Done(Option<u64>),
@@ -62,14 +61,14 @@ impl<S: Storage> Shard<S> {
         let applied = Some(replica).filter(|it| !it.stopped).ok_or(RequestError::Stopped)?.applied;
         let (key, until) = ((group, index), self.after_timeouts(EXPIRY_TIMEOUTS));
         self.digests.expire(self.now);
-        self.digests.requests.entry(key).or_insert((Progress::Ahead, until)).1 = until;
+        self.digests.requests.entry(key).or_insert((Progress::AwaitingIndex, until)).1 = until;
         self.take_digest(group, applied.index);
         let reply = match self.digests.requests[&key].0 {
-            Progress::Ahead if applied.index > index => {
+            Progress::AwaitingIndex if applied.index > index => {
                 self.digests.requests.remove(&key);
                 DigestReply::Passed(applied.index)
             }
-            Progress::Ahead | Progress::Computing => DigestReply::Pending,
+            Progress::AwaitingIndex | Progress::Computing => DigestReply::Pending,
             Progress::Done(digest) => DigestReply::Done(digest),
         };
         Ok(reply.encode())
@@ -87,7 +86,7 @@ impl<S: Storage> Shard<S> {
     /// The state is that of `index`. Computes its digest, if that was requested.
     fn take_digest(&mut self, group: GroupId, index: Index) {
         let request = self.digests.requests.get_mut(&(group, index));
-        let Some((progress @ Progress::Ahead, _)) = request else { return };
+        let Some((progress @ Progress::AwaitingIndex, _)) = request else { return };
         if self.disk.is_enabled() {
             *progress = Progress::Computing;
             return self.disk.queue_digest(group, index);
