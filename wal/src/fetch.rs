@@ -1,18 +1,22 @@
 //! Asynchronous reads of uncached entries, so that the thread never blocks on a page fault.
 //!
-//! Reads go through the page cache, because groups share the blocks of a segment. They fill heap
-//! buffers, so accessing an entry neither blocks nor faults, whatever happens to the file.
+//! Reads go through the page cache, because groups share the blocks of a segment. A long range that
+//! holds little of other groups is read directly. Reads fill private buffers, so accessing an entry
+//! neither blocks nor faults, whatever happens to the file.
+
+mod files;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
-use std::{fmt, io};
 
 use raft_core::{GroupId, Index};
-use rustix::fs::{Advice, fadvise};
 
-use crate::disk::path_of;
+use self::files::SegmentFiles;
+use crate::arena::Blocks;
+use crate::disk::Access;
 use crate::index::Place;
 use crate::log::Log;
 use crate::op::SegmentId;
@@ -24,6 +28,9 @@ const GAP_BYTES_MAX: u64 = 16 << 10;
 /// The maximum size of one read in bytes, unless a single entry is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
 
+/// The minimum size of a direct read, in bytes.
+const DIRECT_BYTES_MIN: u64 = 16 << 10;
+
 /// The maximum bytes fetched per request, unless a single entry is larger.
 const FETCH_BYTES_MAX: u64 = 1 << 20;
 
@@ -33,27 +40,35 @@ const CACHE_BYTES_MAX: u64 = 8 << 20;
 /// The maximum number of reads in flight, which leaves room in the ring for other operations.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// Segments kept open for reading.
-const FILES_MAX: usize = 16;
-
 /// A block-aligned range of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) segment: SegmentId,
     pub(crate) start: u64,
     pub(crate) end: u64,
+    /// The bytes of the requested records in it.
+    wanted: u64,
 }
 
 impl Range {
     fn of(segment: SegmentId, place: Place) -> Self {
         let block = BLOCK_BYTES as u64;
-        let end = place.offset() + record_bytes(place.data_len_min() as usize) as u64;
+        let wanted = record_bytes(place.data_len_min() as usize) as u64;
         let start = place.offset() / block * block;
-        Self { segment, start, end: end.next_multiple_of(block) }
+        Self { segment, start, end: (place.offset() + wanted).next_multiple_of(block), wanted }
+    }
+
+    /// Returns whether the page cache would keep little that another group needs.
+    const fn is_dense(&self) -> bool {
+        self.len() >= DIRECT_BYTES_MIN && self.wanted >= self.len() / 4 * 3
     }
 
     const fn len(&self) -> u64 {
         self.end - self.start
+    }
+
+    fn contains(&self, other: &Self) -> bool {
+        self.segment == other.segment && self.start <= other.start && other.end <= self.end
     }
 
     const fn key(&self) -> Start {
@@ -67,7 +82,7 @@ impl Range {
             && next.start >= self.start
             && next.start <= self.end + GAP_BYTES_MAX
             && (end == self.end || end - self.start <= READ_BYTES_MAX);
-        near.then_some(Self { end, ..self })
+        near.then_some(Self { end, wanted: self.wanted + next.wanted, ..self })
     }
 }
 
@@ -86,7 +101,7 @@ pub(crate) struct FetchCache {
 
 struct Extent {
     /// `None` if the read failed.
-    bytes: Option<Vec<u8>>,
+    bytes: Option<Blocks>,
     fetch: u64,
 }
 
@@ -96,10 +111,11 @@ impl FetchCache {
     pub(crate) fn find(&self, segment: SegmentId, place: Place) -> Option<Option<&[u8]>> {
         let (offset, len) = (place.offset(), record_bytes(place.data_len_min() as usize));
         // The reads of different groups overlap, so a short one may start within a long one.
-        for (&(_, start), extent) in self.extents.range((segment, 0)..=(segment, offset)).rev() {
+        let before = self.extents.range(..=(segment, offset)).rev();
+        for (&(_, start), extent) in before.take_while(|((other, _), _)| *other == segment) {
             let at = (offset - start) as usize;
             let found = match &extent.bytes {
-                Some(bytes) => bytes.get(at..).filter(|rest| rest.len() >= len).map(Some),
+                Some(blocks) => blocks.bytes().get(at..).filter(|rest| rest.len() >= len).map(Some),
                 None => (at < BLOCK_BYTES).then_some(None),
             };
             if found.is_some() || at as u64 >= READ_BYTES_MAX {
@@ -109,7 +125,7 @@ impl FetchCache {
         None
     }
 
-    fn add(&mut self, fetch: u64, start: Start, bytes: Option<Vec<u8>>) {
+    fn add(&mut self, fetch: u64, start: Start, bytes: Option<Blocks>) {
         self.bytes += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
         let old = self.extents.insert(start, Extent { bytes, fetch });
         self.bytes -= old.map_or(0, |old| old.len());
@@ -185,17 +201,16 @@ struct Fetch {
 struct InFlightRead {
     fetch: u64,
     range: Range,
-    bytes: Vec<u8>,
+    bytes: Blocks,
     file: Rc<File>,
 }
 
 /// Queued requests, fetches in progress and the groups whose fetch has completed.
 pub(crate) struct Fetching {
-    dir: PathBuf,
+    files: SegmentFiles,
     requests: VecDeque<Request>,
     fetches: BTreeMap<u64, Fetch>,
     flights: BTreeMap<u64, InFlightRead>,
-    files: VecDeque<(SegmentId, Rc<File>)>,
     ready: VecDeque<GroupId>,
     next: u64,
     /// The latest fetch for compaction, until its entries have been consumed.
@@ -209,13 +224,12 @@ impl fmt::Debug for Fetching {
 }
 
 impl Fetching {
-    pub(crate) fn new(dir: &Path) -> Self {
+    pub(crate) fn new(dir: &Path, access: Access) -> Self {
         Self {
-            dir: dir.to_owned(),
+            files: SegmentFiles::new(dir, access),
             requests: VecDeque::new(),
             fetches: BTreeMap::new(),
             flights: BTreeMap::new(),
-            files: VecDeque::new(),
             ready: VecDeque::new(),
             next: 0,
             compaction_fetch: None,
@@ -270,7 +284,7 @@ impl Fetching {
 
     /// Closes the file of a freed segment, so that its space can be released.
     pub(crate) fn forget(&mut self, segment: SegmentId) {
-        self.files.retain(|(open, _)| *open != segment);
+        self.files.close(segment);
     }
 
     /// Returns whether the next turn has work that does not wait for a completion.
@@ -311,15 +325,15 @@ impl Fetching {
                 if self.flights.len() >= IN_FLIGHT_MAX {
                     break 'fetches;
                 }
-                let Ok(file) = open(&self.dir, &mut self.files, range.segment) else {
+                let Ok(file) = self.files.open(range.segment, range.is_dense()) else {
                     cache.add(number, range.key(), None);
                     fetch.arrived.push(range.key());
                     fetch.todo.pop_front();
                     continue;
                 };
-                let mut bytes = vec![0; range.len() as usize];
+                let mut bytes = Blocks::zeroed(range.len() as usize);
                 let (id, offset) = (self.next, range.start);
-                if !queue(Read { id, file: &file, bytes: &mut bytes, offset }) {
+                if !queue(Read { id, file: &file, bytes: bytes.bytes_mut(), offset }) {
                     break 'fetches;
                 }
                 self.next += 1;
@@ -379,13 +393,15 @@ fn plan(
     for place in places {
         let Some(segment) = log.segment(place.slot()) else { continue };
         let arena = log.writer().arena();
-        let is_there = arena.cached(segment, place.offset()).is_some()
-            || cache.find(segment, place).is_some()
-            || place.data_len().is_none();
-        if is_there {
+        let next = Range::of(segment, place);
+        // Most records lie within the blocks of the previous one, and need no lookup.
+        let is_planned = todo.back().is_some_and(|last| last.contains(&next));
+        let is_there = || {
+            arena.cached(segment, place.offset()).is_some() || cache.find(segment, place).is_some()
+        };
+        if place.data_len().is_none() || !is_planned && is_there() {
             continue;
         }
-        let next = Range::of(segment, place);
         match todo.back_mut().and_then(|last| Some((last.joined(next)?, last))) {
             Some((joined, last)) => {
                 bytes += joined.len() - last.len();
@@ -404,25 +420,6 @@ fn plan(
     todo
 }
 
-fn open(
-    dir: &Path,
-    files: &mut VecDeque<(SegmentId, Rc<File>)>,
-    segment: SegmentId,
-) -> io::Result<Rc<File>> {
-    if let Some((_, file)) = files.iter().find(|(open, _)| *open == segment) {
-        return Ok(Rc::clone(file));
-    }
-    let file = File::open(path_of(dir, segment))?;
-    // Disable read-ahead: a direct write to the following blocks may be in flight.
-    let _ = fadvise(&file, 0, None, Advice::Random);
-    let file = Rc::new(file);
-    if files.len() >= FILES_MAX {
-        files.pop_front();
-    }
-    files.push_back((segment, Rc::clone(&file)));
-    Ok(file)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -430,9 +427,21 @@ mod tests {
     #[test]
     fn a_short_read_does_not_hide_the_rest_of_a_long_one() {
         let (mut cache, segment, block) = (FetchCache::default(), SegmentId(1), BLOCK_BYTES as u64);
-        cache.add(1, (segment, 0), Some(vec![0; 8 * BLOCK_BYTES]));
-        cache.add(2, (segment, block), Some(vec![0; BLOCK_BYTES]));
+        cache.add(1, (segment, 0), Some(Blocks::zeroed(8 * BLOCK_BYTES)));
+        cache.add(2, (segment, block), Some(Blocks::zeroed(BLOCK_BYTES)));
         let is_held = |blocks| cache.find(segment, Place::new(0, blocks * block, 10)).is_some();
         assert_eq!([0, 1, 2, 7, 8].map(is_held), [true, true, true, true, false]);
+    }
+
+    #[test]
+    fn only_a_long_range_with_little_of_other_groups_is_dense() {
+        let range = |records: u64, stride: u64| {
+            let each =
+                (0..records).map(|n| Range::of(SegmentId(1), Place::new(0, n * stride, 960)));
+            each.reduce(|range, next| range.joined(next).unwrap()).unwrap()
+        };
+        assert!(range(64, 1024).is_dense());
+        assert!(!range(64, 2048).is_dense());
+        assert!(!range(4, 1024).is_dense());
     }
 }

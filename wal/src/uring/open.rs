@@ -93,7 +93,7 @@ impl Wal {
             beacon_at: None,
             poisoned: None,
             relocations: Vec::new(),
-            fetching: Fetching::new(&config.dir),
+            fetching: Fetching::new(&config.dir, access),
             fixed: None,
             segment_bytes: config.segment_bytes,
             segment_bytes_wanted: None,
