@@ -128,7 +128,7 @@ impl Kv {
 
     /// Applies one entry. Malformed bytes change nothing and get the same error on every replica.
     #[inline]
-    pub(super) fn apply_entry(&mut self, id: LogId, data: &[u8], reply: &mut Vec<u8>) {
+    pub(super) fn apply_entry(&mut self, id: LogId, data: &Bytes, reply: &mut Vec<u8>) {
         if self.transactions.is_none() && !is_distributed(data)
             || self.apply_with_locks(id, data, reply).is_none()
         {

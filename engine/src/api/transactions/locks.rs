@@ -58,6 +58,10 @@ struct Queue {
 }
 
 impl Queue {
+    fn new(first: u64) -> Self {
+        Self { first, later: VecDeque::new() }
+    }
+
     /// Removes a request. Returns the first of the remaining ones.
     fn remove(&mut self, number: u64) -> Option<u64> {
         if self.first == number {
@@ -74,7 +78,11 @@ impl Queue {
 pub(super) struct Locks {
     /// By sequence number, which is the order of arrival.
     requests: BTreeMap<u64, Request>,
+    /// Filled only if `is_indexed`.
     queues: BTreeMap<Blob, Queue>,
+    /// Unset while there has been only one request since the table was empty. Its sorted keys then
+    /// serve as the index.
+    is_indexed: bool,
     /// The requests that block the whole group.
     barriers: BTreeSet<u64>,
     by_transaction: BTreeMap<TransactionId, u64>,
@@ -98,16 +106,29 @@ impl Locks {
 
     /// The number of keys that some request holds or waits for.
     pub(super) fn keys(&self) -> usize {
-        self.queues.len()
+        self.unindexed().map_or(self.queues.len(), |request| request.keys().len())
+    }
+
+    fn unindexed(&self) -> Option<&Request> {
+        if self.is_indexed { None } else { self.requests.values().next() }
+    }
+
+    /// The oldest request for `key`.
+    fn first_for(&self, key: &[u8]) -> Option<u64> {
+        if self.is_indexed {
+            return self.queues.get(key).map(|queue| queue.first);
+        }
+        let (number, request) = self.requests.first_key_value()?;
+        request.keys().binary_search_by(|own| own.0[..].cmp(key)).ok().map(|_| *number)
     }
 
     /// Whether a new request for `key` would wait.
     pub(super) fn is_taken(&self, key: &[u8]) -> bool {
-        !self.barriers.is_empty() || self.queues.contains_key(key)
+        !self.barriers.is_empty() || self.first_for(key).is_some()
     }
 
     pub(super) fn is_held(&self, key: &[u8]) -> bool {
-        self.queues.get(key).is_some_and(|queue| self.requests[&queue.first].granted)
+        self.first_for(key).is_some_and(|first| self.requests[&first].granted)
     }
 
     pub(super) fn find(&self, id: TransactionId) -> Option<u64> {
@@ -127,9 +148,13 @@ impl Locks {
                 Target::Keys(_) => self.barriers.is_empty(),
                 Target::Group { .. } => self.requests.is_empty(),
             };
-        for key in request.keys() {
+        if let Some((first, only)) = self.requests.first_key_value().filter(|_| !self.is_indexed) {
+            self.queues = only.keys().iter().map(|key| (key.clone(), Queue::new(*first))).collect();
+        }
+        self.is_indexed = !self.requests.is_empty();
+        for key in request.keys().iter().take_while(|_| self.is_indexed) {
             match self.queues.entry(key.clone()) {
-                Entry::Vacant(free) => _ = free.insert(Queue { first: number, later: [].into() }),
+                Entry::Vacant(free) => _ = free.insert(Queue::new(number)),
                 Entry::Occupied(mut taken) => {
                     taken.get_mut().later.push_back(number);
                     is_grantable = false;
@@ -153,7 +178,7 @@ impl Locks {
 
     pub(super) fn remove(&mut self, number: u64) -> Option<Request> {
         let request = self.requests.remove(&number)?;
-        for key in request.keys() {
+        for key in request.keys().iter().take_while(|_| self.is_indexed) {
             let Entry::Occupied(mut queue) = self.queues.entry(key.clone()) else { continue };
             match queue.get_mut().remove(number) {
                 Some(first) => _ = self.candidates.insert(first),
@@ -194,8 +219,9 @@ impl Locks {
         self.requests.get(&number).filter(|request| !request.granted).is_some_and(|request| {
             match &request.target {
                 Target::Keys(keys) => {
+                    let is_first = |key: &Blob| self.queues[key].first == number;
                     self.barriers.first().is_none_or(|barrier| *barrier > number)
-                        && keys.iter().all(|key| self.queues[key].first == number)
+                        && (!self.is_indexed || keys.iter().all(is_first))
                 }
                 Target::Group { .. } => self.requests.keys().next() == Some(&number),
             }
@@ -210,7 +236,7 @@ impl Locks {
             let is_moving = match &request.target {
                 _ if request.granted => request.age.stalled == 0,
                 Target::Keys(keys) => {
-                    let heads = keys.iter().map(|key| &self.queues[key].first);
+                    let heads = keys.iter().filter_map(|key| Some(&self.queues.get(key)?.first));
                     let mut ahead = heads.chain(self.barriers.first()).filter(|n| *n < number);
                     ahead.all(|other| moving.contains(other))
                 }

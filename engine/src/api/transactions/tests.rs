@@ -230,3 +230,26 @@ fn only_the_callers_in_a_moving_queue_are_renewed() {
     // Group 1 does not reply. The first transaction is blocked, and the queue behind it stands.
     assert_eq!(renewed(), [entry(b'b')]);
 }
+
+#[test]
+fn the_keys_of_a_sole_request_are_locked_before_and_after_others_arrive() {
+    let request = |keys: &[&'static str]| {
+        let keys = Target::Keys(keys.iter().map(|key| Blob(Bytes::from(*key))).collect());
+        Request::new(Owner::Command(Caller(1, 1)), keys, Blob::default())
+    };
+    let held = |locks: &Locks| [b"a", b"b", b"c"].map(|key| locks.is_held(key));
+    let mut locks = Locks::default();
+    for _ in 0..2 {
+        assert!(!locks.push(request(&["a", "b"])));
+        assert!(locks.is_taken(b"b") && !locks.is_held(b"b") && !locks.is_taken(b"c"));
+        assert_eq!((locks.grant_next(), locks.keys()), (Some(0), 2));
+        assert_eq!(held(&locks), [true, true, false]);
+        assert!(locks.push(request(&["b", "c"])));
+        assert_eq!((locks.grant_next(), locks.keys()), (None, 3));
+        assert_eq!(held(&locks), [true, true, false]);
+        locks.remove(0);
+        assert_eq!((locks.grant_next(), held(&locks)), (Some(1), [false, true, true]));
+        locks.remove(1);
+        assert_eq!((locks.keys(), held(&locks)), (0, [false; 3]));
+    }
+}

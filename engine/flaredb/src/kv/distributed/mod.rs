@@ -16,6 +16,7 @@ mod budget;
 mod cut;
 mod fetch;
 mod image;
+mod merge;
 mod participant;
 mod plan;
 mod probe;
@@ -48,6 +49,8 @@ use crate::slots::{SlotSet, slot_of};
 /// The first byte of a transaction's message in the mailbox.
 const TAG: &[u8] = &[127];
 const TIMER: &[u8] = &[VERSION, entry::TIMER, 0, 0, 0, 0, 0, 0, 0, 0];
+/// A shorter plan is copied, because its entry may be a part of a large receive buffer.
+const SHARED_BYTES_MIN: usize = 32 << 10;
 
 /// Whether an entry is one of those above.
 #[inline]
@@ -203,7 +206,7 @@ impl Kv {
     pub(super) fn apply_with_locks(
         &mut self,
         id: LogId,
-        data: &[u8],
+        data: &Bytes,
         reply: &mut Vec<u8>,
     ) -> Option<()> {
         let (operation, stamp, operands) = header(data)?;
@@ -214,7 +217,10 @@ impl Kv {
                     !self.is_one_partition(&keys.unwrap_or_default())
                 };
                 let operands = Plan::without_flag(operands).filter(is_apart).unwrap_or(operands);
-                let operands = Bytes::copy_from_slice(operands);
+                let operands = match operands.len() {
+                    ..SHARED_BYTES_MIN => Bytes::copy_from_slice(operands),
+                    _ => data.slice_ref(operands),
+                };
                 let Some(plan) =
                     Plan::decode(&operands).filter(|plan| plan.coordinator() == self.group)
                 else {

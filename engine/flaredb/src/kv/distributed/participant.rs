@@ -14,8 +14,8 @@ use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LON
 use super::probe::Decider;
 use super::trial::{ReplySizes, is_trial, work_limit_of};
 use crate::kv::answer::{ArrayWriter, REROUTE, error, failure, is_error};
-use crate::kv::apply::UNKNOWN_ENTRY;
-use crate::kv::codec::{Reader, header, put_bytes, put_varint, with_stamp};
+use crate::kv::apply::{LOOK_AHEAD, UNKNOWN_ENTRY, key_to_prefetch};
+use crate::kv::codec::{Reader, bytes_size, header, put_bytes, put_varint, with_stamp};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
@@ -64,6 +64,11 @@ pub(crate) fn has_fetched_too_much(reply: &[u8]) -> bool {
 pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
     reply.push(REROUTE);
     put_varint(reply, group.0);
+}
+
+/// The key of an item of work, if it is a common write.
+fn written_key(item: &[u8]) -> Option<&[u8]> {
+    if let Step::Write(entry) = Step::decode(item)? { key_to_prefetch(entry) } else { None }
 }
 
 /// Runs the steps of one transaction in one place, within the limits on replies and memory.
@@ -249,7 +254,10 @@ impl Data<'_> {
         if votes.contains(&Some(&[OVER_WORK_LIMIT])) {
             return Err(TOO_MUCH_WORK);
         }
-        let (mut work, mut meter) = (vec![Vec::new(); votes.len()], WorkMeter::new(plan.work_max));
+        let mut capacities = vec![0; votes.len()];
+        plan.steps.iter().for_each(|step| capacities[step.part] += bytes_size(&step.encoded));
+        let mut work = Vec::from_iter(capacities.into_iter().map(Vec::with_capacity));
+        let mut meter = WorkMeter::new(plan.work_max);
         let (mut decider, mut fetched, rest) =
             self.read_votes(plan, votes).ok_or(FETCHED_TOO_MUCH)?;
         let mut sizes = ReplySizes::new(rest, votes.len());
@@ -395,8 +403,13 @@ impl Participant for Data<'_> {
         let (mut result, mut runner) = (Vec::new(), Runner::default());
         let mut answers = ArrayWriter::answers(&mut result);
         self.0.partitions.iter_mut().for_each(|partition| partition.copied = 0);
-        for item in Reader(work).list().into_iter().flat_map(|list| list.iter()) {
+        let items = Reader(work).list().into_iter().flat_map(|list| list.iter());
+        let mut upcoming = items.clone();
+        for (nth, item) in items.enumerate() {
             let kv = &mut *self.0;
+            if nth % LOOK_AHEAD == 0 {
+                kv.prefetch(upcoming.by_ref().take(LOOK_AHEAD).filter_map(written_key));
+            }
             // A step that runs in place writes to several slots.
             if let Some(writes) = kv.write_index.as_mut() {
                 Keys::of_step(item).for_each(&mut |key| writes.note_slot(slot_of(key)));

@@ -12,8 +12,9 @@ use std::iter::once;
 use bytes::Bytes;
 use engine::{GroupId, Op, Part};
 
-use super::probe::{Probed, merge_streams};
-use crate::kv::answer::{ArrayWriter, changed, error, integer, is_error, status, written};
+use super::merge::{LOST, Merge};
+use super::probe::Probed;
+use crate::kv::answer::{ArrayWriter, changed, error, integer, is_error};
 use crate::kv::checked::{ReplyLimit, TRANSACTION_TOO_LONG, may_reply_long};
 use crate::kv::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::entry::{self, Life, Presence, SetAnswer, Step};
@@ -41,10 +42,9 @@ pub(super) const ONE_PARTITION: &[u8] = b"1";
 /// The flag after the routes of a transaction that asks to run in place.
 const IN_PLACE: u8 = 1;
 
-// Sessions cache these replies, so the texts are replicated state and must not change.
+// Sessions cache this reply, so the text is replicated state and must not change.
 pub(super) const READ_TOO_LONG: &str =
     "ERR the replies from one group would exceed 12 MiB; read fewer keys at once";
-const LOST: &str = "ERR the command was executed, but its reply was too long or its group is gone";
 
 /// Whether an answer was replaced by an error because of the other answers of its transaction.
 pub(crate) fn is_over_limit(answer: &[u8]) -> bool {
@@ -72,8 +72,8 @@ pub(crate) struct Plan<'a> {
     pub(super) fetched: BTreeMap<&'a [u8], &'static [u8]>,
     /// Each key with the encoded read whose answer its owner votes with.
     pub(super) probes: Vec<(&'a [u8], Vec<u8>)>,
-    /// The owner of each slot, as an index into `groups`.
-    routes: BTreeMap<u16, usize>,
+    /// The owner of each slot, as an index into `groups`. Sorted by slot.
+    routes: Vec<(u16, usize)>,
     /// In ascending order.
     groups: Vec<GroupId>,
 }
@@ -85,20 +85,6 @@ enum Form {
     Exec,
     /// MSETNX: an MSET that watches its keys for being absent.
     SetIfAbsent,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Merge<'a> {
-    /// The reply of the only step, or that of the first if all have succeeded.
-    First,
-    Sum,
-    Concatenate,
-    /// The answer of the only step that was not skipped.
-    Chosen,
-    /// The replies of XREAD.
-    Streams,
-    /// Has no steps: the connection has executed the command.
-    Known(&'a [u8]),
 }
 
 /// An encoded [`Step`] whose keys are all in one slot, all fetched or all probed.
@@ -150,10 +136,9 @@ impl<'a> Plan<'a> {
 
     /// Returns the operands of an entry without the flag of [`Plan::in_place`], if they have it.
     pub(in crate::kv) fn without_flag(operands: &[u8]) -> Option<&[u8]> {
-        let mut reader = Reader(operands);
+        let (unflagged, mut reader) = (operands.strip_suffix(&[IN_PLACE])?, Reader(operands));
         reader.bytes()?;
-        let numbers = std::iter::from_fn(|| reader.varint()).count();
-        operands.strip_suffix(&[IN_PLACE]).filter(|_| numbers % 2 == 1)
+        (std::iter::from_fn(|| reader.varint()).count() % 2 == 1).then_some(unflagged)
     }
 
     /// Decodes the operands of the entry that begins a transaction.
@@ -181,12 +166,11 @@ impl<'a> Plan<'a> {
         plan.groups = routes.iter().map(|(_, group)| *group).collect();
         plan.groups.sort_unstable_by_key(|group| group.0);
         plan.groups.dedup();
-        plan.routes =
-            BTreeMap::from_iter(routes.iter().map(|(slot, group)| {
-                (*slot, plan.groups.partition_point(|other| other.0 < group.0))
-            }));
+        let part_of = |group: GroupId| plan.groups.partition_point(|other| other.0 < group.0);
+        plan.routes = routes.iter().map(|(slot, group)| (*slot, part_of(*group))).collect();
+        plan.routes.sort_by_key(|(slot, _)| *slot);
         for step in &mut plan.steps {
-            step.part = *plan.routes.get(&slot_of(step.key))?;
+            step.part = route(&plan.routes, step.key)?;
         }
         let (mut unsplit, mut spans_slots) = (Vec::new(), false);
         let unprobed = plan.steps.iter().filter(|step| step.probed.is_none());
@@ -208,7 +192,7 @@ impl<'a> Plan<'a> {
         }
         let mut is_routed = true;
         plan.for_each_key(&mut |key, part| {
-            is_routed &= part.is_some() || plan.routes.contains_key(&slot_of(key));
+            is_routed &= part.is_some() || route(&plan.routes, key).is_some();
         });
         (is_routed && plan.first_key().is_some()).then_some(plan)
     }
@@ -309,7 +293,7 @@ impl<'a> Plan<'a> {
 
     /// The index of a key's group.
     pub(in crate::kv) fn part_of(&self, key: &[u8]) -> usize {
-        self.routes[&slot_of(key)]
+        route(&self.routes, key).unwrap_or_else(|| unreachable!("every key of a plan has a route"))
     }
 
     /// Whether the request has the effects of a script, which is run again after a conflict.
@@ -425,18 +409,20 @@ impl<'a> Plan<'a> {
 
     /// The reply, given the answer to each step.
     pub(super) fn merge(&self, mut answers: &[Option<&[u8]>]) -> Vec<u8> {
-        let mut replies = self.commands.iter().map(|(merge, steps)| {
+        let commands = self.commands.iter().map(|(merge, steps)| {
             let own;
             (own, answers) = answers.split_at(*steps);
-            merge.apply(own)
+            (merge, own)
         });
         let mut reply = Vec::new();
         match self.form {
-            Form::Command => reply = replies.next().unwrap_or_default(),
+            Form::Command => commands.take(1).for_each(|(merge, own)| merge.apply(own, &mut reply)),
             Form::SetIfAbsent => integer(&mut reply, 1),
             Form::Exec => {
-                let mut all = ArrayWriter::answers(&mut reply);
-                for mut one in replies {
+                let (mut all, mut one) = (ArrayWriter::answers(&mut reply), Vec::new());
+                for (merge, own) in commands {
+                    one.clear();
+                    merge.apply(own, &mut one);
                     if all.bytes() + one.len() > ANSWER_BYTES_MAX {
                         one.clear();
                         error(&mut one, TAKEN);
@@ -449,49 +435,9 @@ impl<'a> Plan<'a> {
     }
 }
 
-impl Merge<'_> {
-    fn apply(self, answers: &[Option<&[u8]>]) -> Vec<u8> {
-        let mut reply = Vec::new();
-        let decoded = || answers.iter().map(|answer| answer.and_then(Answer::decode));
-        if let Some(place) = decoded().position(|a| matches!(a, None | Some(Answer::Error(_)))) {
-            match answers[place] {
-                Some(failure) => reply.extend_from_slice(failure),
-                None => error(&mut reply, LOST),
-            }
-            return reply;
-        }
-        match self {
-            Self::Known(bytes) => written(&mut reply, bytes),
-            Self::First => match answers.first() {
-                Some(Some(answer)) => reply.extend_from_slice(answer),
-                _ => status(&mut reply, "OK"),
-            },
-            Self::Chosen => {
-                let chosen = decoded().position(|answer| answer != Some(Answer::Nil));
-                reply.extend_from_slice(chosen.and_then(|at| answers[at]).unwrap_or_default());
-            }
-            Self::Streams => {
-                merge_streams(&Vec::from_iter(answers.iter().flatten().copied()), &mut reply);
-            }
-            Self::Sum => {
-                let numbers =
-                    decoded().map(|a| if let Some(Answer::Integer(n)) = a { n } else { 0 });
-                integer(&mut reply, numbers.sum());
-            }
-            Self::Concatenate
-                if answers.iter().flatten().map(|a| a.len()).sum::<usize>() > ANSWER_BYTES_MAX =>
-            {
-                error(&mut reply, TOO_LONG);
-            }
-            Self::Concatenate => {
-                let mut array = ArrayWriter::array(&mut reply);
-                for answer in decoded() {
-                    if let Some(Answer::Array(items)) = answer {
-                        items.iter().for_each(|item| array.item(item));
-                    }
-                }
-            }
-        }
-        reply
-    }
+/// The index of a key's group. If a slot has several routes, the last one counts.
+fn route(routes: &[(u16, usize)], key: &[u8]) -> Option<usize> {
+    let slot = slot_of(key);
+    let (found, part) = routes[..routes.partition_point(|(other, _)| *other <= slot)].last()?;
+    (*found == slot).then_some(*part)
 }

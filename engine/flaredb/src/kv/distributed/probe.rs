@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use engine::GroupId;
 
-use super::plan::{KeyStep, Merge, Plan};
+use super::merge::Merge;
+use super::plan::{KeyStep, Plan};
 use crate::kv::answer::{error, nil, written};
 use crate::kv::checked::may_reply_long;
 use crate::kv::entry::Step;

@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::merge::Merge;
 use super::participant::{RESULT_BYTES_MAX, Runner};
-use super::plan::{KeyStep, Merge, Plan, is_over_limit};
+use super::plan::{KeyStep, Plan, is_over_limit};
 use super::probe::Probed;
 use crate::kv::checked::is_too_long;
 use crate::kv::codec::{Reader, put_varint};
