@@ -99,6 +99,12 @@ impl<'a> Items<'a> {
         self.iter().map(|item| item.map_or(b"$-1\r\n".len(), bulk)).sum()
     }
 
+    /// An upper bound of [`Items::resp_bytes`] that takes constant time.
+    pub(crate) fn resp_bytes_max(&self) -> usize {
+        // An item grows by five bytes, and by one for each further digit of its length.
+        self.bytes.len() + 5 * self.len + self.bytes.len() / 10
+    }
+
     /// Iterates over the items. `None` stands for nil.
     pub fn iter(&self) -> impl Iterator<Item = Option<&'a [u8]>> + use<'a> {
         let mut reader = Reader(self.bytes);
@@ -311,4 +317,27 @@ pub(crate) fn names_of(answer: Bytes) -> Bytes {
     items.iter().step_by(2).for_each(|name| page.item(name));
     page.finish_page(next);
     names.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::{Version, Writer};
+
+    #[test]
+    fn the_resp_size_of_items_is_exact_and_within_its_bound() {
+        for len in [None, Some(0), Some(9), Some(10), Some(99), Some(100), Some(1000), Some(10_000)]
+        {
+            let (item, mut answer, mut resp) = (len.map(|len| vec![7; len]), vec![], vec![]);
+            let mut array = ArrayWriter::array(&mut answer);
+            for _ in 0..20 {
+                array.item(item.as_deref());
+                Writer::new(&mut resp, Version::Two).bulk_or_nil(item.as_deref());
+            }
+            let Some(Answer::Array(items)) = Answer::decode(&answer) else { panic!("no array") };
+            assert!(resp.starts_with(format!("${}\r\n", len.map_or(-1, |n| n as i64)).as_bytes()));
+            assert_eq!(items.resp_bytes(), resp.len());
+            assert!(items.resp_bytes_max() >= resp.len(), "{len:?}");
+        }
+    }
 }

@@ -151,10 +151,16 @@ impl<'a> Writer<'a> {
         }
     }
 
+    #[inline]
     fn length(&mut self, kind: u8, length: usize) {
-        self.out.push(kind);
-        self.out.extend_from_slice(Decimal::unsigned(length as u64).as_bytes());
-        self.end();
+        let digit = |n: usize| b'0' + (n % 10) as u8;
+        match length {
+            0..10 => self.out.extend_from_slice(&[kind, digit(length), b'\r', b'\n']),
+            10..100 => {
+                self.out.extend_from_slice(&[kind, digit(length / 10), digit(length), b'\r', b'\n'])
+            }
+            _ => self.line(kind, Decimal::unsigned(length as u64).as_bytes()),
+        }
     }
 
     fn line(&mut self, kind: u8, bytes: &[u8]) {

@@ -90,6 +90,7 @@ pub(super) fn fail(text: &[u8], writer: &mut Writer<'_>, counters: &DoorCounters
 }
 
 fn items(items: Items<'_>, writer: &mut Writer<'_>) {
+    writer.out.reserve(items.resp_bytes_max());
     items.iter().for_each(|item| writer.bulk_or_nil(item));
 }
 

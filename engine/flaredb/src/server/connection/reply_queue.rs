@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use engine::{Outcome, ProtocolContext};
 
 use super::{Connection, Pending, State};
-use crate::kv::{ANSWER_BYTES_MAX, Answer, TOO_LONG, failure, resp_header_bytes};
+use crate::kv::{ANSWER_BYTES_MAX, Answer, Items, TOO_LONG, failure, resp_header_bytes};
 use crate::resp::Writer;
 use crate::server::render;
 
@@ -34,10 +34,12 @@ fn long_value(outcome: &Outcome) -> Option<Bytes> {
 /// encoding, in which an empty item takes one byte instead of six.
 pub(super) fn within_limit(answer: Bytes) -> Bytes {
     let may_exceed = answer.len() > ANSWER_BYTES_MAX / 6;
+    let exceeds = |all: Items<'_>| {
+        let room = ANSWER_BYTES_MAX - resp_header_bytes(all.len());
+        all.resp_bytes_max() > room && all.resp_bytes() > room
+    };
     match Answer::decode(&answer).filter(|_| may_exceed) {
-        Some(Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all))
-            if resp_header_bytes(all.len()) + all.resp_bytes() > ANSWER_BYTES_MAX =>
-        {
+        Some(Answer::Array(all) | Answer::Map(all) | Answer::Pairs(all)) if exceeds(all) => {
             failure(TOO_LONG)
         }
         _ => answer,
