@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::checksum::Checksum;
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Object, Value, checksum, opcode};
@@ -39,6 +40,52 @@ pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io
     payload.extend_from_slice(&version.to_le_bytes());
     payload.extend_from_slice(&checksum_of(&payload).to_le_bytes());
     Ok(payload)
+}
+
+/// A type whose payload is a count and that many elements.
+#[derive(Clone, Copy)]
+pub(crate) enum Counted {
+    Hash,
+    List,
+    Set,
+    SortedSet,
+}
+
+/// The state of a payload that is written in parts. The caller keeps its bytes.
+pub(crate) struct PartialPayload(Checksum);
+
+impl PartialPayload {
+    /// Appends the start of a payload with `count` elements.
+    pub(crate) fn begin(kind: Counted, count: u64, out: &mut Vec<u8>) -> Self {
+        let code = match kind {
+            Counted::Hash => opcode::HASH,
+            Counted::List => opcode::LIST,
+            Counted::Set => opcode::SET,
+            Counted::SortedSet => opcode::ZSET_2,
+        };
+        let mut payload = Self(checksum::start());
+        payload.append(out, |writer| writer.put(&[code]).and_then(|()| writer.put_length(count)));
+        payload
+    }
+
+    /// Appends the output of `write`, which may fail only if its writer does.
+    pub(crate) fn append(
+        &mut self,
+        out: &mut Vec<u8>,
+        write: impl FnOnce(&mut Writer<&mut Vec<u8>>) -> io::Result<()>,
+    ) {
+        let start = out.len();
+        let mut writer = Writer::bare(&mut *out);
+        let written = write(&mut writer).and_then(|()| writer.into_inner());
+        assert!(written.is_ok(), "writing to memory does not fail");
+        self.0.update(&out[start..]);
+    }
+
+    /// Appends the version and the checksum.
+    pub(crate) fn finish(mut self, out: &mut Vec<u8>) {
+        self.append(out, |writer| writer.put(&VERSION.to_le_bytes()));
+        out.extend_from_slice(&self.0.finalize().to_le_bytes());
+    }
 }
 
 /// Like [`parse_object`], but reports a list, set, sorted set or stream as [`Value::Other`].

@@ -153,8 +153,7 @@ impl<W: Write> Writer<W> {
         deadline: Option<u64>,
     ) -> io::Result<()> {
         self.put_elements(opcode::ZSET_2, key, len, members, deadline, |writer, (member, score)| {
-            writer.put_string(member.as_ref())?;
-            writer.put(&score.to_le_bytes())
+            writer.put_scored(member.as_ref(), score)
         })
     }
 
@@ -287,13 +286,18 @@ impl<W: Write> Writer<W> {
         self.put_string(key)
     }
 
-    fn put_string(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn put_scored(&mut self, member: &[u8], score: f64) -> io::Result<()> {
+        self.put_string(member)?;
+        self.put(&score.to_le_bytes())
+    }
+
+    pub(crate) fn put_string(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.put_length(bytes.len() as u64)?;
         self.put(bytes)
     }
 
     /// A length in as few bytes as it takes, larger parts first.
-    fn put_length(&mut self, length: u64) -> io::Result<()> {
+    pub(super) fn put_length(&mut self, length: u64) -> io::Result<()> {
         if length < 1 << 6 {
             self.put(&[length as u8])
         } else if length < 1 << 14 {
@@ -307,7 +311,7 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.buffer.len() + bytes.len() > BUFFER_BYTES {
             self.flush()?;
         }

@@ -150,6 +150,10 @@ fn a_long_read_takes_steps_and_has_the_reply_of_a_whole_one() {
         "XREAD COUNT 8192 STREAMS {t}stream {t}none {t}stream {t}stream 0 0 + 0",
         "HGETALL {t}hash",
         "HVALS {t}hash",
+        "DUMP {t}hash",
+        "DUMP {t}list",
+        "DUMP {t}set",
+        "DUMP {t}zset",
     ] {
         client.feed(&host, format!("{command}\r\n").as_bytes());
         let Some((group, op @ Op::Read(query), _)) = client.requests.front() else { panic!() };
@@ -168,6 +172,8 @@ fn a_read_in_steps_is_refused_when_it_reaches_the_reply_limit() {
         client.raw(&mut host, &[b"RPUSH", b"foo", &[b'x'; 1 << 20]]);
     }
     assert!(client.text(&mut host, "LRANGE foo 0 -1").contains("longer than 32 MiB"));
+    fill(&mut host, &mut client, "RPUSH foo", "m#", 5000);
+    assert!(client.text(&mut host, "DUMP foo").contains("longer than 32 MiB"));
 }
 
 #[test]

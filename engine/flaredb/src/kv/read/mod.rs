@@ -1,5 +1,6 @@
 //! Evaluates queries against the state at a timestamp.
 
+mod dump;
 mod hashes;
 mod scan;
 mod steps;

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use engine::ReadProgress;
 
+use super::dump::Dump;
 use super::hashes::put_field;
 use super::{ANSWER_BYTES_MAX, TOO_LONG, Times};
 use crate::kv::answer::{ArrayWriter, error};
@@ -20,11 +21,11 @@ use crate::slots::slot_of;
 const NAME_BYTES_MIN: u64 = 2;
 
 /// Where a query continues.
-#[derive(Debug)]
 pub(in crate::kv) enum Position {
     /// At the hash field with this place.
     Field(u64),
     Collection(Suspended),
+    Dump(Dump),
 }
 
 impl Kv {
@@ -36,7 +37,7 @@ impl Kv {
         progress: &mut ReadProgress,
         reply: &mut Vec<u8>,
     ) -> Option<Bytes> {
-        if let Some((query::HASH_ALL | query::COLLECTION, ..)) = header(data) {
+        if let Some((query::HASH_ALL | query::COLLECTION | query::DUMP, ..)) = header(data) {
             let key = Keys::of_read(data).first();
             if let Some(index) = key.and_then(|key| self.owner(slot_of(key))) {
                 let from = progress.resume::<Position>().map(|position| *position);
@@ -67,8 +68,22 @@ impl Partition {
             };
             return operation.answer_step(self, from, reply).map(Position::Collection);
         }
-        let Some((stamp, Query::HashAll { key, part })) = Query::decode(data) else {
-            return self.answer_whole(data, reply);
+        let (stamp, key, part) = match Query::decode(data) {
+            Some((stamp, Query::HashAll { key, part })) => (stamp, key, part),
+            Some((stamp, Query::Dump(key))) => {
+                let dump = self.live_record(key).and_then(|record| match from {
+                    Some(Position::Dump(dump)) => Some((record, dump)),
+                    _ if self.is_behind(key, stamp) => None,
+                    _ => Some((record, self.begin_dump(record, reply)?)),
+                });
+                return match dump {
+                    Some((record, dump)) => {
+                        self.continue_dump(record, dump, reply).map(Position::Dump)
+                    }
+                    None => self.answer_whole(data, reply),
+                };
+            }
+            _ => return self.answer_whole(data, reply),
         };
         let head = self.live_record(key).filter(|record| record.kind().is_none());
         let head = head.and_then(|record| record.head()).filter(|it| it.fields > STEP_ELEMENTS);

@@ -91,11 +91,16 @@ impl<'a> Collection<'a> {
 
     /// The elements, for DUMP and backups.
     pub(crate) fn contents(self) -> Contents<'a> {
+        self.contents_from(0)
+    }
+
+    /// The whole length, and the elements from this rank on.
+    pub(crate) fn contents_from(self, rank: u64) -> Contents<'a> {
         match self.kind() {
-            Kind::List => list::contents(self),
-            Kind::Set => set::contents(self),
-            Kind::SortedSet => zset::contents(self),
-            Kind::Stream => stream::contents(self),
+            Kind::List => list::contents(self, rank),
+            Kind::Set => set::contents(self, rank),
+            Kind::SortedSet => zset::contents(self, rank),
+            Kind::Stream => stream::contents(self, rank),
         }
     }
 }

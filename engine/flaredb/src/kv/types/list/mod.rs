@@ -143,10 +143,10 @@ pub(super) fn encoding(list: Collection<'_>) -> &'static str {
     if TREE.is_single_page(list) { "listpack" } else { "quicklist" }
 }
 
-/// The elements, for DUMP and backups.
-pub(super) fn contents(list: Collection<'_>) -> Contents<'_> {
+/// The elements from `rank` on, for DUMP and backups.
+pub(super) fn contents(list: Collection<'_>, rank: u64) -> Contents<'_> {
     let len = TREE.len(list);
-    Contents::List(len, Box::new(TREE.range(list, 0..len)))
+    Contents::List(len, Box::new(TREE.range(list, rank..len)))
 }
 
 /// Removes ranges of elements in the given order, and deletes the key if none remains.

@@ -111,7 +111,7 @@ pub(super) fn encoding(pages: Collection<'_>) -> &'static str {
     }
 }
 
-pub(super) fn contents(pages: Collection<'_>) -> Contents<'_> {
+pub(super) fn contents(pages: Collection<'_>, rank: u64) -> Contents<'_> {
     let set = Set::new(pages);
-    Contents::Set(set.len(), Box::new(set.iter().map(|(member, _)| member.into())))
+    Contents::Set(set.len(), Box::new(set.iter_from(rank).map(|(member, _)| member.into())))
 }

@@ -73,9 +73,9 @@ pub(super) fn encoding(_: Collection<'_>) -> &'static str {
     "stream"
 }
 
-pub(super) fn contents(stream: Collection<'_>) -> Contents<'_> {
+pub(super) fn contents(stream: Collection<'_>, rank: u64) -> Contents<'_> {
     let len = store::len(stream);
-    let entries = store::range(stream, 0..len).map(|entry| (entry.id(), entry.fields()));
+    let entries = store::range(stream, rank..len).map(|entry| (entry.id(), entry.fields()));
     Contents::Stream(len, Box::new(entries), store::metadata(stream))
 }
 

@@ -213,8 +213,8 @@ pub(super) fn encoding(pages: Collection<'_>) -> &'static str {
     }
 }
 
-pub(super) fn contents(pages: Collection<'_>) -> Contents<'_> {
+pub(super) fn contents(pages: Collection<'_>, rank: u64) -> Contents<'_> {
     let set = SortedSet::new(pages);
-    let members = set.iter().map(|(member, score)| (member.into(), score));
+    let members = set.iter_from(rank).map(|(member, score)| (member.into(), score));
     Contents::SortedSet(set.len(), Box::new(members))
 }
