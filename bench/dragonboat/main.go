@@ -39,7 +39,9 @@ type stats struct {
 	Metrics     map[string]uint64 `json:"metrics"`
 }
 
-func start(id uint64, ports []string, groups uint64, dir string, workers, tickMillis uint64) (*node, error) {
+func start(
+	id uint64, ports []string, groups uint64, dir string, workers, tickMillis uint64, onDisk bool,
+) (*node, error) {
 	members := make(map[uint64]dragonboat.Target)
 	for place, port := range ports {
 		members[uint64(place+1)] = "127.0.0.1:" + port
@@ -64,7 +66,7 @@ func start(id uint64, ports []string, groups uint64, dir string, workers, tickMi
 		return nil, err
 	}
 	for group := uint64(1); group <= groups; group++ {
-		err := host.StartCluster(members, false, newStore, config.Config{
+		settings := config.Config{
 			NodeID:             id,
 			ClusterID:          group,
 			ElectionRTT:        electionTicks,
@@ -72,7 +74,12 @@ func start(id uint64, ports []string, groups uint64, dir string, workers, tickMi
 			CheckQuorum:        true,
 			SnapshotEntries:    snapshotEntries,
 			CompactionOverhead: snapshotEntries / 10,
-		})
+		}
+		if onDisk {
+			err = host.StartOnDiskCluster(members, false, newFileStore(dir), settings)
+		} else {
+			err = host.StartCluster(members, false, newStore, settings)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -131,11 +138,12 @@ func run() error {
 	dir := flag.String("dir", "", "data directory")
 	workers := flag.Uint64("workers", 0, "workers per stage and log shards; 0 for the default, 16")
 	tickMillis := flag.Uint64("tick-millis", 200, "heartbeat interval; an election takes ten")
+	onDisk := flag.Bool("on-disk", false, "store the values in one file per group")
 	flag.Parse()
 	for _, name := range []string{"raft", "rsm", "transport", "logdb", "dragonboat", "config"} {
 		logger.GetLogger(name).SetLevel(logger.ERROR)
 	}
-	n, err := start(*id, strings.Split(*ports, ","), *groups, *dir, *workers, *tickMillis)
+	n, err := start(*id, strings.Split(*ports, ","), *groups, *dir, *workers, *tickMillis, *onDisk)
 	if err != nil {
 		return err
 	}

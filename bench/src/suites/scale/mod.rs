@@ -4,6 +4,7 @@
 //! so the number of groups is not limited by the number of hash slots.
 
 mod failover;
+mod file_store;
 mod idle;
 mod node;
 mod nodes;

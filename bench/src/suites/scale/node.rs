@@ -12,6 +12,7 @@ use engine::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::file_store::FileStore;
 use super::store::Store;
 use super::writer::Writer;
 use crate::error::{BenchError, Tried};
@@ -38,6 +39,9 @@ pub(crate) struct NodeArgs {
     /// Store the written values instead of running empty state machines.
     #[arg(long)]
     store: bool,
+    /// Store the written values in one file per group.
+    #[arg(long, conflicts_with = "store")]
+    on_disk: bool,
 }
 
 /// What a node says of itself.
@@ -79,10 +83,14 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let refused = |error| BenchError::Usage(format!("failed to start the node: {error}"));
     let began = Instant::now();
     let store = args.store;
-    let engine = Engine::builder(config(args))
-        .state_machine(move |_| if store { Box::<Store>::default() } else { Box::new(Nothing) })
-        .start()
-        .map_err(refused)?;
+    let builder = Engine::builder(config(args));
+    let builder = if args.on_disk {
+        builder.disk_state_machine(FileStore::open)
+    } else {
+        builder
+            .state_machine(move |_| if store { Box::<Store>::default() } else { Box::new(Nothing) })
+    };
+    let engine = builder.start().map_err(refused)?;
     let start_millis = began.elapsed().as_millis() as u64;
     let view = engine.view();
     let (stdin, mut stdout) = (std::io::stdin(), std::io::stdout());

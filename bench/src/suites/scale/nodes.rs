@@ -85,21 +85,25 @@ pub(super) enum Program {
     Empty,
     /// The engine, with state machines that store what is written.
     Store,
+    /// The engine, with on-disk state machines.
+    FileStore,
     /// The program in `bench/dragonboat`, with this many workers and this heartbeat interval.
-    Dragonboat { path: PathBuf, workers: u64, tick_millis: u64 },
+    Dragonboat { path: PathBuf, workers: u64, tick_millis: u64, on_disk: bool },
 }
 
 impl Program {
     fn command(&self) -> Result<Command, BenchError> {
-        if let Self::Dragonboat { path, workers, tick_millis } = self {
+        if let Self::Dragonboat { path, workers, tick_millis, on_disk } = self {
             let mut command = Command::new(path);
             command.arg("--workers").arg(workers.to_string());
             command.arg("--tick-millis").arg(tick_millis.to_string());
+            command.args(on_disk.then_some("--on-disk"));
             return Ok(command);
         }
         let own = std::env::current_exe().tried("locating the bench executable")?;
         let mut command = Command::new(own);
         command.arg("node").args(matches!(self, Self::Store).then_some("--store"));
+        command.args(matches!(self, Self::FileStore).then_some("--on-disk"));
         Ok(command)
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn measure(
 
 fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
     if system != System::Dragonboat {
-        return Ok(Program::Store);
+        return Ok(if args.on_disk { Program::FileStore } else { Program::Store });
     }
     let path = on_path("dragonboat-node").ok_or(BenchError::Missing {
         program: "dragonboat-node",
@@ -51,6 +51,7 @@ fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
         path,
         workers: args.dragonboat_workers,
         tick_millis: args.dragonboat_tick_millis,
+        on_disk: args.on_disk,
     })
 }
 

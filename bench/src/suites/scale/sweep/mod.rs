@@ -23,6 +23,7 @@ const EXAMPLES: &str = "Examples:
   bench scale --dir /var/lib/flaredb --json scale.json --svg charts
   bench scale --part groups --system server --groups 6,3000 --access uniform --rounds 5
   bench scale --part groups --system library,dragonboat --groups 48,3000 --access uniform
+  bench scale --part groups --system library,dragonboat --groups 48 --access uniform --on-disk
   bench scale --part overwrite,footprint --overwrite-keys 150000";
 
 /// The group count of the data and value sweeps, and the baseline of the group sweep.
@@ -54,6 +55,9 @@ pub(crate) struct ScaleArgs {
     /// Systems to sweep, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "server,library")]
     system: Vec<System>,
+    /// Keep the state of the library and of dragonboat on disk, in one file per replica.
+    #[arg(long)]
+    on_disk: bool,
     /// Workers per stage and log shards of dragonboat; 0 for its default, 16.
     #[arg(long, default_value_t = 0)]
     dragonboat_workers: u64,
@@ -106,6 +110,19 @@ pub(crate) struct ScaleArgs {
 impl ScaleArgs {
     fn runs(&self, part: Part) -> bool {
         self.part.is_empty() || self.part.contains(&part)
+    }
+
+    /// Rejects `--on-disk` if a selected system or part runs the server.
+    fn validate(&self) -> Result<(), BenchError> {
+        let runs_server = self.system.contains(&System::Server)
+            || self.runs(Part::Overwrite)
+            || self.runs(Part::Footprint);
+        if self.on_disk && runs_server {
+            let cause = "--on-disk cannot measure the server, which keeps its state in memory";
+            let remedy = "use --system library,dragonboat with --part groups, data or values";
+            return Err(BenchError::Usage(format!("{cause}; {remedy}")));
+        }
+        Ok(())
     }
 
     fn base(&self) -> Point {
@@ -168,12 +185,13 @@ fn clusters(points: &[(Sweep, Point)]) -> Vec<Vec<Point>> {
 
 /// Measures and prints.
 pub(crate) fn run(args: &ScaleArgs) -> Result<ScaleReport, BenchError> {
+    args.validate()?;
     let machine = Machine::look();
     machine.print();
     println!();
     let points = args.points();
     let mut clusters = clusters(&points);
-    let mut report = ScaleReport::new(machine, points);
+    let mut report = ScaleReport::new(machine, points, args.on_disk);
     for round in 1..=args.rounds {
         for points in &mut clusters {
             for &system in &args.system {
@@ -217,5 +235,18 @@ mod tests {
         };
         let sizes: Vec<usize> = clusters(&args.points()).iter().map(Vec::len).collect();
         assert_eq!(sizes, [2, 2, 2, 2, 2, 1, 1, 1]);
+    }
+
+    #[test]
+    fn on_disk_rejects_the_server() {
+        for (flags, is_valid) in [
+            ("--part groups --system library,dragonboat", true),
+            ("--part groups --system library,server", false),
+            ("--system library", false),
+        ] {
+            let words = ["bench", "scale", "--on-disk"].into_iter().chain(flags.split(' '));
+            let Suite::Scale(args) = Cli::parse_from(words).suite else { panic!("another suite") };
+            assert_eq!(args.validate().is_ok(), is_valid, "{flags}");
+        }
     }
 }

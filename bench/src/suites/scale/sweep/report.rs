@@ -23,6 +23,9 @@ const GROUP_GOALS: [(Quantity, f64); 2] = [(RATE, 0.7), (CPU, 1.7)];
 /// The factors by which the library should beat dragonboat, at these group counts.
 const PEER_GOALS: [(Quantity, f64); 2] = [(RATE, 3.0), (CPU, 5.0)];
 const PEER_GOAL_GROUPS: [u64; 2] = [48, 3_000];
+/// The same with `--on-disk`.
+const DISK_GOALS: [(Quantity, f64); 1] = [(RATE, 2.0)];
+const DISK_GOAL_GROUPS: [u64; 1] = [48];
 const AMPLIFICATION_MAX: f64 = 4.0;
 /// The longest wait must not grow with the data. Single maxima vary by about this factor.
 const WAIT_GROWTH_MAX: f64 = 1.5;
@@ -31,6 +34,7 @@ const WAIT_GROWTH_MAX: f64 = 1.5;
 #[derive(Debug, Serialize)]
 pub(crate) struct ScaleReport {
     machine: Machine,
+    on_disk: bool,
     #[serde(skip)]
     points: Vec<(Sweep, Point)>,
     runs: Vec<Run>,
@@ -42,9 +46,9 @@ pub(crate) struct ScaleReport {
 }
 
 impl ScaleReport {
-    pub(super) fn new(machine: Machine, points: Vec<(Sweep, Point)>) -> Self {
+    pub(super) fn new(machine: Machine, points: Vec<(Sweep, Point)>, on_disk: bool) -> Self {
         let (runs, overwrites, footprints, invalid, figures, verdicts) = Default::default();
-        Self { machine, points, runs, overwrites, footprints, invalid, figures, verdicts }
+        Self { machine, on_disk, points, runs, overwrites, footprints, invalid, figures, verdicts }
     }
 
     /// Returns whether every measurement has a result.
@@ -117,6 +121,11 @@ impl ScaleReport {
         print_goals(&self.verdicts);
     }
 
+    /// Returns the suffix of titles and figure names that says where the state is.
+    fn state_suffix(&self) -> &'static str {
+        if self.on_disk { ", state on disk" } else { "" }
+    }
+
     fn runs_at(&self, system: System, point: Point) -> impl Iterator<Item = &Run> {
         self.runs.iter().filter(move |run| (run.system, run.point) == (system, point))
     }
@@ -143,6 +152,9 @@ impl ScaleReport {
         let series = self.series(sweep);
         if series.is_empty() {
             return;
+        }
+        if self.on_disk {
+            print!("\nWrites by {}{}", sweep.names().1, self.state_suffix());
         }
         print!("\n{:<20} {:>13}", "median of rounds", sweep.names().1);
         QUANTITIES.iter().for_each(|quantity| print!(" {:>14}", quantity.unit));
@@ -189,7 +201,7 @@ impl ScaleReport {
 
     /// Returns the file name and chart of each measured sweep and quantity.
     fn charts(&self) -> Vec<(String, Chart)> {
-        let mut charts = Vec::new();
+        let (mut charts, state) = (Vec::new(), self.state_suffix());
         for sweep in Sweep::ALL {
             let (series, (name, x_title)) = (self.series(sweep), sweep.names());
             for quantity in QUANTITIES.into_iter().filter(|_| !series.is_empty()) {
@@ -203,7 +215,7 @@ impl ScaleReport {
                         .collect(),
                 };
                 let chart = Chart {
-                    title: format!("{} by {x_title}, three replicas", quantity.unit),
+                    title: format!("{} by {x_title}, three replicas{state}", quantity.unit),
                     x: Axis::log(x_title),
                     y: Axis::even(quantity.unit),
                     lines: series.iter().map(line).filter(|line| !line.points.is_empty()).collect(),
@@ -217,10 +229,11 @@ impl ScaleReport {
 
     fn sweep_figures(&mut self, base: Point) -> Vec<Goal> {
         let (mut figures, mut goals) = (Figures::default(), Vec::new());
+        let state = self.state_suffix();
         for run @ &Run { system, point, .. } in &self.runs {
             for quantity in QUANTITIES.into_iter().filter(|quantity| (quantity.of)(run).is_finite())
             {
-                let what = format!("{system}, {point}, {}", quantity.name);
+                let what = format!("{system}{state}, {point}, {}", quantity.name);
                 if figures.of(&what, system.who().1).is_none() {
                     let rounds = self.runs_at(system, point).map(quantity.of).collect();
                     figures.add(what, system.who(), (quantity.unit, quantity.better), rounds);
@@ -237,8 +250,13 @@ impl ScaleReport {
             figures.add(&what, OURS, ("×", better), ratios.collect());
             goals.push(Goal { what, who: OURS.1, asked: Asked::Figure(target) });
         }
-        for (quantity, target) in PEER_GOALS {
-            for groups in PEER_GOAL_GROUPS {
+        let (peer_goals, peer_groups): (&[_], &[_]) = if self.on_disk {
+            (&DISK_GOALS, &DISK_GOAL_GROUPS)
+        } else {
+            (&PEER_GOALS, &PEER_GOAL_GROUPS)
+        };
+        for &(quantity, target) in peer_goals {
+            for &groups in peer_groups {
                 let point = Point { groups, ..base };
                 let ratios = self.runs_at(System::Library, point).filter_map(|run| {
                     let mut peers = self.runs_at(System::Dragonboat, point);
@@ -248,8 +266,8 @@ impl ScaleReport {
                 });
                 let ratios: Vec<f64> = ratios.collect();
                 if !ratios.is_empty() {
-                    let what =
-                        format!("library over dragonboat, {groups} groups, {}", quantity.name);
+                    let name = quantity.name;
+                    let what = format!("library over dragonboat{state}, {groups} groups, {name}");
                     figures.add(&what, OURS, ("×", Better::More), ratios);
                     goals.push(Goal { what, who: OURS.1, asked: Asked::Figure(target) });
                 }
@@ -304,8 +322,11 @@ mod tests {
     fn group_goals_compare_runs_of_the_same_round() {
         let base = Point { groups: 6, keys: 100, value_bytes: 8, access: Access::Uniform };
         let many = Point { groups: GOAL_GROUPS, ..base };
-        let mut report =
-            ScaleReport::new(Machine::look(), vec![(Sweep::Groups, many), (Sweep::Groups, base)]);
+        let mut report = ScaleReport::new(
+            Machine::look(),
+            vec![(Sweep::Groups, many), (Sweep::Groups, base)],
+            false,
+        );
         // The first round has no baseline.
         for (round, point, writes, cpu_seconds) in
             [(1, many, 1, 1.0), (2, base, 100, 1.0), (2, many, 80, 1.6)]
