@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 const INTERVAL_MS: u64 = 400;
 /// The longest delay of a coordinator's request.
 const DELAY_MS: u64 = 20;
-/// The kinds of requests in `CUTS.md`.
+/// The kinds of requests in `FORMATS.md`.
 const PIN_ALL: u64 = 2;
 const PROBE: u64 = 3;
 const PAUSE: u64 = 4;

@@ -1,4 +1,4 @@
-//! A shard's reply to a health request. `docs/CUTS.md` has the layout.
+//! A shard's reply to a health request. `docs/FORMATS.md` has the layout.
 
 use bytes::{Buf, Bytes};
 use raft_core::{GroupId, NodeId};
