@@ -208,6 +208,7 @@ impl ClusterAdmin {
 
     /// Returns the replicas of each group on the nodes that respond.
     pub fn observe(&self) -> Result<BTreeMap<GroupId, Seen>> {
+        check_thread()?;
         let mut reports = Vec::new();
         for node in self.client.view().nodes().iter() {
             match self.reports(node.id) {
@@ -277,9 +278,7 @@ impl ClusterAdmin {
 
     /// Repeats `attempt` while it fails for a reason that may pass, until the timeout.
     fn retry<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
-        if blocking::refuse("ClusterAdmin") {
-            return Err(ClusterAdminError::Usage("this call would block a shard's thread"));
-        }
+        check_thread()?;
         let started = Instant::now();
         loop {
             match attempt() {
@@ -289,6 +288,13 @@ impl ClusterAdmin {
                 result => return result,
             }
         }
+    }
+}
+
+fn check_thread() -> Result {
+    match blocking::refuse("ClusterAdmin") {
+        true => Err(ClusterAdminError::Usage("this call would block a shard's thread")),
+        false => Ok(()),
     }
 }
 

@@ -40,6 +40,14 @@ fn a_change_that_would_lose_the_quorum_is_refused_unless_forced() {
 }
 
 #[test]
+fn observing_on_a_shard_is_refused() {
+    let cluster = Cluster::new(in_memory);
+    let admin = cluster.client(1).cluster_admin(TIMEOUT);
+    let task = cluster.engine(1).spawn_on(0, |_| async move { admin.observe().err() });
+    assert!(matches!(task.unwrap().wait(), Ok(Some(ClusterAdminError::Usage(_)))));
+}
+
+#[test]
 fn one_call_replaces_a_dead_node_or_the_calling_node() {
     let mut cluster = Cluster::new(in_memory);
     let admin = cluster.client(2).cluster_admin(TIMEOUT);
