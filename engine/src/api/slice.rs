@@ -2,14 +2,12 @@
 //!
 //! The shard checks its slice after each entry and each read, so a slice is overrun by at most one.
 
-use std::time::Duration;
-
 /// The length of a slice.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SliceLength {
     Unlimited,
-    /// A duration on this clock, which must be cheap to read.
-    Time(fn() -> Duration, Duration),
+    /// Nanoseconds on this clock, which must be cheap to read.
+    Time(fn() -> u64, u64),
     /// A number of entries and reads, for simulations.
     Steps(u32),
 }
@@ -18,7 +16,7 @@ pub(crate) enum SliceLength {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Slice {
     Unlimited,
-    Until(fn() -> Duration, Duration),
+    Until(fn() -> u64, u64),
     Steps(u32),
     Spent,
 }

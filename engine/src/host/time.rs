@@ -10,11 +10,12 @@ use super::shutdown::Shutdown;
 use crate::api::slice::SliceLength;
 use crate::shard::{ticks_asleep, ticks_per_turn};
 
-/// The time slice for entries and reads. Its clock is read after each, so it is the coarse one.
-pub(super) const SLICE: SliceLength = SliceLength::Time(coarse_time, Duration::from_millis(10));
+/// The 10 ms slice for entries and reads. Its clock is read after each, so it is the coarse one.
+pub(super) const SLICE: SliceLength = SliceLength::Time(coarse_nanos, 10_000_000);
 
-fn coarse_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::MonotonicCoarse)).unwrap_or_default()
+fn coarse_nanos() -> u64 {
+    let now = clock_gettime(ClockId::MonotonicCoarse);
+    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
 impl Host {

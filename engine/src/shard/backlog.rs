@@ -217,14 +217,19 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Whether a follower must refuse entries, because they arrive faster than it applies them.
+    #[inline]
     pub(super) fn is_apply_behind(&self, group: GroupId) -> bool {
+        self.is_overloaded() && self.exceeds_unapplied_share(group)
+    }
+
+    #[cold]
+    fn exceeds_unapplied_share(&self, group: GroupId) -> bool {
         let groups = self.backlog.parts.len() + self.disk.paused_groups();
         let share = 2 * self.limits.log_fill_bytes_max / groups.max(1);
         let replica = self.raft.replica(group).zip(self.replicas.get(group));
-        self.is_overloaded()
-            && replica.is_some_and(|(core, replica)| {
-                replica.applied.index < core.commit() && core.cached_log_bytes() > share
-            })
+        replica.is_some_and(|(core, replica)| {
+            replica.applied.index < core.commit() && core.cached_log_bytes() > share
+        })
     }
 }
 

@@ -50,7 +50,15 @@ impl Pipelines {
     }
 
     /// A request has arrived, so the other pipelines of its source have ended.
+    #[inline]
     pub(super) fn lift_older(&mut self, group: GroupId, to: &ReplyTo) {
+        if !self.clients.is_empty() || !self.nodes.is_empty() {
+            self.remove_older(group, to);
+        }
+    }
+
+    #[inline(never)]
+    fn remove_older(&mut self, group: GroupId, to: &ReplyTo) {
         let Some(Pipeline { source, id }) = to.pipeline() else { return };
         let (fences, number) = (self.fences(source), group.number());
         while !fences.is_empty() {

@@ -40,13 +40,18 @@ impl<S: Storage> Shard<S> {
     #[inline]
     fn has_draining_peers(&mut self) -> bool {
         if self.stalls.updated != self.now {
-            self.stalls.updated = self.now;
-            self.stalls.draining = self.balance.draining_peers().collect();
-            if self.stalls.draining.is_empty() {
-                self.stalls.waiting.clear();
-            }
+            self.update_draining_peers();
         }
         !self.stalls.draining.is_empty()
+    }
+
+    #[cold]
+    fn update_draining_peers(&mut self) {
+        self.stalls.updated = self.now;
+        self.stalls.draining = self.balance.draining_peers().collect();
+        if self.stalls.draining.is_empty() {
+            self.stalls.waiting.clear();
+        }
     }
 
     /// Returns the commit index of a group whose uncommitted entries need a draining peer.

@@ -28,7 +28,8 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the number of leading entries that this version can apply.
-    pub(super) fn supported_prefix(&mut self, group: GroupId, entries: &[Entry]) -> usize {
+    #[inline(always)]
+    pub(super) fn supported_prefix(&self, group: GroupId, entries: &[Entry]) -> usize {
         let known = self.limits.command_version;
         let Some(Replica { machine, .. }) = self.replicas.get(group) else { return entries.len() };
         let is_later =
