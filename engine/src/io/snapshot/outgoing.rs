@@ -5,14 +5,17 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use raft_core::{GroupId, Index};
+use raft_core::{GroupId, Index, NodeId};
 use wal::snapshot::{FileError, FileReader};
 
 use super::dir::SnapshotDir;
 use crate::api::state_machine::CHUNK_BYTES;
+use crate::shard::OPERATOR;
 
-/// A file that is not read for this long counts as abandoned by its peer or operator.
+/// A file that an operator does not read for this long counts as abandoned.
 pub(super) const READ_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// The same for a peer, whose transfer has timed out by then.
+pub(super) const PEER_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A file being sent. It stays open, so it remains readable after it is retired.
 pub(super) struct Outgoing {
@@ -43,8 +46,10 @@ impl Outgoing {
         self.file_bytes
     }
 
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.read.elapsed() >= READ_PAUSE_MAX
+    /// Returns the time until `reader` has abandoned the file.
+    pub(super) fn abandoned_in(&self, reader: NodeId) -> Duration {
+        let pause_max = if reader == OPERATOR { READ_PAUSE_MAX } else { PEER_PAUSE_MAX };
+        pause_max.saturating_sub(self.read.elapsed())
     }
 
     /// Reads the chunk at `offset`, and verifies it if all earlier chunks were read. Otherwise only

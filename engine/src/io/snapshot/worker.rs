@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
 use rustix::io::Errno;
@@ -50,7 +50,7 @@ impl Worker {
             pace::lower_priority();
             let mut files = Files::new(dir, bytes_max);
             // Jobs that are still queued at shutdown are discarded.
-            while let Some(job) = next_job(&receiver, files.removable().is_some()) {
+            while let Some(job) = next_job(&receiver, files.next_removal()) {
                 if over.load(Ordering::Relaxed) {
                     break;
                 }
@@ -128,16 +128,17 @@ struct Receiving {
     first_chunk: Bytes,
 }
 
-/// Returns the next job, or `None` once the shard has stopped. If `busy`, returns `Some(None)`
-/// instead of blocking.
-fn next_job(jobs: &Receiver<SnapshotJob>, busy: bool) -> Option<Option<SnapshotJob>> {
-    if !busy {
-        return jobs.recv().ok().map(Some);
-    }
-    match jobs.try_recv() {
+/// Returns the next job, or `None` once the shard has stopped. Returns `Some(None)` after
+/// `timeout`.
+fn next_job(
+    jobs: &Receiver<SnapshotJob>,
+    timeout: Option<Duration>,
+) -> Option<Option<SnapshotJob>> {
+    let Some(timeout) = timeout else { return jobs.recv().ok().map(Some) };
+    match jobs.recv_timeout(timeout) {
         Ok(job) => Some(Some(job)),
-        Err(TryRecvError::Empty) => Some(None),
-        Err(TryRecvError::Disconnected) => None,
+        Err(RecvTimeoutError::Timeout) => Some(None),
+        Err(RecvTimeoutError::Disconnected) => None,
     }
 }
 
@@ -160,10 +161,20 @@ impl Files {
         Self { dir, creating: None, loading: None, sending, receiving, retired, bytes_max }
     }
 
+    /// Returns how much longer the readers of a snapshot keep it, unless they read again.
+    fn kept_for(&self, snapshot: (GroupId, Index)) -> Duration {
+        let readers = self.sending.iter().filter(|(_, file)| file.snapshot() == snapshot);
+        readers.map(|(to, file)| file.abandoned_in(*to)).max().unwrap_or_default()
+    }
+
     /// Returns the position of a retired snapshot that is not being sent.
     fn removable(&self) -> Option<usize> {
-        let sent = |of| self.sending.values().any(|s| s.snapshot() == of && !s.is_abandoned());
-        self.retired.iter().position(|retired| !sent(*retired))
+        self.retired.iter().position(|retired| self.kept_for(*retired).is_zero())
+    }
+
+    /// Returns the time until a retired snapshot can be deleted, if there is one.
+    fn next_removal(&self) -> Option<Duration> {
+        self.retired.iter().map(|retired| self.kept_for(*retired)).min()
     }
 
     /// Deletes part of a retired snapshot, if there is one.

@@ -8,7 +8,7 @@ use raft_core::{ConfState, Term};
 
 use super::*;
 use crate::api::state_machine::CHUNK_BYTES;
-use crate::io::snapshot::outgoing::READ_PAUSE_MAX;
+use crate::io::snapshot::outgoing::{PEER_PAUSE_MAX, READ_PAUSE_MAX};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -158,6 +158,27 @@ fn a_file_that_nobody_reads_on_does_not_stay_for_ever() {
     *read = read.checked_sub(READ_PAUSE_MAX).unwrap();
     files.remove_part();
     assert!(files.retired.is_empty());
+}
+
+#[test]
+fn an_idle_worker_deletes_the_file_of_an_abandoned_transfer() {
+    let (temp, mut files) = files();
+    let (to, group, index) = (NodeId(2), GROUP, Index(7));
+    files.work(SnapshotJob::Begin { group, meta: meta(7) });
+    files.work(SnapshotJob::Piece(vec![3; 2 * CHUNK_BYTES]));
+    files.work(SnapshotJob::End);
+    files.work(SnapshotJob::Read { to, group, index, offset: 0 });
+    assert_eq!(files.next_removal(), None);
+    files.work(SnapshotJob::Reject { group, index });
+    assert_eq!(files.removable(), None);
+    let read = &mut files.sending.get_mut(&to).unwrap().read;
+    *read = read.checked_sub(PEER_PAUSE_MAX - Duration::from_millis(50)).unwrap();
+    let (_shard, jobs) = unbounded();
+    while let timeout @ Some(_) = files.next_removal() {
+        assert!(matches!(next_job(&jobs, timeout), Some(None)));
+        files.remove_part();
+    }
+    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
 }
 
 #[test]
