@@ -212,7 +212,8 @@ fn the_example_is_linearizable_through_faults() {
     nodes.call(1, &format!("replace 3 4 {}", nodes.peers[3]));
     nodes.kill(&[3]);
     report("wiped node 2 and replaced node 3");
-    support::wait_for("the repair", TIMEOUT * (1 + keys as u32 / 10_000), || {
+    // The file of an interrupted transfer stays for a minute.
+    support::wait_for("the repair", TIMEOUT * (2 + keys as u32 / 10_000), || {
         let groups = nodes.data(2).join("state").read_dir().unwrap().count();
         let are_equal = || Connection::open(nodes.clients[0])?.call("check");
         groups >= 3
