@@ -65,12 +65,14 @@ pub enum DialError {
 /// Opens connections with a fixed TLS configuration and password. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Dialer {
+    /// `None` stands for the default user.
+    user: Option<String>,
     password: Option<String>,
     tls: Option<NodeTls>,
 }
 
 impl DialOptions {
-    /// Builds a dialer from these options and the `FLAREDB_PASSWORD` environment variable.
+    /// Builds a dialer from these options and the variables `FLAREDB_USER` and `FLAREDB_PASSWORD`.
     ///
     /// # Errors
     /// See [`DialError`].
@@ -88,7 +90,10 @@ impl DialOptions {
             }
             _ => return Err(DialError::Options),
         };
-        Ok(Dialer { password: std::env::var("FLAREDB_PASSWORD").ok(), tls })
+        let [user, password] = ["FLAREDB_USER", "FLAREDB_PASSWORD"].map(std::env::var);
+        // A user with `nopass` accepts any password.
+        let password = password.ok().or_else(|| user.is_ok().then(String::new));
+        Ok(Dialer { user: user.ok(), password, tls })
     }
 }
 
@@ -113,7 +118,10 @@ impl Dialer {
                 _ => {}
             }
         }
-        dialed.tell(&[b"AUTH", password.as_bytes()])?;
+        match &self.user {
+            Some(user) => dialed.tell(&[b"AUTH", user.as_bytes(), password.as_bytes()])?,
+            None => dialed.tell(&[b"AUTH", password.as_bytes()])?,
+        }
         Ok(dialed)
     }
 }
@@ -240,7 +248,7 @@ mod tests {
             stream.read_to_end(&mut heard).unwrap();
             heard.windows(6).any(|part| part == b"secret")
         });
-        let dialer = Dialer { password: Some("secret".into()), tls: None };
+        let dialer = Dialer { user: None, password: Some("secret".into()), tls: None };
         let dialed = dialer.dial(addr).map_or_else(|error| error.to_string(), |_| "well".into());
         (node.join().unwrap(), dialed)
     }

@@ -103,7 +103,8 @@ Examples:
   flaredb admin --cacert ca.pem status                 Connect with TLS
 
 Environment:
-  FLAREDB_PASSWORD  Client password, if the nodes require one")]
+  FLAREDB_USER      User to authenticate as [default: default]
+  FLAREDB_PASSWORD  Its password, if the nodes require one")]
     Admin(AdminOptions),
     /// Back up a running cluster to a Redis-compatible RDB file
     #[command(after_help = "\
@@ -117,7 +118,8 @@ Examples:
   flaredb backup - | zstd > nightly.rdb.zst
 
 Environment:
-  FLAREDB_PASSWORD  Client password, if the nodes require one")]
+  FLAREDB_USER      User to authenticate as [default: default]
+  FLAREDB_PASSWORD  Its password, if the nodes require one")]
     Backup(BackupOptions),
     /// Restore a backup or a Redis RDB file into a running cluster
     #[command(after_help = "\
@@ -133,7 +135,8 @@ Examples:
   redis-cli -h old --rdb dump.rdb && flaredb restore dump.rdb
 
 Environment:
-  FLAREDB_PASSWORD  Client password, if the nodes require one")]
+  FLAREDB_USER      User to authenticate as [default: default]
+  FLAREDB_PASSWORD  Its password, if the nodes require one")]
     Restore(RestoreOptions),
     /// Recover keys from stopped nodes to an RDB file after quorum is lost
     #[command(after_help = "\
