@@ -84,7 +84,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Returns once each node leads its share of the groups.
+    /// Returns once each node leads its share of the groups, and knows the other leaders.
     fn start(configure: impl Fn(&mut EngineConfig, &Path)) -> Self {
         let (dir, specs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), nodes(3));
         let start = |node: u64| {
@@ -109,7 +109,14 @@ impl Cluster {
         wait_for("balanced leaders", TIMEOUT, || {
             let is_balanced =
                 |engine: &Engine| engine.view().shards().iter().all(|s| s.groups_led.read() == 1);
-            cluster.write_all() && cluster.nodes.iter().all(|(engine, _)| is_balanced(engine))
+            let is_known = |group: GroupId| {
+                let leaders = cluster.nodes.iter().map(|(engine, _)| engine.view().leader(group));
+                let leaders = Vec::from_iter(leaders);
+                leaders.iter().all(|leader| leader.is_some() && *leader == leaders[0])
+            };
+            cluster.write_all()
+                && cluster.nodes.iter().all(|(engine, _)| is_balanced(engine))
+                && (1..=GROUPS).map(GroupId).all(is_known)
         });
         cluster
     }
@@ -130,10 +137,17 @@ impl Cluster {
     /// Runs `act`, and asserts that no node sees a leader change or a peer disconnect meanwhile.
     fn assert_stable(&self, act: impl FnOnce()) {
         let events = Vec::from_iter(self.nodes.iter().map(|(engine, _)| engine.events()));
+        let view = self.nodes[0].0.view();
+        let leaders = Vec::from_iter((1..=GROUPS).map(|id| view.leader(GroupId(id))));
         act();
         assert!(self.write_all());
         for event in events.iter().flat_map(|events| std::iter::from_fn(|| events.take())) {
-            assert!(!matches!(event, Event::Leader { .. } | Event::PeerDown { .. }), "{event:?}");
+            let is_change = match event {
+                // The event of the last transfer may follow the update of the view.
+                Event::Leader { group, leader, .. } => leader != leaders[group.0 as usize - 1],
+                _ => matches!(event, Event::PeerDown { .. }),
+            };
+            assert!(!is_change, "{event:?}");
         }
     }
 
