@@ -95,7 +95,9 @@ pub use io::identity::{check_data_directory, key_groups_of, shards_of};
 #[doc(hidden)]
 pub use net::prometheus;
 pub use net::shard_counts_fit;
-pub use net::{BindError, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener};
+pub use net::{
+    BindError, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener,
+};
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;
 pub use node::client::{Client, Pending};

@@ -120,8 +120,20 @@ pub fn inquire(
     addr: SocketAddr,
     tls: Option<&Tls>,
 ) -> io::Result<(Hello, NodeVersions)> {
+    let connect = || TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT);
+    match exchange(inquiry, peer, connect()?, tls) {
+        Err(_) if tls.is_some_and(Tls::is_optional) => exchange(inquiry, peer, connect()?, None),
+        result => result,
+    }
+}
+
+fn exchange(
+    inquiry: &Hello,
+    peer: NodeId,
+    mut stream: TcpStream,
+    tls: Option<&Tls>,
+) -> io::Result<(Hello, NodeVersions)> {
     let mut secure = tls.map(|tls| tls.dial(peer)).transpose().map_err(io::Error::other)?;
-    let mut stream = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
     let started = Instant::now();

@@ -59,6 +59,9 @@ pub enum TlsError {
 /// The TLS versions for peers, and by default for clients.
 static TLS13_ONLY: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 
+/// The first byte of every TLS connection: the type of a handshake record.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
 /// The configurations for dialing and for accepting.
 type PeerConfigs = (Arc<ClientConfig>, Arc<ServerConfig>);
 
@@ -67,6 +70,7 @@ type PeerConfigs = (Arc<ClientConfig>, Arc<ServerConfig>);
 pub struct Tls {
     configs: Current<PeerConfigs>,
     domain: Arc<str>,
+    is_optional: bool,
 }
 
 impl Tls {
@@ -82,7 +86,23 @@ impl Tls {
         domain: &str,
     ) -> Result<Self, TlsError> {
         let configs = Current::new(configs(certs, key, authorities, domain)?);
-        Ok(Self { configs, domain: domain.into() })
+        Ok(Self { configs, domain: domain.into(), is_optional: false })
+    }
+
+    /// Sets whether plaintext peers are accepted too, so that a running cluster can turn TLS on or
+    /// off node by node. **Optional TLS authenticates nobody.**
+    ///
+    /// It affects the connections that [`Sockets`](crate::Sockets) accepts and
+    /// [`inquire`](crate::inquire). Other dialers fall back to plaintext themselves.
+    #[must_use]
+    pub fn optional(self, is_optional: bool) -> Self {
+        Self { is_optional, ..self }
+    }
+
+    /// Returns whether plaintext peers are accepted too.
+    #[must_use]
+    pub fn is_optional(&self) -> bool {
+        self.is_optional
     }
 
     /// Returns the TLS state for an outgoing connection to `node`.
@@ -103,7 +123,8 @@ impl Tls {
     /// [`TlsError::Refused`] if the system random source fails.
     pub fn accept(&self) -> Result<Secure, TlsError> {
         let connection = ServerConnection::new(self.configs.get().1.clone());
-        Ok(self.secure(connection.map_err(TlsError::Refused)?.into()))
+        let secure = self.secure(connection.map_err(TlsError::Refused)?.into());
+        Ok(Secure { may_be_plaintext: self.is_optional, ..secure })
     }
 
     fn secure(&self, connection: Connection) -> Secure {
@@ -304,13 +325,21 @@ pub struct Secure {
     /// Whether `close_notify` was received, and whether it was queued for sending.
     peer_closed: bool,
     finished: bool,
+    /// Whether TLS is optional and nothing was received yet.
+    may_be_plaintext: bool,
 }
 
 impl Secure {
     fn new(mut connection: Connection, domain: Arc<str>) -> Self {
         // Callers limit how much they write.
         connection.set_buffer_limit(None);
-        Self { connection, domain, peer_closed: false, finished: false }
+        Self { connection, domain, peer_closed: false, finished: false, may_be_plaintext: false }
+    }
+
+    /// Returns whether the connection goes on without TLS. Only its first `bytes` decide that.
+    pub(crate) fn falls_back_on(&mut self, bytes: &[u8]) -> bool {
+        let Some(first) = bytes.first() else { return false };
+        std::mem::take(&mut self.may_be_plaintext) && *first != HANDSHAKE_RECORD
     }
 
     /// Decrypts received `bytes` and appends any available plaintext to `plain`.

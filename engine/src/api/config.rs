@@ -80,7 +80,8 @@ pub struct EngineConfig {
     pub command_version: u8,
     /// Limits on connections, requests and buffers.
     pub limits: Limits,
-    /// TLS files for peer connections. Enable TLS on all nodes or on none. Default: plaintext.
+    /// TLS files for peer connections. Enable TLS on all nodes or on none, or
+    /// [node by node](crate::EngineBuilder::optional_tls). Default: plaintext.
     pub tls: Option<TlsFiles>,
     /// Gives each shard its own client port: shard `i` listens on the node's client port plus `i`.
     /// Must be equal on all nodes. Default: `false`.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use raft_core::{GroupId, NodeId};
 
 use super::engine::Engine;
-use super::inquiry;
 use super::listeners::Listeners;
 use crate::api::config::EngineConfig;
 use crate::api::disk_machine::DiskStore;
@@ -38,6 +37,7 @@ pub struct EngineBuilder {
     subscribers: Vec<Subscriber>,
     placed_by_shards: bool,
     auto_repair: bool,
+    is_tls_optional: bool,
     leaders: LeaderPolicy,
     node_messages: Option<(Messenger, Arc<MessageHandler>)>,
 }
@@ -146,6 +146,16 @@ impl EngineBuilder {
         self
     }
 
+    /// Sets whether a node with [`EngineConfig::tls`] also connects to peers without TLS. Default:
+    /// `false`.
+    ///
+    /// To turn TLS on in a running cluster, restart each node with TLS and this option, and then
+    /// each without this option. **Until then, peers are not authenticated.**
+    #[must_use]
+    pub fn optional_tls(self, is_tls_optional: bool) -> Self {
+        Self { is_tls_optional, ..self }
+    }
+
     /// Sets whether the node transfers leaders to the nodes that have fewer. Default: `true`.
     #[must_use]
     pub fn balance_leaders(mut self, enabled: bool) -> Self {
@@ -183,6 +193,7 @@ impl EngineBuilder {
             subscribers,
             placed_by_shards,
             auto_repair,
+            is_tls_optional,
             leaders,
             node_messages,
         } = self;
@@ -191,7 +202,10 @@ impl EngineBuilder {
             machines.ok_or(StartError::Config("a state machine is required"))?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
-        let reported = inquiry::ask_versions(&config);
+        let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
+        let tls = tls.map(|tls| tls.optional(is_tls_optional));
+        let peers = config.nodes.iter().map(|peer| (peer.id, peer.peer_addr));
+        let reported = net::ask_versions(config.cluster_id, config.node, peers, tls.as_ref());
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;
         let _lock = identity::StartLock::acquire(&config.data);
@@ -230,7 +244,7 @@ impl EngineBuilder {
         let mut engine = Engine::new(view, mesh);
         let stored = (identity, repair, versions);
         let application = Application { machines, store, node_messages, leaders };
-        engine.spawn(config, stored, receivers, &application, listeners)?;
+        engine.spawn(config, stored, receivers, &application, listeners, tls)?;
         Ok(engine)
     }
 }
@@ -249,6 +263,7 @@ impl Engine {
             subscribers: Vec::new(),
             placed_by_shards: false,
             auto_repair: false,
+            is_tls_optional: false,
             leaders: LeaderPolicy::default(),
             node_messages: None,
         }

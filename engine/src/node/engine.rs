@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use net::ClientTlsFiles;
+use net::{ClientTlsFiles, Tls};
 
 use super::client::Client;
 use super::listeners::Listeners;
@@ -191,8 +191,8 @@ impl Engine {
         receivers: Vec<MeshReceiver>,
         application: &Application,
         mut listeners: Listeners,
+        tls: Option<Tls>,
     ) -> Result<(), StartError> {
-        let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
         let config = Arc::new(config);
         let processors = if config.pin { runtime::processors() } else { Vec::new() };

@@ -1,8 +1,8 @@
-//! Asks a running cluster for its number of key groups and its versions, before this node starts.
+//! Asks a running cluster for its number of key groups, before this node starts.
 
 use std::io;
 
-use net::{Hello, NodeVersions, TlsFiles};
+use net::{Hello, TlsFiles};
 
 use crate::api::config::EngineConfig;
 
@@ -30,14 +30,4 @@ pub fn ask_key_groups(config: &EngineConfig) -> io::Result<u32> {
         causes.push("no other node is configured".to_owned());
     }
     Err(io::Error::other(causes.join("; ")))
-}
-
-/// Asks the other nodes in `config` for the versions that they know. See [`net::ask_versions`].
-pub(super) fn ask_versions(config: &EngineConfig) -> NodeVersions {
-    // Unusable TLS files fail the start later.
-    let Ok(tls) = config.tls.as_ref().map(TlsFiles::load).transpose() else {
-        return NodeVersions::default();
-    };
-    let peers = config.nodes.iter().map(|peer| (peer.id, peer.peer_addr));
-    net::ask_versions(config.cluster_id, config.node, peers, tls.as_ref())
 }

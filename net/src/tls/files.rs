@@ -78,7 +78,7 @@ impl TlsFiles {
             Chain::from_pem(&pem.cert)?.check_for_peers(ca, name.as_ref(), now)
         };
         let configs = Current::of_files(ClientTlsFiles { cert, key, ca: Some(ca) }, build, check)?;
-        Ok(Tls { configs, domain: self.domain.as_str().into() })
+        Ok(Tls { configs, domain: self.domain.as_str().into(), is_optional: false })
     }
 }
 

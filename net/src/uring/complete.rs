@@ -195,6 +195,7 @@ fn received(
                 socket.input = buffers.input(bytes.len());
             }
             let before = socket.input.len();
+            socket.secure.take_if(|secure| secure.falls_back_on(bytes));
             match &mut socket.secure {
                 None => socket.input.extend_from_slice(bytes),
                 Some(secure) => {

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use multi_raft::PeerShard;
 use net::{
     FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SessionEvent, SocketId,
-    Sockets,
+    Sockets, Tls,
 };
 use raft_core::NodeId;
 
@@ -41,6 +41,17 @@ fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
     if agree { Ok(()) } else { Err(HelloError::Bootstrap { theirs, ours }) }
 }
 
+/// Returns the number that selects the address of the next dial, and its TLS. If TLS is optional,
+/// each address is tried with and then without it.
+fn plan_dial(tls: Option<&Tls>, failed_dials: usize) -> (usize, Option<&Tls>) {
+    match tls {
+        Some(tls) if tls.is_optional() => {
+            (failed_dials / 2, (failed_dials % 2 == 0).then_some(tls))
+        }
+        _ => (failed_dials, tls),
+    }
+}
+
 impl PeerConnections {
     /// Dials the peers that are due, and closes connections that have timed out.
     pub(crate) fn advance_to(&mut self, now: Instant, view: &NodeView, sockets: &mut Sockets) {
@@ -63,7 +74,8 @@ impl PeerConnections {
                         connection.down(self.own.node, now);
                         continue;
                     }
-                    let socket = sockets.connect(addrs[connection.failed_dials % addrs.len()]);
+                    let (attempt, _) = plan_dial(self.tls.as_ref(), connection.failed_dials);
+                    let socket = sockets.connect(addrs[attempt % addrs.len()]);
                     connection.state = State::Dialing { socket, until: now + DIAL_WAIT };
                 }
                 State::Dialing { socket, until } | State::Handshaking { socket, until, .. }
@@ -111,7 +123,8 @@ impl PeerConnections {
             return;
         };
         let peer = connection.peer.node();
-        match self.tls.as_ref().map(|tls| tls.dial(peer)).transpose() {
+        let (_, tls) = plan_dial(self.tls.as_ref(), connection.failed_dials);
+        match tls.map(|tls| tls.dial(peer)).transpose() {
             Ok(secure) => {
                 if let Some(secure) = secure {
                     sockets.secure(id, Box::new(secure));
