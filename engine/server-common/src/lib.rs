@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod cgroup;
 pub mod cluster_name;
 pub mod connections;
 pub mod data_dir;

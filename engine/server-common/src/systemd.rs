@@ -1,6 +1,34 @@
-//! The systemd unit of a server.
+//! The systemd unit of a server, and what the server tells the service manager.
 
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
+use std::{env, io};
+
+/// Set by systemd for a unit with `Type=notify`.
+const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+/// `EX_CONFIG` of sysexits.h, on which the unit does not restart.
+const CONFIG_ERROR: u8 = 78;
+
+/// Tells the service manager that the node has started, if it runs under one that waits for that.
+///
+/// # Errors
+/// Fails if the manager's socket cannot be reached.
+pub fn notify_ready() -> io::Result<()> {
+    let Some(path) = env::var_os(NOTIFY_SOCKET) else { return Ok(()) };
+    let addr = match path.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        None => SocketAddr::from_pathname(&path)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(b"READY=1", &addr).map(drop)
+}
+
+/// Returns the exit code for a start that failed because of its configuration: one that prevents a
+/// restart under the unit, and elsewhere 1, which scripts written for the releases expect.
+#[must_use]
+pub fn config_error_code() -> u8 {
+    if env::var_os(NOTIFY_SOCKET).is_some() { CONFIG_ERROR } else { 1 }
+}
 
 /// Returns a unit that runs `binary start --config config` as `user`. `name` is the server's
 /// program name, and `binary` defaults to the running program.
