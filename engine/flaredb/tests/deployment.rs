@@ -1,9 +1,11 @@
-//! Runs single nodes as operators deploy them, and moves data in and out.
+//! Runs nodes as operators deploy them, and moves data in and out.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 #[path = "../../../net/tests/support/authority.rs"]
 mod authority;
+#[path = "deployment/backups.rs"]
+mod backups;
 #[path = "deployment/certificates.rs"]
 mod certificates;
 #[path = "deployment/data.rs"]
@@ -12,12 +14,15 @@ mod data;
 mod host;
 #[path = "../../tests/support/restrictions.rs"]
 mod restrictions;
+#[path = "deployment/security.rs"]
+mod security;
 #[path = "deployment/settings.rs"]
 mod settings;
 mod support;
 
 use std::fs;
-use std::net::SocketAddr;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -100,6 +105,13 @@ fn text(value: &str) -> Reply {
 fn run(command: &mut Command) -> (i32, String) {
     let output = command.output().unwrap();
     (output.status.code().unwrap(), support::tools::text(&output))
+}
+
+/// Returns the whole response to a plaintext HTTP request with these header lines.
+fn get(http: SocketAddr, path: &str, headers: &str) -> String {
+    let mut stream = TcpStream::connect(http).unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).unwrap();
+    io::read_to_string(stream).unwrap()
 }
 
 /// Asserts that `output` has `expected`, and prints the line.

@@ -98,6 +98,10 @@ impl DialOptions {
 }
 
 impl Dialer {
+    pub(super) fn tls(&self) -> Option<&NodeTls> {
+        self.tls.as_ref()
+    }
+
     /// Connects to a node's client port, and authenticates if a password is set.
     ///
     /// # Errors

@@ -20,14 +20,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use server_common::data_dir;
+use server_common::{data_dir, systemd};
 use signal_hook::consts::SIGPIPE;
 
 use self::admin::AdminOptions;
 use self::backup::{BackupOptions, RestoreOptions, SalvageOptions};
 use self::console::{StatusOptions, TopOptions};
 use self::dev::DevOptions;
-use self::generate::GenerateOptions;
+use self::generate::Generate;
 use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
 use self::start::StartOptions;
@@ -70,12 +70,13 @@ enum Command {
     /// Run one node of a cluster
     #[command(after_help = "\
 Flags override environment variables, which override the configuration file. `node`, `cluster`,
-`nodes` and `data` must be set in one of the three. The [tls], [client_tls], [limits] and [tuning]
-tables can be set only in the file. Sizes take a unit, such as 64MB or 2GiB.
+`nodes` and `data` must be set in one of the three. Tables, such as [tls] and [limits], can be set
+only in the file. Sizes take a unit, such as 64MB or 2GiB.
 
 Environment:
   FLAREDB_PASSWORD  Client password (`password` in the file). Without it, only local clients
                     are served
+  FLAREDB_HTTP_PASSWORD  Password of the HTTP port (`http_password` in the file)
 
 Examples:
   flaredb start --config node.toml
@@ -165,12 +166,16 @@ Examples:
   flaredb selftest net 10.0.0.1:7000 10.0.0.2:7000
   flaredb selftest net --cacert ca.pem 10.0.0.1:7000   Connect with TLS")]
     Selftest(SelftestOptions),
-    /// Generate a systemd unit, Grafana dashboard, alert rules or shell completions
-    #[command(after_help = "Examples:
+    /// Generate certificates, a systemd unit, Grafana dashboard, alert rules or shell completions
+    #[command(
+        subcommand,
+        after_help = "Examples:
+  flaredb generate certs --config node.toml --out certs
   flaredb generate systemd > /etc/systemd/system/flaredb.service
   flaredb generate grafana > flaredb.json
-  flaredb generate completions bash > /etc/bash_completion.d/flaredb")]
-    Generate(GenerateOptions),
+  flaredb generate completions bash > /etc/bash_completion.d/flaredb"
+    )]
+    Generate(Generate),
 }
 
 /// Runs the `flaredb` command line. Returns exit code 0 on success, 1 on failure, and 2 on a usage
@@ -220,10 +225,13 @@ pub fn run() -> ExitCode {
         }
         Command::Top(options) => console::top(&options).unwrap_or_else(|error| fail(1, &error)),
         Command::Selftest(options) => exit_code(selftest::run(&options)),
-        Command::Generate(options) => {
-            print_stdout(&generate::text(&options, &mut Cli::command()));
-            ExitCode::SUCCESS
-        }
+        Command::Generate(command) => match command.run(&mut Cli::command()) {
+            Ok(text) => {
+                print_stdout(&text);
+                ExitCode::SUCCESS
+            }
+            Err(error) => fail(1, &*error),
+        },
     }
 }
 
@@ -272,7 +280,7 @@ fn start(mut config: Config) -> ExitCode {
     startup::fit_file_limit(&mut config, 1);
     // Before a joining node waits for its cluster.
     if let Err(error) = engine::check_data_directory(&config.data) {
-        return fail(1, &error);
+        return fail(systemd::config_error_code(), &error);
     }
     if config.lacks_groups() {
         if let Err(error) = learn_groups(&mut config) {
@@ -282,15 +290,23 @@ fn start(mut config: Config) -> ExitCode {
     let stop = stop_flag();
     let node = match Node::start(&config) {
         Ok(node) => node,
+        Err(error) => return fail(startup::exit_code(&error), &error),
+    };
+    let backups = match backup::schedule::start(&config, &node) {
+        Ok(thread) => thread,
         Err(error) => return fail(1, &error),
     };
+    if let Err(error) = systemd::notify_ready() {
+        tracing::warn!(%error, "failed to notify the service manager");
+    }
     let fsync = node.fsync_text();
     println!("node {} of cluster {} is up; fsync latency: {fsync}", config.node, config.cluster);
     if let Some(addr) = node.standalone_addr() {
         println!("standalone port: {addr}");
     }
     if let Some(addr) = node.http_addr() {
-        println!("status page, metrics and health: http://{addr}/");
+        let scheme = if config.values().http_tls.is_some() { "https" } else { "http" };
+        println!("status page, metrics and health: {scheme}://{addr}/");
     }
     while !stop.load(Ordering::Relaxed) && node.is_running() {
         std::thread::sleep(POLL_INTERVAL);
@@ -303,6 +319,7 @@ fn start(mut config: Config) -> ExitCode {
         return ExitCode::FAILURE;
     }
     println!("shutting down");
+    drop(backups);
     node.shutdown();
     ExitCode::SUCCESS
 }

@@ -2,8 +2,10 @@
 
 use std::io::IsTerminal;
 
+use engine::StartError;
+use server_common::address::Address;
 use server_common::log::LogFilter;
-use server_common::{data_dir, files};
+use server_common::{data_dir, files, systemd};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::Config;
@@ -31,8 +33,28 @@ pub(super) fn log_to_stderr(filter: &str, json: bool) {
 /// Prints the warnings about `config` that a start would log.
 pub(super) fn print_warnings(config: &Config) {
     let (filter, data) = (LogFilter::parse(&config.log), data_dir::warning(&config.data));
-    for warning in filter.warnings().iter().chain(&data) {
+    let own = config.node_addresses().into_iter().find(|node| node.id == config.node);
+    let bound = |peer: Address| match peer {
+        Address::Ip(addr) => Some(addr),
+        Address::Name(..) => peer.resolve().first().copied(),
+    };
+    let peer = config.listen_peer.or_else(|| bound(own?.peer));
+    let peer = peer.and_then(|addr| config.peer_port_warning(addr));
+    for warning in filter.warnings().iter().chain(&data).chain(&peer) {
         eprintln!("flaredb: warning: {warning}");
+    }
+}
+
+/// Returns the exit code of a failed start. systemd retries unless the settings are at fault.
+pub(super) fn exit_code(error: &StartError) -> u8 {
+    match error {
+        StartError::Config(_)
+        | StartError::Foreign { .. }
+        | StartError::Shards { .. }
+        | StartError::KeyGroups { .. }
+        | StartError::Tls(_)
+        | StartError::Memlock { .. } => systemd::config_error_code(),
+        _ => 1,
     }
 }
 

@@ -222,6 +222,9 @@ impl CommandError {
             quoted.extend_from_slice(b"' ");
         }
         text.extend(quoted);
+        if let Some(advice) = super::absent::advice(name) {
+            text.extend(format!("({advice})").bytes());
+        }
         Self::owned(text)
     }
 

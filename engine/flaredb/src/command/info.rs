@@ -16,7 +16,7 @@ use crate::state::Server;
 use crate::state::error_stats;
 use crate::state::loading::Loading;
 use crate::state::process::{
-    cpu_seconds, machine_bytes, resident_bytes, resident_peak_bytes, used_bytes,
+    cgroup_bytes, cpu_seconds, machine_bytes, resident_bytes, resident_peak_bytes, used_bytes,
 };
 use crate::state::topology::{Endpoint, Health};
 
@@ -171,7 +171,7 @@ impl Page<'_> {
         let (used, resident) = (used_bytes(), resident_bytes());
         self.line("used_memory", used);
         self.line("used_memory_human", format_args!("{:.2}M", mebibytes(used)));
-        let (peak, machine) = (resident_peak_bytes(), machine_bytes());
+        let (peak, machine) = (resident_peak_bytes(), cgroup_bytes().unwrap_or_else(machine_bytes));
         self.line("used_memory_peak", peak);
         self.line("used_memory_peak_human", format_args!("{:.2}M", mebibytes(peak)));
         self.line("total_system_memory", machine);
@@ -202,10 +202,12 @@ impl Page<'_> {
             self.line("loading_loaded_perc", format_args!("{:.2}", loading.percent()));
             self.line("loading_eta_seconds", loading.seconds_left(elapsed));
         }
-        // Whatever was answered is durable: it is as if everything were saved all the time.
+        // Tools read this as the writes that a crash would lose, and there are none.
         self.line("rdb_changes_since_last_save", 0);
-        self.line("rdb_bgsave_in_progress", 0);
-        self.line("rdb_last_save_time", self.unix_ms / 1000);
+        let backups = self.server.backups();
+        self.line("rdb_bgsave_in_progress", u8::from(backups.is_running()));
+        self.line("rdb_last_save_time", backups.newest().unwrap_or(0));
+        self.line("rdb_last_bgsave_status", if backups.has_failed() { "err" } else { "ok" });
         self.line("aof_enabled", 1);
         let stuck = self.sum(|m| &m.disk_full) + self.sum(|m| &m.failed) > 0;
         self.line("aof_last_write_status", if stuck { "err" } else { "ok" });

@@ -1,6 +1,7 @@
 //! Command handlers. Each validates its arguments, then writes a reply or returns a request for one
 //! or more Raft groups.
 
+mod absent;
 mod admin;
 mod autopilot;
 mod clients;

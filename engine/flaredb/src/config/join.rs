@@ -21,7 +21,10 @@ impl Config {
         if config.nodes.is_empty() && addresses.len() > 1 {
             return Err(io::Error::other("no other node's host name resolves"));
         }
-        let groups = engine::ask_key_groups(&config)?;
+        let groups = engine::ask_key_groups(&config).or_else(|error| {
+            let falls_back = self.values.tls_optional && config.tls.take().is_some();
+            if falls_back { engine::ask_key_groups(&config) } else { Err(error) }
+        })?;
         self.groups = groups as usize;
         self.origins.remove("groups");
         self.check().map_err(io::Error::other)

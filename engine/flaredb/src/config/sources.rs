@@ -16,6 +16,9 @@ use super::table::{SETTINGS, Values};
 use super::values::{explained, invalid};
 use super::{ConfigError, Origin};
 
+/// The variables that only the tools read, without their prefix.
+const TOOL_VARIABLES: &[&str] = &["USER"];
+
 /// Unvalidated settings, starting with the defaults. Each source overrides those read before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sources {
@@ -34,6 +37,11 @@ impl Sources {
     /// Returns the flags that [`Self::read_flags`] reads.
     pub(crate) fn flags() -> impl Iterator<Item = Arg> {
         SETTINGS.iter().filter_map(Setting::arg)
+    }
+
+    /// Returns the values read so far, which may be incomplete and are not validated.
+    pub(crate) fn into_values(self) -> Values {
+        self.values
     }
 
     pub(crate) fn from_file(path: &Path) -> Result<Self, ConfigError> {
@@ -65,7 +73,10 @@ impl Sources {
     ) -> Result<(), ConfigError> {
         let name = name.to_string_lossy();
         let suffix = name.strip_prefix("FLAREDB_");
-        if suffix.is_none_or(|suffix| is_service_link(suffix, value.as_encoded_bytes())) {
+        let is_foreign = |suffix: &str| {
+            TOOL_VARIABLES.contains(&suffix) || is_service_link(suffix, value.as_encoded_bytes())
+        };
+        if suffix.is_none_or(is_foreign) {
             return Ok(());
         }
         let text = value.to_str().ok_or_else(|| ConfigError::NotText(name.to_string()))?;

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::num::ParseIntError;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Arg, ArgAction, value_parser};
 use serde::Deserialize;
@@ -78,6 +79,16 @@ where
 {
     Syntax { toml: |from| scalar::size(from), ..table(T::to_string) }
         .with_text(parse_size, ("BYTES", |arg| arg.value_parser(parse_size::<T>)))
+}
+
+pub(super) const fn duration() -> Syntax<Duration> {
+    fn parse(text: &str) -> Parsed<Duration> {
+        humantime::parse_duration(text).map_err(|_| "expected a time such as 30m, 6h or 1day")
+    }
+    let toml =
+        |from: ValueDeserializer<'_>| parse(&String::deserialize(from)?).map_err(Error::custom);
+    let show = |time: &Duration| humantime::format_duration(*time).to_string();
+    Syntax { toml, ..table(show) }.with_text(parse, ("DURATION", |arg| arg))
 }
 
 pub(super) const fn boolean() -> Syntax<bool> {

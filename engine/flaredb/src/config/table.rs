@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use server_common::address::NodeAddresses;
 
 use super::setting::{REQUIRED, settings};
 use super::syntax::{
-    address, boolean, node_list, number, number_or_word, path, secret, size, switch, table, text,
-    tuning,
+    address, boolean, duration, node_list, number, number_or_word, path, secret, size, switch,
+    table, text, tuning,
 };
 use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX};
 
@@ -79,16 +80,31 @@ settings! {
         |name| (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic()),
         "expected 1 to 64 ASCII characters without spaces",
     );
-    /// HOST:PORT for health checks, metrics and the status page, which have no authentication
+    /// HOST:PORT for health checks, metrics and the status page
     http: SocketAddr, address();
+    /// Password for the HTTP port, except for the health checks
+    http_password: String, secret()
+        .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
+    /// Directory for scheduled backups of the whole cluster, which this node then takes
+    backup_dir: PathBuf, path("DIR")
+        .require(|dir| !dir.as_os_str().is_empty(), "must not be empty; omit it for no backups");
+    /// Time between scheduled backups, such as 30m, 6h or 1day
+    backup_interval: Duration = Duration::from_secs(24 * 3600),
+        duration().require(|time| time.as_secs() >= 1, "expected at least 1s");
+    /// Number of scheduled backups to keep
+    backup_keep: usize = 7, number("N").require(|&n| n >= 1, "expected at least 1");
     /// Log level (error, warn, info, debug, trace) or a filter such as info,engine=debug
     log: String = "info".into(), text("FILTER");
     /// Write log messages as JSON Lines
     log_json: bool = false, boolean();
+    /// Also connect to nodes without TLS, while TLS is being turned on or off node by node
+    tls_optional: bool = false, boolean();
     /// TLS between nodes
     tls: TlsEntry, table(|tls| tls.cert.display().to_string());
     /// TLS with clients
     client_tls: ClientTlsEntry, table(|tls| tls.cert.display().to_string());
+    /// TLS on the HTTP port
+    http_tls: ClientTlsEntry, table(|tls| tls.cert.display().to_string());
     /// Resource limits
     limits: LimitsEntry = LimitsEntry::default(), table(LimitsEntry::describe);
     /// Initial values of `CONFIG SET` parameters

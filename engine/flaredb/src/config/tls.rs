@@ -1,9 +1,12 @@
 //! The `[tls]` and `[client_tls]` tables.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use engine::{ClientTlsFiles, TlsFiles};
 use serde::Deserialize;
+
+use super::Config;
 
 /// The `[tls]` table: mutual TLS between nodes.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -32,7 +35,7 @@ pub struct ClientTlsEntry {
 }
 
 impl TlsEntry {
-    /// What the engine needs of it, in a cluster of this name.
+    /// Returns the files to load in a cluster of this name.
     pub(super) fn files(&self, cluster: &str) -> TlsFiles {
         let Self { cert, key, ca, domain } = self.clone();
         TlsFiles { cert, key, ca, domain: domain.unwrap_or_else(|| cluster.to_owned()) }
@@ -40,9 +43,17 @@ impl TlsEntry {
 }
 
 impl ClientTlsEntry {
-    /// What the engine needs of it.
-    pub(super) fn files(&self) -> ClientTlsFiles {
+    /// Returns the files to load.
+    pub(crate) fn files(&self) -> ClientTlsFiles {
         let Self { cert, key, ca } = self.clone();
         ClientTlsFiles { cert, key, ca }
+    }
+}
+
+impl Config {
+    /// Returns a warning if other machines can use the peer port, bound to `addr`, without TLS.
+    pub(crate) fn peer_port_warning(&self, addr: SocketAddr) -> Option<String> {
+        let requires_tls = self.tls.is_some() && !self.values.tls_optional;
+        server_common::ports::open_peer_port_warning(addr).filter(|_| !requires_tls)
     }
 }

@@ -13,7 +13,7 @@ mod job;
 mod listings;
 pub mod maintenance;
 pub(crate) mod node;
-mod periodic;
+pub(crate) mod periodic;
 mod render;
 mod script_runner;
 

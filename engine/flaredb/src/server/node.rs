@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::server::addresses::Addresses;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
-use crate::server::http::{Http, Source};
+use crate::server::http::{Access, Http, Source};
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::{InFlight, Periodic};
 use crate::server::{autopilot, idle};
@@ -35,6 +35,9 @@ impl Node {
         // First: a port that is taken is known before anything runs.
         let listener = config.http.map(engine::bind_listener).transpose()?;
         let standalone = config.standalone.map(engine::bind_listener).transpose()?;
+        let values = config.values();
+        let http_tls = values.http_tls.map(|tls| tls.files().load()).transpose()?;
+        let access = Access::new(values.http_password.as_deref(), http_tls);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
         let cluster_id = config.cluster_id();
@@ -43,7 +46,10 @@ impl Node {
         let mut engine_config = config.engine();
         let addresses = Addresses::resolve(config, &mut engine_config.nodes)?;
         let (listen_peer, listen_client) = addresses.listen();
+        let peer_port_warning = config.peer_port_warning(listen_peer);
+        peer_port_warning.iter().for_each(|warning| tracing::warn!("{warning}"));
         let mut builder = Engine::builder(engine_config)
+            .optional_tls(values.tls_optional)
             .listen_on(listen_peer, listen_client)
             .groups_placed_by_shard_count()
             .auto_repair(config.auto_repair)
@@ -69,6 +75,7 @@ impl Node {
             server: Arc::clone(&server),
             metrics: engine.metrics(),
             client: engine.client(),
+            is_peer_port_open: peer_port_warning.is_some(),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
         let threads = [
@@ -80,7 +87,7 @@ impl Node {
             watch_memory(Arc::clone(&server)),
         ];
         let threads = threads.into_iter().collect::<Result<_, _>>().map_err(no_thread)?;
-        let http = listener.map(|listener| Http::start(listener, source)).transpose();
+        let http = listener.map(|listener| Http::start(listener, source, access)).transpose();
         Ok(Self { http: http.map_err(no_thread)?, threads, engine, server })
     }
 
@@ -120,6 +127,11 @@ impl Node {
     #[must_use]
     pub fn server(&self) -> &Server {
         &self.server
+    }
+
+    /// Returns the handles for a thread that works beside the node.
+    pub(crate) fn handles(&self) -> (Client, Arc<Server>) {
+        (self.engine.client(), Arc::clone(&self.server))
     }
 
     /// Returns whether all shards are still running.

@@ -9,7 +9,7 @@ use std::fmt;
 use engine::{GroupSpec, NodeId, NodeView};
 use serde::{Deserialize, Serialize};
 
-use super::{Server, lock};
+use super::{Server, lock, process};
 
 pub(super) const TAG: u8 = 3;
 /// The interval at which a full node repeats its message, in milliseconds.
@@ -56,6 +56,19 @@ impl fmt::Display for MemoryState {
     }
 }
 
+/// A memory limit, and the memory that counts toward it, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemoryBudget {
+    pub(crate) used: u64,
+    pub(crate) limit: u64,
+}
+
+impl MemoryBudget {
+    pub(crate) fn percent(self) -> u64 {
+        self.used.saturating_mul(100) / self.limit
+    }
+}
+
 fn encode(groups: &BTreeSet<u64>) -> Option<Vec<u8>> {
     postcard::to_extend(groups, vec![TAG]).ok()
 }
@@ -66,13 +79,19 @@ impl Server {
         self.ownership.memory.limit()
     }
 
+    /// Returns the configured limit or else the cgroup's, which applies to the whole process and
+    /// only causes warnings.
+    pub(crate) fn memory_budget(&self) -> Option<MemoryBudget> {
+        Some(match self.memory_limit() {
+            Some(limit) => MemoryBudget { used: self.ownership.memory.used(), limit },
+            None => MemoryBudget { limit: process::cgroup_bytes()?, used: process::used_bytes() },
+        })
+    }
+
     pub(crate) fn memory_state(&self) -> MemoryState {
-        let used = self.ownership.memory.used();
-        match self.memory_limit() {
-            Some(limit) if used > limit => MemoryState::Full,
-            Some(limit) if used.saturating_mul(100) / limit >= WARNING_PERCENT => {
-                MemoryState::NearlyFull
-            }
+        match self.memory_budget() {
+            _ if self.ownership.memory.is_full() => MemoryState::Full,
+            Some(budget) if budget.percent() >= WARNING_PERCENT => MemoryState::NearlyFull,
             _ => MemoryState::Ok,
         }
     }

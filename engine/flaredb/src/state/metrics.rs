@@ -3,7 +3,7 @@
 use engine::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, Counter, GroupHealth, GroupId, NodeId, NodeView};
 
-use super::memory::MemoryState;
+use super::memory::{MemoryBudget, MemoryState};
 use super::process::resident_bytes;
 use super::topology::Health;
 use super::{DoorCounters, Server, lock};
@@ -111,9 +111,12 @@ metrics! {
         INFO "locked_keys" after "transactions_blocked";
     /// Memory used by keys and values on this node, in bytes.
     memory_bytes = Gauge(Server::memory), INFO "used_memory_dataset" after "used_memory_human";
-    /// Limit on the memory of keys and values on this node, in bytes; 0 if there is none.
-    memory_limit_bytes = Gauge(|server, _| server.memory_limit().unwrap_or(0)),
+    /// Limit on the memory of keys and values on this node, or else that of its cgroup, in bytes;
+    /// 0 if there is none.
+    memory_limit_bytes = Gauge(|server, _| server.memory_budget().map_or(0, |budget| budget.limit)),
         INFO "maxmemory" after "used_memory_rss_human";
+    /// Share of that limit in use, in percent. The whole process counts toward a cgroup's limit.
+    memory_used_percent = Gauge(|server, _| server.memory_budget().map_or(0, MemoryBudget::percent));
     /// 1 if this node is over its memory limit, so that its groups refuse writes.
     memory_full = Gauge(|server, _| (server.memory_state() == MemoryState::Full).into());
     /// Client connections with a subscription.
@@ -122,6 +125,13 @@ metrics! {
     /// Memory of the messages that wait for subscribers, in bytes.
     pubsub_waiting_bytes = Gauge(|server, _| server.pubsub().stats().waiting_bytes as u64),
         INFO "pubsub_waiting_bytes" after "pubsubshard_channels";
+    /// Time between this node's scheduled backups, in seconds; 0 if it takes none.
+    backup_interval_seconds = Gauge(|server, _| server.backups().interval().as_secs());
+    /// Age of this node's newest scheduled backup or, if it has none yet, its uptime, in seconds;
+    /// 0 if it takes none.
+    backup_age_seconds = Gauge(|server, view| server.backups().age(view.uptime()).as_secs());
+    /// Attempts at a scheduled backup that failed.
+    backup_failures = Total(|server| server.backups().failures());
     /// Resident set size of the process, in bytes.
     resident_bytes = Gauge(|_, _| resident_bytes());
 }

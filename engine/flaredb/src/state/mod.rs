@@ -1,5 +1,6 @@
 //! State shared by the client connections of a node: settings, statistics and the client list.
 
+mod backups;
 pub(crate) mod command_stats;
 pub(crate) mod error_stats;
 mod groups;
@@ -115,6 +116,7 @@ pub struct Server {
     scans: Mutex<Scans>,
     scripts: scripts::ScriptCache,
     rates: Mutex<Rates>,
+    backups: backups::BackupStatus,
     tuning: Tuning,
     slow: Mutex<SlowLog>,
     baseline: Mutex<Baseline>,
@@ -159,6 +161,7 @@ impl Server {
             scans: Mutex::default(),
             scripts: scripts::ScriptCache::default(),
             rates: Mutex::new(Rates::new(Instant::now())),
+            backups: backups::BackupStatus::default(),
             tuning,
             slow: Mutex::default(),
             baseline: Mutex::default(),

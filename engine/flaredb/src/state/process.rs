@@ -27,6 +27,11 @@ pub(crate) fn machine_bytes() -> u64 {
     bytes("/proc/meminfo", "MemTotal:")
 }
 
+/// The memory limit of this process's cgroup, in bytes, if it is below the machine's memory.
+pub(crate) fn cgroup_bytes() -> Option<u64> {
+    server_common::cgroup::memory_limit().filter(|limit| *limit < machine_bytes())
+}
+
 fn bytes(file: &str, name: &str) -> u64 {
     let text = read_to_string(file).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));

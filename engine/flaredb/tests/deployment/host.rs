@@ -1,7 +1,7 @@
-//! CPU sets, file limits, file systems, seccomp and systemd.
+//! CPU sets, cgroups, file limits, file systems, seccomp and systemd.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
+use std::os::unix::net::UnixDatagram;
 
 use super::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
 use super::*;
@@ -134,4 +134,54 @@ fn a_denied_io_uring_call_is_named() {
 #[test]
 fn systemd_accepts_the_unit_for_any_path() {
     check_unit(PROGRAM, Site::new().dir.path());
+}
+
+#[test]
+fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
+    let (site, sockets) = (Site::new(), tempfile::tempdir().unwrap());
+    let manager = UnixDatagram::bind(sockets.path().join("notify")).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let managed = |settings| {
+        let mut command = site.command(flaredb(), settings);
+        command.env("NOTIFY_SOCKET", sockets.path().join("notify"));
+        command
+    };
+    let mut node = Process::spawn(managed(""), &site.path("log"));
+    let mut message = [0; 7];
+    manager.recv(&mut message).unwrap();
+    assert_eq!((&message, site.call("PING")), (b"READY=1", text("PONG")));
+    node.terminate(TIMEOUT);
+
+    shows(&run(flaredb().args(["generate", "systemd"])).1, "RestartPreventExitStatus=2 78");
+    assert_eq!(run(&mut managed("unknown = 1")).0, 2);
+    for settings in ["groups = 2", "cluster = 'other'", "http_tls = { cert = 'no', key = 'no' }"] {
+        assert_eq!(run(&mut managed(settings)).0, 78, "{settings}");
+        assert_eq!(run(site.command(flaredb(), settings).env_remove("NOTIFY_SOCKET")).0, 1);
+    }
+}
+
+#[test]
+fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
+    // In a mount namespace, files stand in for those of both cgroup versions.
+    let script = "mount -t tmpfs tmpfs /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && \
+                  echo 1048576 | tee memory.max > memory/memory.limit_in_bytes && exec \"$0\" \"$@\"";
+    let limited = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", script, program]);
+        command
+    };
+    if !limited("true").output().is_ok_and(|output| output.status.success()) {
+        return test_support::skip("cannot mount a file system");
+    }
+    let site = Site::new();
+    let node = site.start(limited(PROGRAM), "");
+    for field in ["maxmemory:1048576", "total_system_memory:1048576", "state:nearly_full"] {
+        shows(site.call("INFO memory").text(), field);
+    }
+    assert_eq!(site.call("SET k v"), text("OK"));
+    wait_for("the warning", TIMEOUT, || node.output().contains("raise the cgroup's limit"));
+    assert_eq!(site.call("CONFIG SET maxmemory 5000000"), text("OK"));
+    for field in ["maxmemory:5000000", "maxmemory_state:ok"] {
+        shows(site.call("INFO memory").text(), field);
+    }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use engine::{Cut, CutError, CutReader, GroupId, NodeId};
+use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId};
 
 use super::format::Saved;
 use super::save::SlotWriter;
@@ -19,7 +19,7 @@ use crate::rdb::FieldTtl;
 use crate::slots::{SlotMap, SlotRange, SlotSet, SlotTable};
 
 /// How long attempts at a cut go on between two progress lines.
-const ATTEMPTS_FOR: Duration = Duration::from_secs(4);
+pub(super) const ATTEMPTS_FOR: Duration = Duration::from_secs(4);
 /// The pause before more attempts, each of which may stall writes.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -46,15 +46,12 @@ pub(super) fn save(
     }
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
     let (mut first_failure, mut progress) = (None, Progress::new());
-    let (mut take, mut read_first) = (Cut::take as fn(&mut _, _) -> _, BTreeSet::new());
+    let mut take = Cut::take as fn(&mut _, _) -> _;
+    let mut writer = CutWriter::new(initial, cluster_id, field_ttl).with_progress();
     loop {
         let why = match take(&mut gateway, ATTEMPTS_FOR.min(timeout)) {
             Ok(cut) => {
-                let machine = |group| Kv::for_group(group, initial, cluster_id);
-                let write = |out: &mut dyn Write| {
-                    write_cut(&cut, &mut gateway, machine, &mut read_first, field_ttl, out)
-                };
-                match write_atomically(path, write) {
+                match write_atomically(path, |out| writer.write(&cut, &mut gateway, out)) {
                     // Standard output cannot be rewound.
                     Err(BackupError::Ask(why)) if path.as_os_str() != "-" => why.to_string(),
                     result => return result.map(Ok),
@@ -100,39 +97,59 @@ impl<F: FnMut()> Write for Renewing<'_, F> {
     }
 }
 
-/// A busy group may not keep its state for long, so one that fails is added to `read_first`.
-fn write_cut(
-    cut: &Cut,
-    gateway: &mut Gateway<'_>,
-    machine: impl Fn(GroupId) -> Kv,
-    read_first: &mut BTreeSet<GroupId>,
+/// Writes the cuts of one cluster as RDB files.
+pub(super) struct CutWriter {
+    initial: SlotMap,
+    cluster_id: u128,
     field_ttl: FieldTtl,
-    out: &mut dyn Write,
-) -> Result<Saved, BackupError> {
-    let reader = RefCell::new(CutReader::new(cut, gateway));
-    let mut out = Renewing(out, || reader.borrow_mut().renew());
-    let mut file = SlotWriter::new(&mut out, field_ttl)?;
-    let mut missing = SlotSet::from(SlotRange::ALL);
-    let mut groups = Vec::from_iter(cut.groups());
-    groups.sort_by_key(|at| !read_first.contains(&at.group));
-    for at in groups {
-        let kv = reader.borrow_mut().read(at, || machine(at.group)).map_err(|error| {
-            read_first.insert(at.group);
-            failed(error.to_string())
-        })?;
-        let slots = kv.ownership().slots();
-        let twice = slots.difference(&missing);
-        if !twice.is_empty() {
-            return Err(failed(format!(
-                "group {} and another one both own slots {twice}",
-                at.group
-            )));
+    shows_progress: bool,
+    /// The groups that could not be read. A busy group may not keep its state for long.
+    read_first: BTreeSet<GroupId>,
+}
+
+impl CutWriter {
+    pub(super) fn new(initial: SlotMap, cluster_id: u128, field_ttl: FieldTtl) -> Self {
+        Self { initial, cluster_id, field_ttl, shows_progress: false, read_first: BTreeSet::new() }
+    }
+
+    fn with_progress(self) -> Self {
+        Self { shows_progress: true, ..self }
+    }
+
+    pub(super) fn write(
+        &mut self,
+        cut: &Cut,
+        transport: &mut impl CutTransport,
+        out: &mut dyn Write,
+    ) -> Result<Saved, BackupError> {
+        let Self { initial, cluster_id, .. } = *self;
+        let reader = RefCell::new(CutReader::new(cut, transport));
+        let mut out = Renewing(out, || reader.borrow_mut().renew());
+        let mut file = SlotWriter::new(&mut out, self.field_ttl)?;
+        file.show_progress(self.shows_progress);
+        let mut missing = SlotSet::from(SlotRange::ALL);
+        let mut groups = Vec::from_iter(cut.groups());
+        groups.sort_by_key(|at| !self.read_first.contains(&at.group));
+        for at in groups {
+            let machine = || Kv::for_group(at.group, initial, cluster_id);
+            let kv = reader.borrow_mut().read(at, machine).map_err(|error| {
+                self.read_first.insert(at.group);
+                failed(error.to_string())
+            })?;
+            let slots = kv.ownership().slots();
+            let twice = slots.difference(&missing);
+            if !twice.is_empty() {
+                return Err(failed(format!(
+                    "group {} and another one both own slots {twice}",
+                    at.group
+                )));
+            }
+            file.write(&kv, &slots)?;
+            missing = missing.difference(&slots);
         }
-        file.write(&kv, &slots)?;
-        missing = missing.difference(&slots);
+        if !missing.is_empty() {
+            return Err(failed(format!("no reachable group owns slots {missing}")));
+        }
+        Ok(file.finish()?)
     }
-    if !missing.is_empty() {
-        return Err(failed(format!("no reachable group owns slots {missing}")));
-    }
-    Ok(file.finish()?)
 }

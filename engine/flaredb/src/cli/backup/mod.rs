@@ -6,12 +6,14 @@
 
 mod chunk;
 mod cut;
+mod directory;
 mod format;
 mod input;
 mod owners;
 mod restore;
 mod salvage;
 mod save;
+pub(super) mod schedule;
 mod selection;
 mod validate;
 
@@ -274,6 +276,11 @@ fn write_atomically(
     let named = write(&mut file).and_then(|saved| {
         file.sync_all()?;
         fs::rename(&partial, path).map_err(at_path(path))?;
+        // The new name must be durable before an older backup is deleted. A directory may be
+        // writable but not readable.
+        if let Ok(directory) = File::open(path.with_file_name(".")) {
+            directory.sync_all()?;
+        }
         Ok(saved)
     });
     if named.is_err() {

@@ -37,7 +37,7 @@ pub(super) struct SlotWriter<'o> {
     /// The locked keys are written last.
     transactions: CutTransactions,
     keys: u64,
-    progress: Progress,
+    progress: Option<Progress>,
 }
 
 impl<'o> SlotWriter<'o> {
@@ -50,8 +50,13 @@ impl<'o> SlotWriter<'o> {
             unwritten: SlotRange::ALL.into(),
             transactions,
             keys: 0,
-            progress: Progress::new(),
+            progress: Some(Progress::new()),
         })
+    }
+
+    /// Sets whether progress is printed to standard error, as it is by default.
+    pub(super) fn show_progress(&mut self, enabled: bool) {
+        self.progress = enabled.then(Progress::new);
     }
 
     /// Writes the keys of `slots`, which `kv` must hold, except for slots that are already written.
@@ -61,7 +66,9 @@ impl<'o> SlotWriter<'o> {
         self.write_unlocked(kv, &slots)?;
         self.unwritten = self.unwritten.difference(&slots);
         let written = usize::from(SLOTS) - self.unwritten.len();
-        self.progress.print(|| format!("saved {written} of {SLOTS} slots, {} keys", self.keys));
+        if let Some(progress) = &mut self.progress {
+            progress.print(|| format!("saved {written} of {SLOTS} slots, {} keys", self.keys));
+        }
         Ok(())
     }
 

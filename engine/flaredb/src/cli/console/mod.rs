@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use clap::Args;
 
-use poll::Sample;
+use poll::Poller;
 use stats::Overview;
 
+use crate::cli::dial::DialOptions;
 use crate::cli::load;
 use crate::cli::print_stdout;
 
@@ -28,13 +29,15 @@ const CONFIRM_AFTER: Duration = Duration::from_millis(300);
 struct CommonOptions {
     /// Comma-separated HTTP addresses of nodes (their `http` setting). One is enough if every node
     /// has the same offset between its client and HTTP ports
-    /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]
+    /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]. FLAREDB_HTTP_PASSWORD is sent if set
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     #[arg(value_parser = server_common::address::parse_server)]
     at: Vec<SocketAddr>,
     /// Print one report as JSON and exit
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    dial: DialOptions,
 }
 
 /// Arguments of `flaredb status`.
@@ -82,9 +85,9 @@ pub enum ConsoleError {
 /// # Errors
 /// See [`ConsoleError`].
 pub fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
-    let nodes = poll::find(&options.nodes.at)?;
+    let nodes = Poller::find(&options.nodes.at, &options.nodes.dial)?;
     let observe = || {
-        let sample = Sample::at(&nodes);
+        let sample = nodes.sample();
         Overview::between(&sample, &sample)
     };
     let mut overview = observe();
@@ -110,14 +113,14 @@ fn exit_code(overview: &Overview) -> ExitCode {
 /// # Errors
 /// See [`ConsoleError`].
 pub fn top(options: &TopOptions) -> Result<ExitCode, ConsoleError> {
-    let nodes = poll::find(&options.nodes.at)?;
+    let nodes = Poller::find(&options.nodes.at, &options.nodes.dial)?;
     if !options.once && !options.nodes.json {
         top::run(&nodes, options.every)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let before = Sample::at(&nodes);
+    let before = nodes.sample();
     std::thread::sleep(options.every);
-    let overview = Overview::between(&before, &Sample::at(&nodes));
+    let overview = Overview::between(&before, &nodes.sample());
     print_stdout(&match options.nodes.json {
         true => serde_json::to_string_pretty(&overview)? + "\n",
         false => top::text(&overview, COLUMNS)?,

@@ -5,13 +5,18 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::BytesMut;
+use engine::{NodeTls, Secure};
+
 use super::ConsoleError;
+use crate::cli::dial::DialOptions;
 use crate::server::http::state::{NodeState, PeerState};
 
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest answer that is taken, in bytes.
-const RESPONSE_BYTES_MAX: u64 = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The http ports of `flaredb dev`, which has more if it has more nodes.
 const DEV_PORTS: [u16; 3] = [8001, 8002, 8003];
 
@@ -22,55 +27,94 @@ pub(super) struct Sample {
     pub(super) nodes: Vec<(SocketAddr, Result<NodeState, String>)>,
 }
 
-impl Sample {
-    /// Asks all of them.
-    pub(super) fn at(nodes: &[SocketAddr]) -> Self {
-        let answers = thread::scope(|scope| {
-            let asked: Vec<_> = nodes
-                .iter()
-                .map(|addr| {
-                    (*addr, scope.spawn(|| fetch_state(*addr).map_err(|error| error.to_string())))
-                })
-                .collect();
+/// The HTTP ports of a cluster, and the credentials for them.
+pub(super) struct Poller {
+    nodes: Vec<SocketAddr>,
+    tls: Option<NodeTls>,
+    /// A header line, or nothing.
+    authorization: String,
+}
+
+impl Poller {
+    /// Uses the `given` addresses if there are several, and otherwise asks one node for the others.
+    pub(super) fn find(given: &[SocketAddr], dial: &DialOptions) -> Result<Self, ConsoleError> {
+        let dev = DEV_PORTS.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let candidates = if given.is_empty() { &dev } else { given };
+        let nobody = |why: String| ConsoleError::Nobody { addr: candidates[0], why };
+        let tls = dial.dialer().map_err(|error| nobody(error.to_string()))?.tls().cloned();
+        let authorization = std::env::var("FLAREDB_HTTP_PASSWORD").map(|password| {
+            format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!(":{password}")))
+        });
+        let poller =
+            Self { nodes: given.to_vec(), tls, authorization: authorization.unwrap_or_default() };
+        if given.len() > 1 {
+            return Ok(poller);
+        }
+        let ask = |addr: &SocketAddr| poller.fetch(*addr).map(|state| neighbours(*addr, &state));
+        let nodes = ask(&candidates[0]).or_else(|error| {
+            let other = candidates[1..].iter().find_map(|addr| ask(addr).ok());
+            other.ok_or_else(|| nobody(error.to_string()))
+        })?;
+        Ok(Self { nodes, ..poller })
+    }
+
+    /// Asks all nodes at once.
+    pub(super) fn sample(&self) -> Sample {
+        let nodes = thread::scope(|scope| {
+            let ask = |addr| move || self.fetch(addr).map_err(|error| error.to_string());
+            let asked = Vec::from_iter(self.nodes.iter().map(|at| (*at, scope.spawn(ask(*at)))));
             let answer = |asked: thread::ScopedJoinHandle<'_, _>| {
                 asked.join().unwrap_or_else(|_| Err("request thread panicked".into()))
             };
             asked.into_iter().map(|(addr, asked)| (addr, answer(asked))).collect()
         });
-        Self { at: Instant::now(), nodes: answers }
+        Sample { at: Instant::now(), nodes }
+    }
+
+    fn fetch(&self, addr: SocketAddr) -> io::Result<NodeState> {
+        let request = format!(
+            "GET /v1/state HTTP/1.1\r\nHost: {addr}\r\n{}Connection: close\r\n\r\n",
+            self.authorization
+        );
+        let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
+        let response = exchange(addr, secure.map_err(io::Error::other)?, request.into())?;
+        let head = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
+        let body = head.and_then(|end| response.get(end + 4..)).unwrap_or_default();
+        serde_json::from_slice(body).map_err(|_| {
+            io::Error::other(match response.strip_prefix(b"HTTP/1.1 ") {
+                Some([b'4', b'0', b'1', ..]) => "set FLAREDB_HTTP_PASSWORD to its `http_password`",
+                Some([b'4', b'0', b'3', ..]) => "it requires TLS; pass its CA with --cacert",
+                _ => "not a FlareDB HTTP port; the client port is for `flaredb admin`",
+            })
+        })
     }
 }
 
-fn fetch_state(addr: SocketAddr) -> io::Result<NodeState> {
+/// Sends a request, and reads until the node closes the connection.
+fn exchange(
+    addr: SocketAddr,
+    mut secure: Option<Secure>,
+    mut out: Vec<u8>,
+) -> io::Result<BytesMut> {
     let mut stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_write_timeout(Some(TIMEOUT))?;
-    write!(stream, "GET /v1/state HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer)?;
-    let head = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-    let body = head.and_then(|end| answer.get(end + 4..)).unwrap_or_default();
-    let other = "not a FlareDB HTTP port; the client port is for `flaredb admin`";
-    serde_json::from_slice(body).map_err(|_| io::Error::other(other))
-}
-
-/// The http ports of all nodes: those given, or from one those of the others.
-///
-/// # Errors
-/// None that could tell of the others answers.
-pub(super) fn find(given: &[SocketAddr]) -> Result<Vec<SocketAddr>, ConsoleError> {
-    let dev = DEV_PORTS.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let (first, others) = match given {
-        [] => (dev[0], &dev[1..]),
-        [one] => (*one, &[][..]),
-        _ => return Ok(given.to_vec()),
-    };
-    let nobody = match fetch_state(first) {
-        Ok(state) => return Ok(neighbours(first, &state)),
-        Err(error) => ConsoleError::Nobody { addr: first, why: error.to_string() },
-    };
-    let found = others.iter().find_map(|addr| Some(neighbours(*addr, &fetch_state(*addr).ok()?)));
-    found.ok_or(nobody)
+    let (mut response, mut chunk) = (BytesMut::new(), vec![0; 64 << 10]);
+    while response.len() < RESPONSE_BYTES_MAX {
+        if let Some(secure) = &mut secure {
+            secure.seal(&std::mem::take(&mut out), &mut out)?;
+        }
+        stream.write_all(&std::mem::take(&mut out))?;
+        let length = stream.read(&mut chunk)?;
+        match &mut secure {
+            _ if length == 0 => break,
+            Some(secure) => secure.open(&chunk[..length], &mut response).map_err(|error| {
+                io::Error::other(format!("{error}; check [http_tls], --cacert, --cert and --sni"))
+            })?,
+            None => response.extend_from_slice(&chunk[..length]),
+        }
+    }
+    Ok(response)
 }
 
 /// Where the nodes have their http ports if those are as far apart as the ports for clients: on

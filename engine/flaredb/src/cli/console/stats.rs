@@ -40,7 +40,10 @@ pub(super) struct NodeStats {
     pub(super) keys: u64,
     /// Of all replicas it has.
     pub(super) bytes: u64,
+    /// Whether other machines can use its peer port without TLS.
+    pub(super) peer_port_open: bool,
     pub(super) memory_limit: Option<u64>,
+    pub(super) memory_used: Option<u64>,
     pub(super) memory_state: MemoryState,
     pub(super) transactions: TransactionState,
     pub(super) cores: Vec<CoreStats>,
@@ -169,7 +172,9 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
         client_addr: own.and_then(|node| node.client_addr.clone()),
         uptime_seconds: now.uptime_seconds,
         transactions: now.transactions.clone(),
+        peer_port_open: now.peer_port_open,
         memory_limit: now.memory_limit,
+        memory_used: now.memory_used,
         memory_state: now.memory_state,
         ok: now.ok,
         fsync_micros: now.fsync_micros,

@@ -38,11 +38,21 @@ pub(super) fn text(overview: &Overview) -> String {
             micros(fsync_micros.unwrap_or(0)),
         );
     }
+    let open = nodes.iter().filter(|node| node.peer_port_open).map(|node| node.node.to_string());
+    let open = Vec::from_iter(open).join(", ");
+    if !open.is_empty() {
+        let _ = writeln!(
+            text,
+            "\nnodes whose peer port does not require TLS: {open}\n  anyone who can reach it can \
+             read and change all data; see `flaredb generate certs`"
+        );
+    }
     if overview.short_of_memory().next().is_some() {
-        text += "\nshort of memory (delete keys, raise memory_bytes_max or add nodes):\n";
+        text += "\nshort of memory (delete keys, raise the limit or add nodes):\n";
     }
     for node in overview.short_of_memory() {
-        let (used, limit) = (bytes(node.bytes), bytes(node.memory_limit.unwrap_or(0)));
+        let used = bytes(node.memory_used.unwrap_or(node.bytes));
+        let limit = bytes(node.memory_limit.unwrap_or(0));
         let _ = writeln!(text, "  node {}: {}, {used} of {limit}", node.node, node.memory_state);
     }
     if !handoffs.is_empty() {

@@ -1,7 +1,6 @@
 //! The terminal interface of `flaredb top`.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use ratatui::Frame;
@@ -15,7 +14,7 @@ use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 
 use super::ConsoleError;
 use super::format::{age, bytes, count, handoff, micros};
-use super::poll::Sample;
+use super::poll::Poller;
 use super::stats::{GroupStats, Overview};
 
 /// Number of samples in the throughput chart.
@@ -28,7 +27,7 @@ const SLOTS_WIDTH_MAX: usize = 35;
 const FAULTS_WIDTH_MAX: usize = 38;
 
 /// Draws until somebody wants to leave.
-pub(super) fn run(nodes: &[SocketAddr], every: Duration) -> Result<(), ConsoleError> {
+pub(super) fn run(nodes: &Poller, every: Duration) -> Result<(), ConsoleError> {
     let mut terminal = ratatui::try_init()?;
     let drawn = draw(&mut terminal, nodes, every);
     ratatui::try_restore()?;
@@ -37,16 +36,16 @@ pub(super) fn run(nodes: &[SocketAddr], every: Duration) -> Result<(), ConsoleEr
 
 fn draw(
     terminal: &mut ratatui::DefaultTerminal,
-    nodes: &[SocketAddr],
+    nodes: &Poller,
     every: Duration,
 ) -> std::io::Result<()> {
     let mut history = VecDeque::new();
-    let mut before = Sample::at(nodes);
+    let mut before = nodes.sample();
     loop {
         if wait_for_quit(every)? {
             return Ok(());
         }
-        let now = Sample::at(nodes);
+        let now = nodes.sample();
         let overview = Overview::between(&before, &now);
         before = now;
         history.push_front(overview.commands());
@@ -288,7 +287,9 @@ mod tests {
             groups_led: 2,
             keys: 1_234_567,
             bytes: 1_000 << 20,
+            peer_port_open: false,
             memory_limit: None,
+            memory_used: None,
             memory_state: Default::default(),
             transactions: Default::default(),
             cores: vec![core],

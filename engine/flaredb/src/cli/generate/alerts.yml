@@ -71,12 +71,21 @@ groups:
           description: >-
             Its groups reject the writes that need more memory. Delete keys, raise `memory_bytes_max` or add nodes.
       - alert: FlareDBMemoryNearlyFull
-        expr: flaredb_memory_bytes / (flaredb_memory_limit_bytes > 0) >= 0.9
+        expr: flaredb_memory_used_percent >= 90
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit"
-          description: Writes fail with OOM at the limit. Delete keys, raise `memory_bytes_max` or add nodes.
+          summary: "{{ $labels.instance }} uses {{ $value }}% of its memory limit"
+          description: >-
+            Writes fail with OOM at `memory_bytes_max`, and the kernel kills the node at its cgroup's limit. Delete keys,
+            raise the limit or add nodes.
+      - alert: FlareDBBackupOverdue
+        expr: flaredb_backup_age_seconds > 2 * flaredb_backup_interval_seconds
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
+          description: Scheduled backups are failing or slow. The node's log gives the cause.
       - alert: FlareDBCoreEnded
         expr: max by (instance, core) (flaredb_failed) == 1
         labels: { severity: critical }

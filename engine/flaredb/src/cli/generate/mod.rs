@@ -1,7 +1,10 @@
-//! `flaredb generate`: prints a systemd unit, Grafana dashboard, alert rules or shell completions.
+//! `flaredb generate`: prints a systemd unit, Grafana dashboard, alert rules or shell completions,
+//! or writes certificates.
 
+mod certs;
 mod grafana;
 
+use std::error::Error;
 use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
@@ -14,8 +17,27 @@ pub struct GenerateOptions {
     artifact: Artifact,
 }
 
+/// The subcommands: those of [`GenerateOptions`], which only print, and one that writes files.
+#[derive(Debug, Subcommand)]
+pub(super) enum Generate {
+    #[command(flatten)]
+    Text(Artifact),
+    /// Write a CA and a TLS certificate for each node
+    Certs(certs::CertsOptions),
+}
+
+impl Generate {
+    /// Returns the text to print.
+    pub(super) fn run(self, program: &mut Command) -> Result<String, Box<dyn Error>> {
+        match self {
+            Self::Text(artifact) => Ok(text(&GenerateOptions { artifact }, program)),
+            Self::Certs(options) => certs::write(&options),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Subcommand)]
-enum Artifact {
+pub(super) enum Artifact {
     /// Print a systemd service unit that runs this binary
     Systemd {
         /// Configuration file of the node

@@ -28,7 +28,12 @@ pub(crate) fn start(client: Client, server: Arc<Server>) -> std::io::Result<Peri
         match memory_warnings.update(describe_memory(&server, view), Instant::now()) {
             Some("") => tracing::info!("memory is within its limit again"),
             Some(text) => {
-                tracing::warn!("{text}; delete keys, raise memory_bytes_max or add nodes")
+                let limit = match server.memory_budget().filter(|_| server.memory_limit().is_none())
+                {
+                    Some(_) => "the cgroup's limit, at which the kernel kills the node,",
+                    None => "memory_bytes_max",
+                };
+                tracing::warn!("{text}; delete keys, raise {limit} or add nodes");
             }
             None => {}
         }

@@ -1,8 +1,9 @@
 //! The HTTP port: health checks, metrics, node state as JSON, and a status page.
 //!
 //! It is read-only and runs on its own thread, off the data path. It exposes no keys or values, but
-//! it shows the cluster topology and has no authentication: bind it to a trusted network.
+//! it shows the cluster topology, which a password and TLS can protect.
 
+mod access;
 pub(crate) mod ownership;
 mod ready;
 pub(crate) mod state;
@@ -10,16 +11,18 @@ pub(crate) mod state;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
+use axum::{Router, middleware};
 use engine::{Client, ClusterHealth, Metrics, NodeView};
 use tokio::sync::oneshot;
 
+pub(crate) use self::access::Access;
 use self::ready::Probes;
+use crate::server::http_listener::Routes;
 use crate::server::periodic::Thread;
 use crate::server::{health, http_listener};
 use crate::state::Server;
@@ -38,6 +41,8 @@ pub(crate) struct Source {
     pub(crate) metrics: Metrics,
     /// Asks the cores how their groups are.
     pub(crate) client: Client,
+    /// Whether other machines can use the peer port without TLS.
+    pub(crate) is_peer_port_open: bool,
 }
 
 /// The http port of a running node. Dropping it closes the port.
@@ -52,7 +57,11 @@ impl Http {
     ///
     /// # Errors
     /// The system refuses a thread or what an event loop needs. Nothing is served.
-    pub(crate) fn start(listener: TcpListener, source: Source) -> std::io::Result<Self> {
+    pub(crate) fn start(
+        listener: TcpListener,
+        source: Source,
+        access: Access,
+    ) -> std::io::Result<Self> {
         let addr = listener.local_addr()?;
         listener.set_nonblocking(true)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -64,7 +73,7 @@ impl Http {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             // The node stops the server by dropping the sender.
             tokio::select! {
-                () = http_listener::serve(listener, routes(source)) => {}
+                () = http_listener::serve(listener, routes(source, &access)) => {}
                 _ = stopped => {}
             }
             std::io::Result::Ok(())
@@ -83,15 +92,23 @@ impl Http {
     }
 }
 
-fn routes(source: Source) -> Router {
+fn routes(source: Source, access: &Access) -> Routes {
     let probes = Arc::new(Probes::default());
-    Router::new()
-        .route("/", get(page))
+    let probes = Router::new()
         .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(move |State(source)| readiness(source, Arc::clone(&probes))))
+        .route("/readyz", get(move |State(source)| readiness(source, Arc::clone(&probes))));
+    let is_open = access.is_open();
+    let all = Router::new()
+        .route("/", get(page))
         .route("/metrics", get(metrics))
-        .route("/v1/state", get(state))
-        .with_state(source)
+        .route("/v1/state", get(move |State(source), headers| state(source, headers, is_open)))
+        .route_layer(middleware::from_fn_with_state(access.clone(), access::guard))
+        .merge(probes.clone())
+        .with_state(source.clone());
+    let Some(tls) = access.tls() else { return Routes { plaintext: all, secure: None } };
+    let refuse = async || (StatusCode::FORBIDDEN, "only /livez and /readyz work without TLS\n");
+    let plaintext = probes.fallback(refuse).with_state(source);
+    Routes { plaintext, secure: Some((tls.clone(), all)) }
 }
 
 /// The page loads nothing from elsewhere, and a browser need not trust that.
@@ -120,8 +137,8 @@ async fn metrics(State(source): State<Source>) -> Result<impl IntoResponse, Fail
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
-async fn state(State(source): State<Source>, headers: HeaderMap) -> Response {
-    if !is_trusted_host(&headers) {
+async fn state(source: Source, headers: HeaderMap, is_open: bool) -> Response {
+    if is_open && !is_trusted_host(&headers) {
         let text = "/v1/state rejects host names that contain a dot, to prevent DNS rebinding; \
             use the node's IP address\n";
         return (StatusCode::FORBIDDEN, text).into_response();

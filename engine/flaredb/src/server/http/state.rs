@@ -36,8 +36,13 @@ pub(crate) struct NodeState {
     pub(crate) slots_in_transit: Ranges,
     #[serde(default)]
     pub(crate) transactions: TransactionState,
-    /// `memory_bytes_max`, if there is one.
+    /// Whether other machines can use the peer port without TLS.
+    #[serde(default)]
+    pub(crate) peer_port_open: bool,
+    /// `memory_bytes_max`, or else the limit of the cgroup.
     pub(crate) memory_limit: Option<u64>,
+    /// The memory that counts toward that limit.
+    pub(crate) memory_used: Option<u64>,
     #[serde(default)]
     pub(crate) memory_state: MemoryState,
     /// The nodes that are known to be over their memory limit.
@@ -139,6 +144,7 @@ impl NodeState {
             let all = std::iter::once(commands).chain(shard.each());
             all.map(|(name, value)| (name.to_owned(), value)).collect()
         };
+        let memory = server.memory_budget();
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: view.node().0,
@@ -150,7 +156,9 @@ impl NodeState {
             handoffs: ownership::handoffs(server),
             slots_in_transit: ownership::slots_in_transit(server),
             transactions: TransactionState::of(server),
-            memory_limit: server.memory_limit(),
+            peer_port_open: source.is_peer_port_open,
+            memory_limit: memory.map(|memory| memory.limit),
+            memory_used: memory.map(|memory| memory.used),
             memory_state: server.memory_state(),
             full_nodes: server.full_nodes(view).iter().map(|node| node.0).collect(),
             cores: view.shards().iter().enumerate().map(core).collect(),

@@ -1,0 +1,144 @@
+//! Scheduled backups: a thread of `flaredb start` that saves the whole cluster to a directory.
+//!
+//! It reads a consistent cut over the peer connections, so it needs no client credentials. The
+//! directory is its only state: a backup is due one interval after the newest file.
+
+use std::error::Error;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use engine::{Client, Cut, CutError, CutTransport, GroupId, Outcome, RequestError};
+
+use super::cut::{ATTEMPTS_FOR, CutWriter};
+use super::directory::Directory;
+use super::write_atomically;
+use crate::config::Config;
+use crate::rdb::FieldTtl;
+use crate::server::node::Node;
+use crate::server::periodic::{Periodic, Thread};
+use crate::slots::SlotMap;
+use crate::state::Server;
+
+/// The longest wait before the clock and the directory are read again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after a failure doubles within this range, since each attempt may pause writes.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
+/// The pause before the first attempt, in which the groups elect leaders.
+const START_DELAY: Duration = Duration::from_secs(2);
+/// The shards get nine tenths of a CPU that they share with a backup.
+const NICENESS: i32 = 10;
+
+/// Starts the thread if `backup_dir` is set. Dropping it abandons a running backup.
+pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>> {
+    let values = config.values();
+    let Some(path) = values.backup_dir else { return Ok(None) };
+    let ((client, server), (stop, stopped)) = (node.handles(), mpsc::channel());
+    let schedule = Schedule {
+        directory: Directory::new(path, &config.cluster, config.node),
+        interval: values.backup_interval,
+        keep: values.backup_keep,
+        writer: CutWriter::new(SlotMap::new(config.groups), config.cluster_id(), FieldTtl::Redis),
+        link: Link { client: client.forwarding(), stopped },
+        server,
+    };
+    schedule.until_due();
+    Thread::spawn("backup", stop, move || schedule.run()).map(Some)
+}
+
+fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// The node's client, which fails once the thread is told to stop.
+struct Link {
+    client: Client,
+    stopped: Receiver<()>,
+}
+
+impl Link {
+    fn is_stopped(&self) -> bool {
+        self.stopped.try_recv() != Err(TryRecvError::Empty)
+    }
+}
+
+impl CutTransport for Link {
+    fn request(&mut self, address: GroupId, request: Bytes) -> Outcome {
+        if self.is_stopped() {
+            return Err(RequestError::Stopped);
+        }
+        self.client.request(address, request)
+    }
+}
+
+struct Schedule {
+    directory: Directory,
+    interval: Duration,
+    keep: usize,
+    writer: CutWriter,
+    link: Link,
+    server: Arc<Server>,
+}
+
+impl Schedule {
+    fn run(mut self) {
+        // On Linux, this affects only the calling thread.
+        if let Err(error) = rustix::process::nice(NICENESS) {
+            tracing::warn!(%error, "failed to lower the priority of the backup thread");
+        }
+        let (mut pause, mut retry_delay) = (START_DELAY, RETRY_DELAYS.0);
+        while self.link.stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            pause = self.until_due().min(CHECK_INTERVAL);
+            if !pause.is_zero() {
+                continue;
+            }
+            self.server.backups().note_start();
+            let result = self.save();
+            self.server.backups().note_end(result.is_err());
+            match result {
+                Ok(()) => retry_delay = RETRY_DELAYS.0,
+                Err(_) if self.link.is_stopped() => return,
+                Err(error) => {
+                    pause = retry_delay.min(self.interval);
+                    retry_delay = (2 * retry_delay).min(RETRY_DELAYS.1);
+                    tracing::warn!("scheduled backup failed: {error}; retrying in {pause:?}");
+                }
+            }
+        }
+    }
+
+    /// Publishes the time of the newest backup, and returns the time until the next.
+    fn until_due(&self) -> Duration {
+        let now = unix_seconds();
+        // The attempt that follows reports an unreadable directory.
+        let newest = self.directory.backups(now).ok().and_then(|mut times| times.pop());
+        self.server.backups().note_schedule(self.interval, newest);
+        let remaining = |time| self.interval.saturating_sub(Duration::from_secs(now - time));
+        newest.map_or(Duration::ZERO, remaining)
+    }
+
+    fn save(&mut self) -> Result<(), Box<dyn Error>> {
+        let time = unix_seconds();
+        let path = self.directory.file(time);
+        let failed = |error| format!("cannot write {}: {error}", path.display());
+        self.directory.prepare().map_err(failed)?;
+        let cut = match Cut::take(&mut self.link, ATTEMPTS_FOR) {
+            Err(CutError::NoLeader(group))
+                if self.server.slot_table().slots_of(group).is_empty() =>
+            {
+                Cut::take_available(&mut self.link, ATTEMPTS_FOR)
+            }
+            result => result,
+        };
+        let cut = cut.map_err(|error| format!("no consistent cut: {error}"))?;
+        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, out);
+        let saved = write_atomically(&path, write)?;
+        tracing::info!(keys = saved.keys, file = %path.display(), "scheduled backup finished");
+        if let Err(error) = self.directory.prune(time, self.keep) {
+            tracing::warn!(%error, "failed to delete an old backup");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! The optional password and TLS of the HTTP port. The probes need neither.
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use engine::ClientTls;
+use ring::digest::{Digest, SHA256, digest};
+
+/// What a request needs, unless it is a probe.
+#[derive(Clone)]
+pub(crate) struct Access {
+    /// Digests are compared, so that the time of a comparison reveals nothing of the password.
+    password: Option<Digest>,
+    tls: Option<ClientTls>,
+}
+
+impl Access {
+    pub(crate) fn new(password: Option<&str>, tls: Option<ClientTls>) -> Self {
+        Self { password: password.map(|text| digest(&SHA256, text.as_bytes())), tls }
+    }
+
+    pub(super) fn tls(&self) -> Option<&ClientTls> {
+        self.tls.as_ref()
+    }
+
+    /// Whether a page of another site could read the responses after DNS rebinding.
+    pub(super) fn is_open(&self) -> bool {
+        self.password.is_none() && self.tls.is_none()
+    }
+
+    fn admits(&self, headers: &HeaderMap) -> bool {
+        self.password.is_none_or(|expected| {
+            let given = presented_password(headers).map(|given| digest(&SHA256, &given));
+            given.is_some_and(|given| given.as_ref() == expected.as_ref())
+        })
+    }
+}
+
+/// Returns a bearer token, or the password of basic authentication with any user name.
+fn presented_password(headers: &HeaderMap) -> Option<Vec<u8>> {
+    let value = std::str::from_utf8(headers.get(header::AUTHORIZATION)?.as_bytes()).ok()?;
+    let (scheme, credentials) = value.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(credentials.into());
+    }
+    let pair = BASE64_STANDARD.decode(credentials.trim()).ok()?;
+    let colon = pair.iter().position(|byte| *byte == b':')?;
+    scheme.eq_ignore_ascii_case("basic").then(|| pair[colon + 1..].to_vec())
+}
+
+/// Refuses a request that lacks the password.
+pub(super) async fn guard(State(access): State<Access>, request: Request, next: Next) -> Response {
+    if access.admits(request.headers()) {
+        return next.run(request).await;
+    }
+    let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"FlareDB\", charset=\"UTF-8\"")];
+    let text = "authentication required: send the node's http_password\n";
+    (StatusCode::UNAUTHORIZED, challenge, text).into_response()
+}
