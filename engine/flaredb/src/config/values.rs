@@ -33,10 +33,17 @@ pub(super) fn secret<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String
 pub(super) fn tuning<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<BTreeMap<String, i64>>, D::Error> {
-    #[derive(Deserialize)]
-    struct Number(#[serde(deserialize_with = "server_common::values::number")] i64);
-    let table = Option::<BTreeMap<String, Number>>::deserialize(from)?;
-    Ok(table.map(|table| table.into_iter().map(|(name, value)| (name, value.0)).collect()))
+    let parse = |(name, value): (String, toml::Value)| {
+        let number = match name.contains("bytes") {
+            true => server_common::values::size(value),
+            false => server_common::values::number(value),
+        };
+        let invalid = |error: toml::de::Error| format!("`{name}`: {}", error.message());
+        let number = number.map_err(|error| serde::de::Error::custom(invalid(error)))?;
+        Ok((name, number))
+    };
+    let table = Option::<BTreeMap<String, toml::Value>>::deserialize(from)?;
+    table.map(|table| table.into_iter().map(parse).collect()).transpose()
 }
 
 /// Formats the entries of a table as `key=value` pairs.

@@ -32,8 +32,8 @@ pub(crate) enum FieldTtl {
 pub struct Writer<W> {
     out: W,
     buffer: Vec<u8>,
-    /// Of all that went out.
-    checksum: Checksum,
+    /// The checksum of the bytes passed to `out`. A payload computes its own.
+    checksum: Option<Checksum>,
     field_ttl: FieldTtl,
     hashes_with_field_ttls: u64,
     streams: u64,
@@ -42,14 +42,14 @@ pub struct Writer<W> {
 impl<W: Write> Writer<W> {
     /// Writes keys without the beginning of a dump.
     pub(super) fn bare(out: W) -> Self {
-        let (buffer, checksum) = (Vec::new(), checksum::start());
+        let (buffer, checksum) = (Vec::new(), None);
         let field_ttl = FieldTtl::Redis;
         Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, streams: 0 }
     }
 
-    /// Gives back what was written to, without the end of a dump.
+    /// Returns the underlying writer, without writing the end marker or a checksum.
     pub(super) fn into_inner(mut self) -> io::Result<W> {
-        self.flush()?;
+        self.out.write_all(&self.buffer)?;
         Ok(self.out)
     }
 
@@ -63,7 +63,7 @@ impl<W: Write> Writer<W> {
 
     /// Like [`Writer::new`], with this encoding of field TTLs.
     pub(crate) fn with_field_ttl(out: W, created: u64, field_ttl: FieldTtl) -> io::Result<Self> {
-        let mut writer = Self { field_ttl, ..Self::bare(out) };
+        let mut writer = Self { field_ttl, checksum: Some(checksum::start()), ..Self::bare(out) };
         writer.buffer.reserve(BUFFER_BYTES);
         writer.put(if field_ttl == FieldTtl::Valkey { VALKEY_MAGIC } else { MAGIC })?;
         let created = created.to_string();
@@ -250,7 +250,7 @@ impl<W: Write> Writer<W> {
     pub fn finish(mut self) -> io::Result<W> {
         self.put(&[opcode::END])?;
         self.flush()?;
-        self.out.write_all(&self.checksum.finalize().to_le_bytes())?;
+        self.out.write_all(&self.checksum.map_or(0, Checksum::finalize).to_le_bytes())?;
         Ok(self.out)
     }
 
@@ -319,12 +319,12 @@ impl<W: Write> Writer<W> {
             self.buffer.extend_from_slice(bytes);
             return Ok(());
         }
-        self.checksum.update(bytes);
+        self.checksum.iter_mut().for_each(|sum| sum.update(bytes));
         self.out.write_all(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.checksum.update(&self.buffer);
+        self.checksum.iter_mut().for_each(|sum| sum.update(&self.buffer));
         self.out.write_all(&self.buffer)?;
         self.buffer.clear();
         Ok(())

@@ -28,7 +28,7 @@ fn units_quotes_and_synonyms_are_understood_in_every_source() {
     command.envs([("FLAREDB_MEMORY_BYTES_MAX", "2Gi"), ("FLAREDB_READ_LEASES", "Yes")]);
     let settings = "segment_bytes = '64MB'\ncores = '2'\npin = 'off'\nlog_sync = 'Flush'\n\
                     [limits]\nconnections_max = '9'\npeer_bytes_max = '1 MiB'\n\
-                    [tuning]\ntimeout = '60'";
+                    [tuning]\ntimeout = '60'\nscrub-bytes-per-second = '1KB'";
     let (_, output) = check(&site, command, settings);
     for line in [
         "segment_bytes file 67108864",
@@ -36,7 +36,7 @@ fn units_quotes_and_synonyms_are_understood_in_every_source() {
         "pin file false",
         "log_sync file flush",
         "limits file connections_max=9,peer_bytes_max=1048576",
-        "tuning file timeout=60",
+        "tuning file scrub-bytes-per-second=1024,timeout=60",
         "memory_bytes_max environment 2147483648",
         "read_leases environment true",
     ] {

@@ -31,7 +31,7 @@ pub(super) const ATTEMPT_TIMEOUTS: u64 = 6;
 const EXTENSIONS_MAX: u8 = 3;
 /// How long a deferred reply may take, in election timeouts. By then the receiver has given up or
 /// repeated the deferral, even after the longest stall that costs it no leader.
-const DEFERRED_TIMEOUTS: u64 =
+const REPLY_LOST_TIMEOUTS: u64 =
     DEFERRAL_TIMEOUTS + net::BUSY_GRACE_TIMEOUTS as u64 + ATTEMPT_TIMEOUTS;
 /// How long a request is retried, in election timeouts since it was queued.
 const RETRY_TIMEOUTS: u64 = 8;
@@ -286,7 +286,7 @@ impl<S: Storage> Shard<S> {
 
     fn settle_forwarded(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
-            let lost_at = self.after_timeouts(DEFERRED_TIMEOUTS);
+            let lost_at = self.after_timeouts(REPLY_LOST_TIMEOUTS);
             let next_lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
             let origin = &mut self.forwarding.origin;
             if outcome.is_none() && origin.deferred.renew(id, lost_at) {

@@ -50,14 +50,14 @@ pub(super) struct Settings {
     /// Balance when a node holds this many percent more bytes than another [default: 20]
     #[arg(long, value_name = "PERCENT")]
     tolerance: Option<u64>,
-    /// Split larger groups; 0 for no limit [default: 1073741824]
-    #[arg(long, value_name = "BYTES")]
+    /// Split larger groups; 0 for no limit [default: 1GiB]
+    #[arg(long, value_name = "BYTES", value_parser = server_common::values::parse_size::<u64>)]
     split_bytes: Option<u64>,
     /// Split groups with more operations per second; 0 for no limit [default: 200000]
     #[arg(long, value_name = "N")]
     split_ops: Option<u64>,
-    /// Merge smaller groups; 0 disables merges [default: 67108864]
-    #[arg(long, value_name = "BYTES")]
+    /// Merge smaller groups; 0 disables merges [default: 64MiB]
+    #[arg(long, value_name = "BYTES", value_parser = server_common::values::parse_size::<u64>)]
     merge_bytes: Option<u64>,
     /// Never merge below this many groups; 0 for two per core of the cluster [default: 0]
     #[arg(long, value_name = "N")]

@@ -10,6 +10,7 @@ use super::conductor::Conductor;
 use super::goals::Goals;
 use super::plan::{Seen, Step};
 use super::remote::{AskError, Cluster, decode};
+use super::status::name;
 
 /// Interval between progress messages while waiting.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,7 +19,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// A group cannot proceed without operator action.
-    #[error("group {group}: {why}. Completed steps are kept; repeat the command to resume")]
+    #[error("group {}: {why}. Completed steps are kept; repeat the command to resume", name(*group))]
     Blocked {
         /// The first affected group.
         group: GroupId,
@@ -27,9 +28,10 @@ pub enum RunError {
     },
     /// No group made progress before the timeout.
     #[error(
-        "timed out after {} s without progress, {left} groups remaining; group {group}: {why}. \
+        "timed out after {} s without progress, {left} groups remaining; group {}: {why}. \
          Completed steps are kept; repeat the command to resume",
-        patience.as_secs()
+        patience.as_secs(),
+        name(*group)
     )]
     Stuck {
         /// The number of unfinished groups.
@@ -69,7 +71,7 @@ impl Executor for Printing<'_> {
     }
 
     fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String> {
-        let reply = execute(self.cluster, group, step);
+        let (reply, group) = (execute(self.cluster, group, step), name(group));
         match &reply {
             Ok(_) => println!("group {group}: {}", describe(step)),
             Err(error) => println!("group {group}: {} failed, retrying: {error}", describe(step)),
@@ -81,7 +83,7 @@ impl Executor for Printing<'_> {
         if self.printed_at.elapsed() > PROGRESS_INTERVAL {
             self.printed_at = Instant::now();
             let (done, left) = (conductor.done(), conductor.left());
-            println!("{done} groups done, {left} remaining; group {group}: {cause}");
+            println!("{done} groups done, {left} remaining; group {}: {cause}", name(group));
         }
     }
 }
