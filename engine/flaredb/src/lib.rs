@@ -26,6 +26,7 @@
 //! | `autopilot` | automatic repair, balancing, splits and merges, without I/O |
 //! | `placement` | the choice of split points, without I/O |
 //! | `state` | state shared by all connections: client list, statistics, topology |
+//! | `acl` | users, their permissions and their replication, without I/O |
 //! | `config` | the configuration file and runtime parameters |
 //! | `kv` | the replicated state machine |
 //! | `register` | the autopilot's replicated register and its heartbeats |
@@ -36,6 +37,7 @@
 
 #![forbid(unsafe_code)]
 
+mod acl;
 pub mod autopilot;
 pub mod cli;
 mod command;

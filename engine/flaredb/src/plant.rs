@@ -137,6 +137,19 @@ pub(crate) enum PubSubPlant {
     FailedWriteIgnored,
 }
 
+/// A deliberate bug that the simulation of the user table's replication, a unit test, must detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UserPlant {
+    /// A restarted node serves with its stored table.
+    StoredTableTrusted,
+    /// The first change does not wait until every node has recorded that there are users.
+    FirstChangeUnannounced,
+    /// A node takes its own applied update for that of another node, and makes its changes again.
+    AppliedUpdateRepeated,
+    /// A change is acknowledged before the other nodes enforce it.
+    PeersNotAwaited,
+}
+
 macro_rules! impl_is_enabled {
     ($($name:ty),*) => {$(
         impl $name {
@@ -147,7 +160,7 @@ macro_rules! impl_is_enabled {
     )*};
 }
 
-impl_is_enabled!(Plant, AutopilotPlant, CollectionPlant, ScriptPlant, PubSubPlant);
+impl_is_enabled!(Plant, AutopilotPlant, CollectionPlant, ScriptPlant, PubSubPlant, UserPlant);
 
 /// Enables one bug, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]

@@ -15,6 +15,8 @@ mod keyspace;
 #[path = "standalone/routing.rs"]
 mod routing;
 mod support;
+#[path = "standalone/users/mod.rs"]
+mod users;
 
 use std::net::SocketAddr;
 use std::process::Command;

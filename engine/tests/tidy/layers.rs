@@ -33,6 +33,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "autopilot",
             "placement",
             "state",
+            "acl",
             "config",
             "kv",
             "register",

@@ -10,14 +10,14 @@ use engine::{
 
 use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target, autopilot, handoffs};
 use crate::kv::COMMAND_VERSION;
-use crate::spec::{DANGEROUS, Keys, LOADING, Meta, NO_SCRIPT, STALE};
+use crate::spec::{ADMIN, KEYSPACE, Keys, LOADING, Meta, NO_SCRIPT, STALE};
 
 pub(super) const COMMANDS: &[Spec] =
-    &[Meta::new("flare.admin", -2, Keys::None, NO_SCRIPT | LOADING | STALE | DANGEROUS)
+    &[Meta::new("flare.admin", -2, Keys::None, NO_SCRIPT | LOADING | STALE | ADMIN)
         .summary("Runs the low-level cluster operations used by flaredb admin.")
-        .with_subcommands(ADMIN)];
+        .with_subcommands(SUBCOMMANDS)];
 
-const ADMIN: &[Spec] = &[
+const SUBCOMMANDS: &[Spec] = &[
     Meta::sub("me", 2)
         .summary(
             "Returns the node ID, cluster ID, core and group counts, peer address and command \
@@ -81,9 +81,13 @@ const ADMIN: &[Spec] = &[
         .docs("group entry", "Requests a snapshot that covers a log index.")
         .run(snapshot),
     Meta::sub("part", 5)
+        .with_flags(KEYSPACE)
         .docs("group index offset", "Returns a chunk of a snapshot file.")
         .run(part),
-    Meta::sub("cut", 4).docs("address request", "Runs one step of a consistent backup.").run(cut),
+    Meta::sub("cut", 4)
+        .with_flags(KEYSPACE)
+        .docs("address request", "Runs one step of a consistent backup.")
+        .run(cut),
     Meta::sub("slots", 2).summary("Returns this node's slot table as JSON.").run(handoffs::slots),
     Meta::sub("sync", 3)
         .docs("group", "Updates this node's slot table from the group's leader.")
@@ -235,6 +239,12 @@ fn cut(call: &mut Call<'_>) -> CommandResult {
     let address = group(call)?;
     if address.number() <= GROUP_NUMBER_MAX {
         return Err(CommandError::SYNTAX);
+    }
+    // The second word of a request is its kind. Kind 11 is any admin step, such as DESTROY.
+    let kind =
+        call.args.at(3).get(8..).and_then(<[u8]>::first_chunk).map(|it| u64::from_le_bytes(*it));
+    if !call.session.is_unrestricted() && !matches!(kind, Some(1..=10 | 12 | 13)) {
+        return Err(CommandError::of("NOPERM this user may only send the requests of a backup"));
     }
     let op = Op::Read(call.args.at(3).to_vec().into());
     Ok(Action::FanOut(Target::Shards(vec![address]), Merge::Text, op))

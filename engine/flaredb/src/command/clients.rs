@@ -1,9 +1,10 @@
 //! CLIENT: lists, names and closes client connections.
 
 use super::connection::checked_name;
+use super::session::Session;
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::resp::number::parse_i64;
-use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 use crate::state::{ClientEntry, Server};
 
 pub(super) const COMMANDS: &[Spec] =
@@ -23,6 +24,7 @@ const CLIENT: &[Spec] = &[
         .tips(&[tip::ALL_NODES, tip::ALL_SUCCEEDED])
         .run(client_setinfo),
     Meta::sub("list", -2)
+        .with_flags(ADMIN)
         .docs("[TYPE type] [ID number ...]", "Lists this node's client connections.")
         .tips(&[tip::VARIES])
         .run(client_list),
@@ -31,6 +33,7 @@ const CLIENT: &[Spec] = &[
         .tips(&[tip::VARIES])
         .run(client_info),
     Meta::sub("kill", -3)
+        .with_flags(ADMIN)
         .docs(
             "[address] [ID number] [TYPE type] [USER username] [ADDR address] [LADDR address] \
              [MAXAGE seconds] [SKIPME yesno]",
@@ -38,12 +41,14 @@ const CLIENT: &[Spec] = &[
         )
         .run(client_kill),
     Meta::sub("no-evict", 3)
+        .with_flags(ADMIN)
         .docs("{ON | OFF}", "Does nothing; accepted for compatibility.")
         .run(on_or_off),
     Meta::sub("no-touch", 3)
         .docs("{ON | OFF}", "Does nothing; key access times are not tracked.")
         .run(on_or_off),
     Meta::sub("unblock", -3)
+        .with_flags(ADMIN)
         .docs("client-id [TIMEOUT | ERROR]", "Ends the wait of a blocked client.")
         .run(super::unblock::client_unblock),
 ];
@@ -93,13 +98,13 @@ const UNCOUNTED: &str =
 fn line(server: &Server, id: u64, entry: &ClientEntry, now: u64) -> String {
     let ClientEntry { addr, name, lib_name, lib_ver, resp, since, .. } = entry;
     let age = since.elapsed().as_secs();
-    let idle = entry.idle(now);
+    let (idle, user) = (entry.idle(now), String::from_utf8_lossy(&entry.user));
     let [sub, psub, ssub] = server.pubsub().subscriptions(id);
     let flags = if sub + psub + ssub > 0 { 'P' } else { 'N' };
     let flags = if server.waiters().is_blocked(id) { 'b' } else { flags };
     format!(
         "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db=0 sub={sub} \
-         psub={psub} ssub={ssub} {UNCOUNTED} user=default lib-name={lib_name} lib-ver={lib_ver} \
+         psub={psub} ssub={ssub} {UNCOUNTED} user={user} lib-name={lib_name} lib-ver={lib_ver} \
          resp={resp}\n"
     )
 }
@@ -127,10 +132,15 @@ fn client_list(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn client_info(call: &mut Call<'_>) -> CommandResult {
-    let (id, now) = (call.session.id, call.now / 1000);
-    let text = call.server().clients().get(&id).map(|entry| line(call.server(), id, entry, now));
-    let text = text.unwrap_or_default();
+    let text = describe(call.session, b"", call.now / 1000);
     call.reply_verbatim(&text)
+}
+
+/// Returns the line of a session. That of a script has ID 0 and the name of its `caller`.
+pub(super) fn describe(session: &Session, caller: &[u8], now: u64) -> String {
+    let server = session.server();
+    let listed = server.clients().get(&session.id).map(|it| line(server, session.id, it, now));
+    listed.unwrap_or_else(|| line(server, 0, &session.new_entry(caller), now))
 }
 
 /// The value of a TYPE filter.
@@ -166,6 +176,7 @@ struct KillFilter {
     id: Option<u64>,
     addr: Option<String>,
     local_addr: Option<String>,
+    user: Option<Vec<u8>>,
     /// For so many seconds they have been connected at least.
     age: u64,
     client_type: Option<ClientType>,
@@ -193,9 +204,10 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
         } else if call.is(place, "laddr") {
             filter.local_addr = Some(text(value));
         } else if call.is(place, "user") {
-            if call.args.at(value) != b"default" {
+            if call.server().users().get(call.args.at(value)).is_none() {
                 return Err(CommandError::no_such_user(call.args.at(value)));
             }
+            filter.user = Some(call.args.at(value).to_vec());
         } else if call.is(place, "maxage") {
             let age = call.integer(value).map_err(|_| CommandError::BAD_AGE)?;
             filter.age =
@@ -210,7 +222,7 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
 }
 
 fn client_kill(call: &mut Call<'_>) -> CommandResult {
-    let KillFilter { id, addr, local_addr, age, client_type, skip_me } = kill_filter(call)?;
+    let KillFilter { id, addr, local_addr, user, age, client_type, skip_me } = kill_filter(call)?;
     let me = call.session.id;
     let port_of = |entry: &ClientEntry| {
         call.server().listen_addr(call.view, entry.standalone).map(|addr| addr.to_string())
@@ -222,6 +234,7 @@ fn client_kill(call: &mut Call<'_>) -> CommandResult {
                 && id.is_none_or(|id| id == **other)
                 && addr.as_ref().is_none_or(|addr| *addr == entry.addr.to_string())
                 && (local_addr.is_none() || local_addr == port_of(entry))
+                && user.as_ref().is_none_or(|user| *user == entry.user)
                 && entry.since.elapsed().as_secs() >= age
                 && !(skip_me && **other == me)
         });

@@ -4,10 +4,10 @@
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::config::tuning::Tuning;
 use crate::kv::glob::{Pattern, STEPS_MAX};
-use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] =
-    &[Meta::new("config", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
+    &[Meta::new("config", -2, Keys::None, NO_SCRIPT | LOADING | STALE | ADMIN)
         .summary("Reads and changes this node's runtime parameters.")
         .with_subcommands(CONFIG)];
 
@@ -29,7 +29,7 @@ const CONFIG: &[Spec] = &[
 fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let settings = call.server().settings();
     let client = call.session.listen_addr(call.view);
-    let protected = if settings.password.is_some() { "no" } else { "yes" };
+    let protected = if call.server().users().is_protected() { "yes" } else { "no" };
     let mut all = vec![
         ("appendfsync", "always".into()),
         ("appendonly", "yes".into()),

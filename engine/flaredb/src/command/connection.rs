@@ -1,6 +1,7 @@
 //! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and the cluster modes.
 
 use super::{Action, Call, CommandError, CommandResult, Role, Spec, clients};
+use crate::acl::DEFAULT;
 use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
 use crate::resp::number::parse_i64;
@@ -106,17 +107,15 @@ fn select(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn auth(call: &mut Call<'_>) -> CommandResult {
-    let (user, password) = match call.args.len() {
-        2 if call.server().settings().password.is_none() => {
+    let credentials = match call.args.len() {
+        2 if call.server().users().is_default_passwordless() => {
             return Err(CommandError::NO_PASSWORD_SET);
         }
-        2 => (&b"default"[..], call.args.at(1)),
+        2 => (DEFAULT, call.args.at(1)),
         3 => (call.args.at(1), call.args.at(2)),
         _ => return Err(CommandError::SYNTAX),
     };
-    if !call.session.authenticate(user, password) {
-        return Err(CommandError::WRONG_PASS);
-    }
+    call.session.authenticate(credentials, b"AUTH", call.now)?;
     call.status("OK")
 }
 
@@ -145,12 +144,10 @@ fn hello(call: &mut Call<'_>) -> CommandResult {
             return Err(CommandError::hello_option(call.args.at(number)));
         }
     }
-    if let Some((user, password)) = credentials {
-        if !call.session.authenticate(user, password) {
-            return Err(CommandError::WRONG_PASS);
-        }
+    if let Some(credentials) = credentials {
+        call.session.authenticate(credentials, b"HELLO", call.now)?;
     }
-    if !call.session.authenticated {
+    if !call.session.is_authenticated() {
         return Err(CommandError::HELLO_NO_AUTH);
     }
     if let Some(name) = name {

@@ -12,14 +12,14 @@ use crate::kv::entry::{
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Object, Value, parse_object};
-use crate::spec::{COLLECTIONS, DENY_OOM, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{COLLECTIONS, DANGEROUS, DENY_OOM, Keys, Meta, READ, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("dump", 2, Keys::FIRST, READ)
         .docs("key", "Serializes a value in the Redis format.")
         .tips(&[tip::VARIES])
         .run(|call| call.read(&Query::Dump(call.args.at(1)))),
-    Meta::new("restore", -4, Keys::FIRST, WRITE | DENY_OOM | COLLECTIONS)
+    Meta::new("restore", -4, Keys::FIRST, WRITE | DENY_OOM | COLLECTIONS | DANGEROUS)
         .docs(
             "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
             "Creates a key from a DUMP payload.",

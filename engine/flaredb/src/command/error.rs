@@ -247,6 +247,11 @@ impl CommandError {
         ))
     }
 
+    /// The reply to an EXEC that is refused with this error.
+    pub(crate) fn aborting(&self) -> Self {
+        Self::owned([b"EXECABORT Transaction discarded because of: ", self.text()].concat())
+    }
+
     pub(crate) fn formatted(text: String) -> Self {
         Self::owned(text.into_bytes())
     }
@@ -255,7 +260,7 @@ impl CommandError {
         Self { text: Cow::Owned(text), is_unknown: false }
     }
 
-    fn quoting(head: &str, quoted: &[u8], tail: &str) -> Self {
+    pub(super) fn quoting(head: &str, quoted: &[u8], tail: &str) -> Self {
         let quoted = cut(quoted, QUOTED_BYTES_MAX);
         Self::owned([head.as_bytes(), quoted, tail.as_bytes()].concat())
     }

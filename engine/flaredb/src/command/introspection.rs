@@ -4,7 +4,7 @@ use super::lookup::{SPECS, find, find_sub};
 use super::{Action, Call, Category, CommandError, CommandResult, Spec, dispatch, docs, hints};
 use crate::kv::glob::{Pattern, STEPS_MAX};
 use crate::resp::{Args, Writer};
-use crate::spec::{FLAG_NAMES, Keys, LOADING, Meta, STALE, tip};
+use crate::spec::{FLAG_NAMES, Keys, LOADING, Meta, STALE, acl, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("command", -1, Keys::None, LOADING | STALE)
     .summary("Describes the supported commands.")
@@ -47,20 +47,19 @@ fn count(call: &mut Call<'_>) -> CommandResult {
 fn list(call: &mut Call<'_>) -> CommandResult {
     let names = |spec: &'static Spec| {
         let subs = [None].into_iter().chain(spec.subs.iter().map(Some));
-        subs.map(move |sub| (spec, spec.full_name(sub)))
+        subs.map(move |sub| (spec.categories(sub), spec.full_name(sub)))
     };
     let mut found = Vec::from_iter(SPECS.iter().flat_map(names));
     if call.args.len() == 5 && call.is(2, "filterby") {
         let word = call.args.at(4).to_ascii_lowercase();
-        let category = format!("@{}", String::from_utf8_lossy(&word));
         let (mut pattern, mut steps, mut is_too_hard) = (Pattern::new(&word), STEPS_MAX, false);
-        let keep = |(spec, name): &(&Spec, String)| {
+        let keep = |(categories, name): &(acl::Categories, String)| {
             if call.is(3, "pattern") {
                 let is_match = pattern.matches_within(name.as_bytes(), &mut steps);
                 is_too_hard |= is_match.is_none();
                 is_match == Some(true)
             } else {
-                call.is(3, "aclcat") && spec.categories().any(|name| name == category)
+                call.is(3, "aclcat") && categories & acl::category(&word) != 0
             }
         };
         let known = ["pattern", "aclcat", "module"].iter().any(|word| call.is(3, word));
@@ -152,8 +151,9 @@ fn describe(spec: &Spec, sub: Option<&Spec>, writer: &mut Writer<'_>) {
     writer.integer(first as i64);
     writer.integer(last as i64);
     writer.integer(step as i64);
-    writer.set(spec.categories().count());
-    spec.categories().for_each(|name| writer.status(name));
+    let categories = spec.categories(sub);
+    writer.set(categories.count_ones() as usize);
+    acl::names(categories).for_each(|name| writer.status(&format!("@{name}")));
     hints::describe(spec, row, writer);
     writer.set(row.subs.len());
     row.subs.iter().for_each(|sub| describe(spec, Some(sub), writer));

@@ -7,7 +7,7 @@ use engine::Durations;
 use super::lookup::SPECS;
 use super::lookup::find;
 use super::{Action, Call, CommandError, CommandResult, Spec};
-use crate::spec::{DANGEROUS, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 /// Slow commands given if no number is.
 const SLOW_COMMANDS_GIVEN: usize = 10;
@@ -17,10 +17,10 @@ const POWERS: u32 = 30;
 const EVENT: &str = "command";
 
 pub(super) const COMMANDS: &[Spec] = &[
-    Meta::new("slowlog", -2, Keys::None, LOADING | STALE | DANGEROUS)
+    Meta::new("slowlog", -2, Keys::None, LOADING | STALE | ADMIN)
         .summary("Reads or clears the log of slow commands.")
         .with_subcommands(SLOWLOG),
-    Meta::new("latency", -2, Keys::None, NO_SCRIPT | LOADING | STALE | DANGEROUS)
+    Meta::new("latency", -2, Keys::None, NO_SCRIPT | LOADING | STALE | ADMIN)
         .summary("Reports command latency.")
         .with_subcommands(LATENCY),
 ];

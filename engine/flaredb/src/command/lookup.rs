@@ -19,6 +19,7 @@ const FAMILIES: &[(Category, &[Spec])] = &[
     (Category::Connection, super::introspection::COMMANDS),
     (Category::Connection, super::server::CONNECTION_COMMANDS),
     (Category::Server, super::server::COMMANDS),
+    (Category::Server, super::acl::COMMANDS),
     (Category::Server, super::config::COMMANDS),
     (Category::Server, super::objects::SERVER_COMMANDS),
     (Category::Server, super::latency::COMMANDS),

@@ -2,6 +2,7 @@
 //! or more Raft groups.
 
 mod absent;
+mod acl;
 mod admin;
 mod autopilot;
 mod clients;
@@ -20,9 +21,11 @@ mod info;
 mod introspection;
 mod keys;
 mod latency;
+mod login;
 mod lookup;
 mod objects;
 mod once;
+pub(crate) mod permissions;
 pub(crate) mod pubsub;
 pub(crate) mod scripts;
 mod server;
@@ -35,6 +38,7 @@ mod unblock;
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 
+use crate::acl::Change;
 use crate::command::session::Session;
 use crate::kv::query::Only;
 use crate::kv::{Query, Write, names_of, restored};
@@ -86,6 +90,8 @@ pub(crate) enum Action {
     FanOut(Target, Merge, Op),
     /// Gather keys page by page.
     KeyScan(KeyScan),
+    /// Change the users of the cluster.
+    ChangeUsers(Box<Change>),
 }
 
 /// The groups that a command without a slot addresses.

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use engine::Op;
 
+use super::session::Session;
 use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target};
+use crate::acl::DEFAULT;
 use crate::kv::Write;
 use crate::kv::checked::{checked, is_checked};
 use crate::resp::Args;
@@ -13,6 +15,8 @@ use crate::spec::{DENY_OOM, FAST, Keys, Meta, NO_SCRIPT, WRITE};
 /// Words before the command itself: the name, the session, the write's number, and the first write
 /// whose answer the client does not have yet.
 const HEAD_WORDS: usize = 4;
+/// The higher bits of a sequence number identify the user.
+const NUMBER_BITS: u32 = 48;
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("flare.session", -2, Keys::None, NO_SCRIPT | FAST)
@@ -60,9 +64,21 @@ impl Once {
         Ok(Some(once))
     }
 
+    /// Moves the numbers into the range of the client's user. Session IDs can be guessed, so a
+    /// client could otherwise ask for the stored reply to another user's write.
+    fn of_user(self, client: &Session) -> Result<Self, CommandError> {
+        let user = client.user().filter(|user| user.name() != DEFAULT || !client.is_unrestricted());
+        let Some(user) = user else { return Ok(self) };
+        if self.write >> NUMBER_BITS != 0 {
+            return Err(CommandError::of("ERR FLARE.ONCE sequence numbers must be below 2^48"));
+        }
+        let range = (1 + user.id() % u64::from(u16::MAX)) << NUMBER_BITS;
+        Ok(Self { write: range | self.write, first: range | self.first, ..self })
+    }
+
     /// Makes a write take effect once. What only reads may be repeated as it is.
     pub(crate) fn wrap(self, action: Action, call: &Call<'_>) -> CommandResult {
-        let Self { session, write, first } = self;
+        let Self { session, write, first } = self.of_user(call.session)?;
         let wrap = |entry: &Bytes| {
             let once = Write::Once { session, write, first, entry }.encode(call.now);
             let is_supported =

@@ -103,7 +103,10 @@ fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
 }
 
 fn submit(call: &Call<'_>, script: &Script, count: usize) -> CommandResult {
+    // The leader that runs it may not have this node's users yet.
+    let user = call.session.user().filter(|_| !call.session.is_unrestricted());
     let script_call = ScriptCall {
+        caller: user.map(|user| [user.name(), user.permission_rules()]),
         sha: script.sha(),
         source: script.source(),
         keys: call.args.from(3).take(count).collect(),

@@ -2,7 +2,7 @@
 
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::command::info;
-use crate::spec::{DANGEROUS, FAST, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::spec::{ADMIN, DANGEROUS, FAST, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("info", -1, Keys::None, LOADING | STALE | DANGEROUS)
@@ -13,10 +13,10 @@ pub(super) const COMMANDS: &[Spec] = &[
         .summary("Returns this node's Unix time.")
         .tips(&[tip::VARIES])
         .run(time),
-    Meta::new("role", 1, Keys::None, NO_SCRIPT | LOADING | STALE | FAST)
+    Meta::new("role", 1, Keys::None, NO_SCRIPT | LOADING | STALE | FAST | ADMIN)
         .summary("Returns the replication role, which is master on every node.")
         .run(role),
-    Meta::new("module", -2, Keys::None, NO_SCRIPT)
+    Meta::new("module", -2, Keys::None, NO_SCRIPT | ADMIN)
         .summary("Lists modules (always empty).")
         .with_subcommands(MODULE),
 ];

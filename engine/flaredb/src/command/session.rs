@@ -9,8 +9,10 @@ use std::time::Instant;
 
 use engine::{ConnectionInfo, NodeView};
 
+use crate::acl::DEFAULT;
 use crate::command::Spec;
-use crate::resp::{KeptArgs, Version};
+use crate::command::login::Login;
+use crate::resp::{Args, KeptArgs, Version};
 use crate::slots::slot_of;
 use crate::state::{ClientEntry, Server};
 
@@ -27,7 +29,7 @@ pub(crate) struct Session {
     /// When the client last sent anything, in seconds since 1970.
     pub(crate) active: Arc<AtomicU64>,
     pub(crate) version: Version,
-    pub(crate) authenticated: bool,
+    pub(super) login: Login,
     pub(crate) name: Vec<u8>,
     /// Reads may be answered by a replica that does not lead.
     pub(crate) read_only: bool,
@@ -99,11 +101,51 @@ pub(crate) struct Transaction {
     pub(crate) bytes: usize,
     /// Whether a command was refused, so that EXEC does nothing.
     pub(crate) failed: bool,
+    /// The user's permissions have changed since MULTI.
+    needs_check: bool,
+    /// The commands of the first steps, if the user is restricted.
+    kept: Vec<(&'static Spec, KeptArgs)>,
+    kept_bytes: usize,
 }
 
 impl Transaction {
     /// It may have so many bytes, as the entry that it becomes.
     pub(crate) const BYTES_MAX: usize = 4 << 20;
+
+    pub(super) fn new(span: Span) -> Self {
+        Self { span, ..Self::default() }
+    }
+
+    /// Keeps the command that may become the next step, so that EXEC can check it again.
+    pub(crate) fn keep(&mut self, spec: &'static Spec, args: &Args<'_>) {
+        self.drop_unqueued();
+        if self.kept.len() == self.steps.len() && self.kept_bytes < 2 * Self::BYTES_MAX {
+            let args = args.keep();
+            self.kept_bytes += args.size();
+            self.kept.push((spec, args));
+        }
+    }
+
+    pub(super) fn note_new_users(&mut self, has_other_permissions: bool) {
+        self.needs_check |= has_other_permissions;
+        // The next step may be queued without a call of `keep`.
+        self.drop_unqueued();
+    }
+
+    /// Drops the last kept command if it has not become a step.
+    fn drop_unqueued(&mut self) {
+        let unqueued = self.kept.drain(self.steps.len().min(self.kept.len())..);
+        self.kept_bytes -= unqueued.map(|(_, args)| args.size()).sum::<usize>();
+    }
+
+    pub(crate) fn needs_check(&self) -> bool {
+        self.needs_check && !self.failed
+    }
+
+    /// Returns the command of each step, if all were kept.
+    pub(crate) fn kept(&self) -> Option<&[(&'static Spec, KeptArgs)]> {
+        self.kept.get(..self.steps.len())
+    }
 }
 
 /// What is queued in a transaction.
@@ -120,45 +162,44 @@ impl Session {
     /// A new client, which is put on the list of clients until it is dropped.
     pub(crate) fn new(info: ConnectionInfo, server: Arc<Server>) -> Self {
         let ConnectionInfo { id, peer: addr, shard } = info;
-        let active = Arc::new(AtomicU64::new(0));
-        let entry = ClientEntry {
-            addr,
+        let mut session = Self::unlisted(id, addr, shard, server);
+        session.server.clients().insert(id, session.new_entry(DEFAULT));
+        session.log_out();
+        session
+    }
+
+    pub(super) fn new_entry(&self, user: &[u8]) -> ClientEntry {
+        ClientEntry {
+            addr: self.addr,
             name: String::new(),
             lib_name: String::new(),
             lib_ver: String::new(),
             resp: 2,
             since: Instant::now(),
-            active: Arc::clone(&active),
+            active: Arc::clone(&self.active),
             standalone: false,
-            // Whoever is refused never gets to log in.
-            known: server.settings().password.is_none() && is_local(addr),
-        };
-        server.clients().insert(id, entry);
-        Self::unlisted(id, addr, shard, active, server)
+            known: false,
+            user: user.to_vec(),
+            waker: None,
+        }
     }
 
     /// The session in which a script's commands run.
     pub(crate) fn for_script(server: Arc<Server>, seed: u64) -> Self {
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
-        let mut session = Self::unlisted(SCRIPT_ID, addr, 0, Arc::default(), server);
+        let mut session = Self::unlisted(SCRIPT_ID, addr, 0, server);
         session.seed = seed;
         session
     }
 
-    fn unlisted(
-        id: u64,
-        addr: SocketAddr,
-        shard: usize,
-        active: Arc<AtomicU64>,
-        server: Arc<Server>,
-    ) -> Self {
+    fn unlisted(id: u64, addr: SocketAddr, shard: usize, server: Arc<Server>) -> Self {
         Self {
             id,
             addr,
             shard,
-            active,
+            active: Arc::default(),
             version: Version::Two,
-            authenticated: server.settings().password.is_none(),
+            login: Login::default(),
             name: Vec::new(),
             read_only: false,
             standalone: false,
@@ -203,19 +244,6 @@ impl Session {
         self.note(|entry| entry.resp = version.number());
     }
 
-    /// Checks credentials; lets the client in if they are right.
-    pub(crate) fn authenticate(&mut self, user: &[u8], password: &[u8]) -> bool {
-        let right = match &self.server.settings().password {
-            Some(expected) => user == b"default" && constant_time_eq(expected.as_bytes(), password),
-            None => user == b"default",
-        };
-        if right && !self.authenticated {
-            self.authenticated = true;
-            self.note(|entry| entry.known = true);
-        }
-        right
-    }
-
     /// Forgets everything, as RESET does.
     pub(crate) fn reset(&mut self) {
         self.name.clear();
@@ -224,7 +252,7 @@ impl Session {
         self.watched = Watched::default();
         self.note(|entry| entry.name.clear());
         self.set_version(Version::Two);
-        self.authenticated = self.server.settings().password.is_none();
+        self.log_out();
     }
 }
 
@@ -234,12 +262,6 @@ impl Drop for Session {
             self.server.clients().remove(&self.id);
         }
     }
-}
-
-/// Compares secrets in a time that does not reveal where they differ.
-fn constant_time_eq(expected: &[u8], given: &[u8]) -> bool {
-    let differing = expected.iter().zip(given).fold(0u8, |all, (a, b)| all | (a ^ b));
-    expected.len() == given.len() && differing == 0
 }
 
 /// Whether the address is on this machine.

@@ -7,8 +7,9 @@ use super::{Call, CommandError, CommandResult, docs};
 use crate::kv::types::CommandId;
 use crate::resp::Args;
 use crate::slots::slot_of;
-use crate::spec::{BLOCKING, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
-use crate::spec::{READ, RETURNS, WRITE};
+use crate::spec::acl::{Categories, category};
+use crate::spec::{ADMIN, BLOCKING, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
+use crate::spec::{PUBSUB, READ, RETURNS, WRITE};
 use crate::state::pubsub::Kind;
 
 /// The command group reported by COMMAND DOCS.
@@ -30,22 +31,22 @@ pub(crate) enum Category {
 }
 
 impl Category {
-    /// Returns its group in COMMAND DOCS, and its access control category if it has one.
-    pub(super) fn names(self) -> (&'static str, &'static str) {
+    /// Returns its group in COMMAND DOCS, and its ACL category if it has one.
+    pub(super) fn names(self) -> (&'static str, Categories) {
         match self {
-            Self::String => ("string", "@string"),
-            Self::Hash => ("hash", "@hash"),
-            Self::List => ("list", "@list"),
-            Self::Set => ("set", "@set"),
-            Self::SortedSet => ("sorted-set", "@sortedset"),
-            Self::Stream => ("stream", "@stream"),
-            Self::Scripting => ("scripting", "@scripting"),
-            Self::PubSub => ("pubsub", "@pubsub"),
-            Self::Transactions => ("transactions", "@transaction"),
-            Self::Generic => ("generic", "@keyspace"),
-            Self::Connection => ("connection", "@connection"),
-            Self::Server => ("server", ""),
-            Self::Cluster => ("cluster", ""),
+            Self::String => ("string", const { category(b"string") }),
+            Self::Hash => ("hash", const { category(b"hash") }),
+            Self::List => ("list", const { category(b"list") }),
+            Self::Set => ("set", const { category(b"set") }),
+            Self::SortedSet => ("sorted-set", const { category(b"sortedset") }),
+            Self::Stream => ("stream", const { category(b"stream") }),
+            Self::Scripting => ("scripting", const { category(b"scripting") }),
+            Self::PubSub => ("pubsub", const { category(b"pubsub") }),
+            Self::Transactions => ("transactions", const { category(b"transaction") }),
+            Self::Generic => ("generic", const { category(b"keyspace") }),
+            Self::Connection => ("connection", const { category(b"connection") }),
+            Self::Server => ("server", 0),
+            Self::Cluster => ("cluster", 0),
         }
     }
 }
@@ -184,9 +185,7 @@ impl Spec {
 
     /// The subcommand of this name, in any case.
     pub(super) fn sub_named(&self, name: &[u8]) -> Option<&'static Self> {
-        let help = (!self.subs.is_empty()).then_some(&HELP);
-        let mut subs = self.subs.iter().chain(help);
-        subs.find(|sub| name.eq_ignore_ascii_case(sub.name.as_bytes()))
+        self.rows().flatten().find(|sub| name.eq_ignore_ascii_case(sub.name.as_bytes()))
     }
 
     /// The subcommand that the second word names, if there are both.
@@ -203,13 +202,36 @@ impl Spec {
         Ok(Some(sub))
     }
 
-    /// The access control categories, as COMMAND shows them.
-    pub(crate) fn categories(&self) -> impl Iterator<Item = &'static str> {
-        let (_, category) = self.category.names();
-        let has = |flag, name: &'static str| if self.has(flag) { name } else { "" };
-        let speed = if self.has(FAST) { "@fast" } else { "@slow" };
-        let all = [has(WRITE, "@write"), has(READ, "@read"), category, speed];
-        let rare = [has(BLOCKING, "@blocking"), has(DANGEROUS, "@dangerous")];
-        all.into_iter().chain(rare).filter(|name| !name.is_empty())
+    /// Returns `None` for the command itself, then its subcommands with HELP.
+    pub(super) fn rows(&self) -> impl Iterator<Item = Option<&'static Self>> + use<> {
+        let help = (!self.subs.is_empty()).then_some(&HELP);
+        [None].into_iter().chain(self.subs.iter().chain(help).map(Some))
+    }
+
+    /// The ACL categories of the command or of one of its subcommands. They equal those in Redis.
+    pub(super) fn categories(&self, sub: Option<&Self>) -> Categories {
+        const SLOW: Categories = category(b"slow");
+        let (_, group) = self.category.names();
+        let mut flags = self.flags | sub.map_or(0, |sub| sub.flags);
+        match (sub, self.role) {
+            (Some(sub), _) if std::ptr::eq(sub, &raw const HELP) => {
+                return SLOW | if self.has(PUBSUB) { 0 } else { group };
+            }
+            // It cannot run without a subcommand.
+            (None, _) if !self.subs.is_empty() && !self.allows(1) => return SLOW,
+            (_, Role::Script | Role::Exec) => return SLOW | group,
+            _ if flags & ADMIN != 0 => flags |= DANGEROUS,
+            _ => {}
+        }
+        let has = |flag, set: Categories| if flags & flag != 0 { set } else { 0 };
+        // READONLY, READWRITE and ASKING.
+        let is_mode = self.category == Category::Cluster && self.has(FAST);
+        (if is_mode { const { category(b"connection") } } else { group })
+            | if self.has(FAST) { const { category(b"fast") } } else { SLOW }
+            | has(READ, const { category(b"read") })
+            | has(WRITE, const { category(b"write") })
+            | has(ADMIN, const { category(b"admin") })
+            | has(BLOCKING, const { category(b"blocking") })
+            | has(DANGEROUS, const { category(b"dangerous") })
     }
 }

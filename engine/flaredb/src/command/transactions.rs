@@ -38,7 +38,7 @@ fn multi(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::NESTED);
     }
     let span = call.session.watched.span;
-    call.session.transaction = Some(Transaction { span, ..Transaction::default() });
+    call.session.transaction = Some(Transaction::new(span));
     call.status("OK")
 }
 

@@ -42,6 +42,8 @@ parameters! {
     SlowMicros: "slowlog-log-slower-than" = 100_000, -1..=i64::MAX;
     /// Number of slow log entries kept.
     SlowCommands: "slowlog-max-len" = 128, 0..=100_000;
+    /// Number of ACL log entries kept.
+    AclLogEntries: "acllog-max-len" = 128, 0..=10_000;
     /// Latency monitor threshold, in milliseconds; 0 disables.
     SpikeMillis: "latency-monitor-threshold" = 100, 0..=i64::MAX;
     /// Idle time before a client is disconnected, in seconds; 0 disables.

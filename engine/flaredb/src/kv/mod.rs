@@ -68,6 +68,7 @@ mod time;
 mod transaction;
 mod ttl_index;
 pub(crate) mod types;
+pub(crate) mod users;
 mod versions;
 pub(crate) mod work;
 
@@ -97,7 +98,7 @@ pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
     BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, HANDOFF_VERSION,
-    TRANSACTION_VERSION, WORK_VERSION,
+    TRANSACTION_VERSION, USERS_VERSION, WORK_VERSION,
 };
 
 use crate::plant::Plant;
@@ -189,6 +190,8 @@ pub struct Kv {
     script_runner: Option<Box<dyn script::Runner>>,
     /// The autopilot's record. Only its home group has one.
     register: Register,
+    /// The user table. Only the same group has one.
+    users: Option<Box<users::Table>>,
     /// Tells the node that it has a replica of that group.
     _presence: Option<Arc<()>>,
 }
@@ -265,6 +268,7 @@ impl Kv {
             reservations: script::Reservations::default(),
             script_runner: None,
             register: Register::default(),
+            users: None,
             _presence: None,
         }
     }
@@ -452,7 +456,8 @@ impl StateMachine for Kv {
 
     fn digest(&self) -> u64 {
         let state = self.handoff_digest();
-        let state = state ^ self.register.digest();
+        let state =
+            state ^ self.register.digest() ^ self.users.as_ref().map_or(0, |it| it.digest());
         self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))
     }
 
@@ -472,6 +477,7 @@ impl StateMachine for Kv {
     fn installed(&mut self) {
         self.publish_assignments();
         self.publish_register();
+        self.publish_users();
         self.report_due = true;
         self.publish();
     }

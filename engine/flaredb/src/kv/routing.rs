@@ -174,6 +174,7 @@ impl Kv {
                 self.apply_bounded_job(take_value(operands)?.0, is_combined, reply);
             }
             (entry::REGISTER, _, operands) => self.apply_register(take_value(operands)?.0, reply),
+            (entry::USERS, _, operands) => self.apply_users(take_value(operands)?.0, reply),
             (entry::CLEAR_SLOTS, stamp, operands) => {
                 let slots = take_value::<SlotSet>(operands)?.0.intersection(&self.slots());
                 if slots.is_empty() {
@@ -313,6 +314,7 @@ impl Kv {
                 self.answer_read_only(stamp, entry, reply);
             }
             (query::HEARTBEAT, _, operands) => self.answer_heartbeat(operands, reply)?,
+            (query::USERS, ..) => self.answer_users(reply),
             (query::READ_SLOTS, _, operands) => {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;
                 let (_, query) = Query::decode(inner)?;

@@ -12,8 +12,8 @@ use crate::server::connection::Connection;
 use crate::server::health::warnings;
 use crate::server::http::{Access, Http, Source};
 use crate::server::maintenance::Maintenance;
-use crate::server::periodic::{InFlight, Periodic};
-use crate::server::{autopilot, idle};
+use crate::server::periodic::{InFlight, Periodic, Thread};
+use crate::server::{autopilot, idle, users};
 use crate::state::Server;
 
 /// A running node. Dropping it shuts it down.
@@ -22,6 +22,7 @@ pub struct Node {
     // The threads are dropped before the engine, which they use.
     http: Option<Http>,
     threads: Vec<Periodic>,
+    users: Thread<users::Stop>,
     engine: Engine,
     server: Arc<Server>,
 }
@@ -40,6 +41,7 @@ impl Node {
         let access = Access::new(values.http_password.as_deref(), http_tls);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
+        let users = users::Replication::load(&server, config);
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
         let receiver = Arc::clone(&server);
@@ -78,6 +80,7 @@ impl Node {
             is_peer_port_open: peer_port_warning.is_some(),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
+        let users = users.start(&server, &engine.client()).map_err(no_thread)?;
         let threads = [
             addresses.start(engine.client()),
             idle::start(Arc::clone(&server)),
@@ -88,7 +91,7 @@ impl Node {
         ];
         let threads = threads.into_iter().collect::<Result<_, _>>().map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source, access)).transpose();
-        Ok(Self { http: http.map_err(no_thread)?, threads, engine, server })
+        Ok(Self { http: http.map_err(no_thread)?, threads, users, engine, server })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -142,7 +145,7 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.threads));
+        drop((self.http, self.threads, self.users));
         self.engine.shutdown();
     }
 }

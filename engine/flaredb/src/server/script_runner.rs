@@ -9,6 +9,8 @@ use flaredb_lua::{self as lua, Outcome, Script};
 
 use super::listings::{Listed, Listing, Listings};
 use super::render;
+use crate::acl::User;
+use crate::command::permissions::check;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
 use crate::kv::request::step_of;
@@ -137,7 +139,8 @@ impl Runner for ScriptRunner {
         let is_read_only = call.is_read_only || flags.no_writes;
         let session = Session::for_script(Arc::clone(&self.server), context.seed);
         let (view, listings) = (context.view, self.listings.as_ref());
-        let mut host = Host { store, view, listings, session, is_read_only, is_full };
+        let caller = call.caller.map(|[name, rules]| self.server.users().caller(name, rules));
+        let mut host = Host { store, view, listings, session, caller, is_read_only, is_full };
         let mut limits = lua::Limits::default();
         if !is_timed {
             limits.time = UNTIMED;
@@ -163,6 +166,8 @@ struct Host<'h, 's> {
     view: &'h NodeView,
     listings: Option<&'h Mutex<Listings>>,
     session: Session,
+    /// The user, unless it may do everything.
+    caller: Option<Arc<User>>,
     is_read_only: bool,
     /// A node is over its memory limit, and this script has not written yet, as in Redis.
     is_full: bool,
@@ -177,7 +182,18 @@ impl lua::Host for Host<'_, '_> {
     }
 
     fn is_permitted(&mut self, args: &[&[u8]]) -> Option<bool> {
-        command::find(args.first()?).map(|_| true)
+        let spec = command::find(args.first()?)?;
+        let Some(user) = &self.caller else { return Some(true) };
+        let bytes = args.iter().map(|word| word.len()).sum::<usize>();
+        Some(
+            bytes <= self.session.server().limits().command_bytes_max
+                && check(
+                    user.permissions(),
+                    spec,
+                    &KeptArgs::from_words(args.iter().copied()).args(),
+                )
+                .is_ok(),
+        )
     }
 }
 
@@ -201,6 +217,11 @@ impl Host<'_, '_> {
         }
         if !spec.is_allowed_in_script(&args) {
             return Err(NOT_ALLOWED);
+        }
+        if let Some(user) = &self.caller {
+            check(user.permissions(), spec, &args).map_err(|denial| {
+                denial.report_in_script((&self.session, user.name()), spec, &args, now)
+            })?;
         }
         if self.is_read_only && (spec.publishes() || spec.has(WRITE)) {
             return Err(READ_ONLY);

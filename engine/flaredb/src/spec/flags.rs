@@ -14,6 +14,8 @@ pub(crate) const FAST: Flags = 1 << 6;
 pub(crate) const NO_AUTH: Flags = 1 << 7;
 pub(crate) const BUSY: Flags = 1 << 8;
 pub(crate) const DANGEROUS: Flags = 1 << 9;
+/// In the ACL categories `@admin` and `@dangerous`.
+pub(crate) const ADMIN: Flags = 1 << 19;
 /// Runs immediately inside MULTI instead of being queued.
 pub(crate) const NO_QUEUE: Flags = 1 << 10;
 /// A write that may return stored data.

@@ -2,6 +2,7 @@
 //!
 //! Clients read it through COMMAND, and some refuse to send commands that it does not list.
 
+pub(crate) mod acl;
 mod flags;
 mod keys;
 pub(crate) mod tip;

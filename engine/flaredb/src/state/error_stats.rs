@@ -3,7 +3,7 @@
 use engine::Counter;
 
 /// The codes that error replies begin with. What has another one counts as the first.
-const CODES: [&str; 20] = [
+const CODES: [&str; 21] = [
     "ERR",
     "WRONGTYPE",
     "CROSSSLOT",
@@ -24,6 +24,7 @@ const CODES: [&str; 20] = [
     "TRYAGAIN",
     "UNBLOCKED",
     "NOGROUP",
+    "NOPERM",
 ];
 
 /// How many errors there were of each code.

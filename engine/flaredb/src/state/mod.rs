@@ -17,6 +17,7 @@ pub(crate) mod sessions;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
+pub(crate) mod users;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -78,6 +79,9 @@ pub(crate) struct ClientEntry {
     pub(crate) standalone: bool,
     /// Whether it has logged in, or need not.
     pub(crate) known: bool,
+    pub(crate) user: Vec<u8>,
+    /// Called when the users change. `None` until the client has sent something.
+    pub(crate) waker: Option<engine::ConnectionWaker>,
 }
 
 impl ClientEntry {
@@ -115,6 +119,7 @@ pub struct Server {
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
     scans: Mutex<Scans>,
     scripts: scripts::ScriptCache,
+    users: users::NodeUsers,
     rates: Mutex<Rates>,
     backups: backups::BackupStatus,
     tuning: Tuning,
@@ -160,6 +165,7 @@ impl Server {
             clients: Mutex::default(),
             scans: Mutex::default(),
             scripts: scripts::ScriptCache::default(),
+            users: users::NodeUsers::new(settings.password.as_deref()),
             rates: Mutex::new(Rates::new(Instant::now())),
             backups: backups::BackupStatus::default(),
             tuning,

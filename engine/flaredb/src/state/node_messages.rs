@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use engine::{Messenger, NodeId, NodeView};
 
-use super::{Server, memory, pubsub, scripts};
+use super::{Server, memory, pubsub, scripts, users};
 use crate::kv::blocking;
 
 /// How long a peer that is up may take to connect to a node that has started. Covers a redial.
@@ -47,6 +47,7 @@ impl Server {
             Some(&blocking::MESSAGE_TAG) => self.waiters().receive(from, &message[1..]),
             Some(&memory::TAG) => self.receive_memory_state(from, &message[1..]),
             Some(&scripts::TAG) => self.receive_scripts(from, &message[1..]),
+            Some(&users::TAG) => self.receive_user_report(from, &message[1..]),
             kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
         }
     }

@@ -36,12 +36,21 @@ pub(crate) fn to_json(reply: &Reply) -> Value {
     }
 }
 
+/// The ACL categories are compared with those of Redis instead. The release had no users.
+fn remove_categories(info: &mut Value) {
+    info[6] = Value::Null;
+    info[9].as_array_mut().unwrap().iter_mut().for_each(remove_categories);
+}
+
 /// Asserts that `COMMAND INFO` and `COMMAND DOCS` describe each command as the release did.
 pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
     let mut connection = Connection::open(node, TIMEOUT).unwrap();
     for line in SECOND.lines("command-replies.jsonl") {
-        let (query, expected): (String, Value) = serde_json::from_str(&line).unwrap();
-        let reply = to_json(&connection.call(&Vec::from_iter(query.split(' '))).unwrap());
+        let (query, mut expected): (String, Value) = serde_json::from_str(&line).unwrap();
+        let mut reply = to_json(&connection.call(&Vec::from_iter(query.split(' '))).unwrap());
+        if query.starts_with("COMMAND INFO ") {
+            [&mut reply[0], &mut expected[0]].into_iter().for_each(remove_categories);
+        }
         assert_eq!(reply != expected, CHANGED.contains(&&*query), "{query}:\n{reply}\n{expected}");
     }
 }

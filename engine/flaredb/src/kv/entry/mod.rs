@@ -67,6 +67,8 @@ pub(super) const BULK_MAIL: u8 = 41;
 pub(super) const COMBINED_JOB: u8 = 42;
 // `STAMPED_MAIL` that announces messages of command version 10.
 pub(super) const COMBINED_MAIL: u8 = 43;
+// An update of the user table.
+pub(super) const USERS: u8 = 44;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

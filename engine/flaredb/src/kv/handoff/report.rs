@@ -158,6 +158,8 @@ pub(crate) struct NodeOwnership {
     has_collections: AtomicBool,
     waiters: Arc<Waiters>,
     pub(crate) exchange: crate::register::Exchange,
+    /// The latest version of the user table that a local replica has applied.
+    pub(crate) users_version: Mutex<crate::kv::users::Version>,
     pub(crate) memory: crate::kv::memory::NodeMemory,
 }
 
@@ -170,6 +172,7 @@ impl NodeOwnership {
             has_collections: AtomicBool::new(false),
             waiters: Arc::default(),
             exchange: Default::default(),
+            users_version: Mutex::default(),
             memory: Default::default(),
         }
     }

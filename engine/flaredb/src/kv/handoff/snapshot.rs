@@ -11,6 +11,7 @@
 //! | 10 | register | the autopilot's record, if it was ever written; precedes all other chunks |
 //! | 13 | job bound | the bound of a running bounded job; precedes the handoff state |
 //! | 14 | combined handoffs | further hidden partitions and the sweep; precedes the handoff state |
+//! | 15 | users | the user table, if it was ever written; follows the register |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
 //! by the mailbox, and by the transaction state once the group has had a transaction across slots.
@@ -33,6 +34,7 @@ const STATE_END: u8 = 9;
 const REGISTER: u8 = 10;
 const JOB_BOUND: u8 = 13;
 const COMBINED: u8 = 14;
+const USERS: u8 = 15;
 
 const MALFORMED: RestoreError = RestoreError("malformed handoff state");
 
@@ -49,6 +51,8 @@ struct Combined {
 pub(in crate::kv) struct GroupSnapshot {
     /// The register, until it is written.
     register: Option<crate::register::Register>,
+    /// The encoded user table, until it is written.
+    users: Option<Vec<u8>>,
     /// The job's bound, until it is written or the restored job has it.
     job_bound: Option<u64>,
     /// The same for the state of combined handoffs.
@@ -114,6 +118,7 @@ impl Kv {
         self.partitions.iter_mut().for_each(Partition::start_snapshot);
         self.snapshot = GroupSnapshot {
             register: self.register.is_set().then(|| self.register.clone()),
+            users: self.users.as_ref().map(|table| table.encode()),
             job_bound: self.job_bound(),
             combined: self.combined(),
             unwritten: self.encode_handoff_state().unwrap_or_default().into(),
@@ -127,6 +132,11 @@ impl Kv {
         if let Some(register) = self.snapshot.register.take() {
             chunk.push(REGISTER);
             put_value(chunk, &register);
+            return true;
+        }
+        if let Some(table) = self.snapshot.users.take() {
+            chunk.push(USERS);
+            chunk.extend(table);
             return true;
         }
         if let Some(bound) = self.snapshot.job_bound.take() {
@@ -164,6 +174,10 @@ impl Kv {
             self.handoffs.is_none() && self.partitions[0].restoring == RestoreState::Head;
         if let ([REGISTER, register @ ..], true) = (chunk, is_fresh) {
             self.register = take_value(register).ok_or(RestoreError("malformed register"))?.0;
+            return Ok(());
+        }
+        if let ([USERS, table @ ..], true) = (chunk, is_fresh) {
+            self.users = Some(take_value(table).ok_or(RestoreError("malformed user table"))?.0);
             return Ok(());
         }
         if let ([JOB_BOUND, bound @ ..], true) = (chunk, is_fresh) {

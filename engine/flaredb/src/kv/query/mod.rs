@@ -47,6 +47,8 @@ pub(super) const POLL: u8 = 30;
 pub(super) const RELEASE: u8 = 31;
 // `READ_KEYS` with a limit on its reply. It is never logged either.
 pub(super) const READ_KEYS_WITHIN: u8 = 32;
+// The user table. It is never logged either.
+pub(super) const USERS: u8 = 33;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

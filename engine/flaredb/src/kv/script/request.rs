@@ -6,6 +6,7 @@
 //! | operation | operands |
 //! |---|---|
 //! | call | Flags (1 byte), key count (varint), the list of SHA-1, source, keys and arguments |
+//! | restricted call | Flags, [`RESTRICTED`] (varint), key count, the list after two more words |
 //! | request | Its ID (8 bytes), its first key (length-prefixed), the call or enclosing entry |
 
 use bytes::Bytes;
@@ -21,6 +22,10 @@ const REQUEST: u8 = 255;
 const RESP3: u8 = 1;
 const READ_ONLY: u8 = 1 << 1;
 
+/// Precedes the key count if the caller's name and rules precede the SHA-1. A version without
+/// users takes it for the key count, so it refuses the call as malformed.
+const RESTRICTED: u64 = u32::MAX as u64;
+
 /// One EVAL.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ScriptCall<'a> {
@@ -30,6 +35,8 @@ pub(crate) struct ScriptCall<'a> {
     pub(crate) args: Vec<&'a [u8]>,
     pub(crate) is_resp3: bool,
     pub(crate) is_read_only: bool,
+    /// The name and the permissions of the user, unless it may do everything.
+    pub(crate) caller: Option<[&'a [u8]; 2]>,
 }
 
 impl<'a> ScriptCall<'a> {
@@ -37,15 +44,25 @@ impl<'a> ScriptCall<'a> {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         let flags = flag(self.is_resp3, RESP3) | flag(self.is_read_only, READ_ONLY);
         let words = [&self.sha, &self.source].into_iter().chain(&self.keys).chain(&self.args);
-        listing(CALL, 0, &[Byte(flags), Varint(self.keys.len() as u64)], words.copied())
+        let (flags, count) = (Byte(flags), Varint(self.keys.len() as u64));
+        let words = self.caller.iter().flatten().chain(words).copied();
+        match self.caller {
+            Some(_) => listing(CALL, 0, &[flags, Varint(RESTRICTED), count], words),
+            None => listing(CALL, 0, &[flags, count], words),
+        }
     }
 
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (CALL, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);
-        let (flags, count) = (reader.u8()?, usize::try_from(reader.varint()?).ok()?);
-        let mut words = reader.list().filter(|words| count < words.len().saturating_sub(1))?.iter();
+        let (flags, first) = (reader.u8()?, reader.varint()?);
+        let is_restricted = first == RESTRICTED;
+        let count = usize::try_from(if is_restricted { reader.varint()? } else { first }).ok()?;
+        let head = if is_restricted { 4 } else { 2 };
+        let mut words =
+            reader.list().filter(|all| Some(count) <= all.len().checked_sub(head))?.iter();
         Some(Self {
+            caller: if is_restricted { Some([words.next()?, words.next()?]) } else { None },
             sha: words.next()?,
             source: words.next()?,
             keys: words.by_ref().take(count).collect(),
@@ -91,5 +108,21 @@ impl<'a> Request<'a> {
         let mut reader = Reader(operands);
         let (id, first_key) = (reader.u64()?, reader.bytes()?);
         Some((Self { id, entry: reader.rest() }, first_key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restricted_call_has_more_keys_than_words_for_an_earlier_version() {
+        let (keys, args, caller) = (vec![&b"k"[..]], Vec::new(), Some([&b"u"[..], b"+get"]));
+        let (is_resp3, is_read_only) = (false, false);
+        let call =
+            ScriptCall { sha: b"h", source: b"s", keys, args, is_resp3, is_read_only, caller };
+        let bytes = call.encode();
+        assert_eq!(hex::encode(&bytes[10..]), "00ffffffff0f010175042b67657401680173016b");
+        assert_eq!(ScriptCall::decode(&bytes), Some(call));
     }
 }

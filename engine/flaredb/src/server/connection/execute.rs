@@ -11,7 +11,7 @@ use crate::kv::later;
 use crate::resp::Args;
 use crate::server::job::FanOut;
 use crate::slots::{Route, SlotRange};
-use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_AUTH, NO_QUEUE, READ};
+use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_QUEUE, READ};
 use crate::state::topology::remote_leader;
 
 /// How the request of a command reaches its keys.
@@ -72,8 +72,8 @@ impl Connection {
         };
         if !spec.allows(args.len()) {
             self.reject_arity(spec, context);
-        } else if !self.session.authenticated && !spec.has(NO_AUTH) {
-            self.reject(&CommandError::NO_AUTH, context);
+        } else if !self.session.is_unrestricted() && !self.authorize(spec, args, context) {
+            return None;
         } else if !self.pubsub.concerns(spec)
             || !self.execute_pubsub(spec, args, once.is_some(), context)
         {
@@ -191,7 +191,7 @@ impl Connection {
         if spec.has(BLOCKING)
             && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
         {
-            return;
+            return self.access.note_blocked(spec, &args);
         }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
@@ -226,6 +226,7 @@ impl Connection {
                 };
                 self.submit_all(FanOut::of_keys(key_scan, &slots, table), context);
             }
+            Ok(Action::ChangeUsers(change)) => self.change_users(*change, context),
             Ok(Action::Replied) => {
                 self.server.door(self.shard).times.record(spec.number, 0);
                 self.publish_executed();

@@ -17,6 +17,7 @@ use crate::server::job::FanOut;
 use crate::server::render;
 use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
+use access::Access;
 use batches::Membership;
 use blocking::Blocking;
 use budget::ReplyBudget;
@@ -29,6 +30,7 @@ use runner::{Jobs, is_job};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
+mod access;
 mod batch_queue;
 mod batches;
 mod blocking;
@@ -59,6 +61,7 @@ const COMMANDS_MAX: u64 = 1024;
 pub struct Connection {
     server: Arc<Server>,
     session: Session,
+    access: Access,
     parser: Parser,
     /// The rest of an oversized command, which is dropped as it arrives.
     discard: Option<Discard>,
@@ -134,10 +137,11 @@ impl Connection {
     /// Creates the state of a new connection. Call it from the engine builder's `protocol` factory.
     #[must_use]
     pub fn new(info: ConnectionInfo, server: Arc<Server>) -> Self {
-        let denied = server.settings().password.is_none() && !is_local(info.peer);
+        let denied = !is_local(info.peer) && server.users().is_protected();
         Self {
             session: Session::new(info, Arc::clone(&server)),
             server,
+            access: Access::default(),
             parser: Parser::default(),
             discard: None,
             shard: info.shard,
@@ -256,13 +260,14 @@ impl Connection {
     }
 
     fn limits(&self) -> &Limits {
-        if self.session.authenticated { self.server.limits() } else { &Limits::STRANGER }
+        if self.session.is_authenticated() { self.server.limits() } else { &Limits::STRANGER }
     }
 
     /// Whether no more commands may be taken for now.
     fn is_full(&self, context: &mut ProtocolContext<'_>) -> bool {
         context.is_full()
             || self.watching.is_some()
+            || self.access.is_changing_users()
             || self.jobs.exclusive().is_some()
             || self.order.is_draining()
             || self.runs_exclusive_command()
@@ -315,6 +320,9 @@ impl Connection {
 
 impl Protocol for Connection {
     fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
+        if !self.follow_users(context) {
+            return input.clear();
+        }
         if self.denied && !self.closing {
             self.refuse(&CommandError::DENIED, context);
             self.closing = true;
@@ -371,7 +379,9 @@ impl Protocol for Connection {
     }
 
     fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        if is_probe(ticket) {
+        if !self.follow_users(context) {
+            return;
+        } else if is_probe(ticket) {
             self.settle_probe(ticket, &outcome, context);
         } else if is_job(ticket) {
             self.settle_job(ticket, outcome, context);
@@ -384,6 +394,10 @@ impl Protocol for Connection {
     }
 
     fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
+        if !self.follow_users(context) {
+            return;
+        }
+        self.poll_user_change(context);
         self.wake_pubsub(context);
         self.wake_job(context);
         if self.membership.is_member() {
@@ -407,6 +421,6 @@ impl Protocol for Connection {
     fn kept_bytes(&self) -> usize {
         self.held_back_bytes()
             + self.pubsub.kept_bytes()
-            + usize::from(self.script_barrier.is_some())
+            + usize::from(self.script_barrier.is_some() || self.access.is_changing_users())
     }
 }

@@ -21,7 +21,7 @@ impl Connection {
     ) -> usize {
         let text = match error {
             ProtocolError::ValueLength(max) => format!("{LONG_STRING}: value_bytes_max is {max}"),
-            ProtocolError::CommandLength if self.session.authenticated => {
+            ProtocolError::CommandLength if self.session.is_authenticated() => {
                 let max = self.limits().command_bytes_max;
                 format!("ERR command exceeds the limit of {max} bytes; split it")
             }

@@ -51,6 +51,11 @@ impl Routing {
         self.probe.is_some() || self.is_paused
     }
 
+    /// Lets the next [`Connection::wait_for_version`] take its full time.
+    pub(super) fn forget_version_wait(&mut self) {
+        self.version_wait = None;
+    }
+
     /// Whether a command may use `route` without [`Connection::check_route`].
     #[inline]
     pub(super) fn is_settled(&self, route: Route) -> bool {
@@ -134,7 +139,8 @@ impl Connection {
     }
 
     /// Pauses parsing because a command needs the version of a node that has just been added, or
-    /// that this node has yet to hear of. Returns false once that has taken too long.
+    /// that this node has yet to hear of, or needs confirmed users. Returns false once that has
+    /// taken too long.
     #[cold]
     pub(super) fn wait_for_version(&mut self, context: &mut ProtocolContext<'_>) -> bool {
         let now = context.unix_ms();

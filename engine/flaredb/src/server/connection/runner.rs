@@ -40,6 +40,10 @@ impl Jobs {
         })
     }
 
+    pub(super) fn is_blocked(&self) -> bool {
+        matches!(self.exclusive(), Some(Job::Blocking(_)))
+    }
+
     /// Removes the job of the forwarded commands.
     pub(super) fn take_forwarded(&mut self) -> Option<Running> {
         let is_forwarded = |it: &Running| matches!(it.job, Job::Keyed(_) | Job::Script(_));

@@ -37,6 +37,13 @@ impl Subscriber {
         self.bytes > 0
     }
 
+    /// Returns each subscribed name, and whether it is a pattern.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (&[u8], bool)> {
+        let of =
+            |kind| self.names[kind as usize].iter().map(move |it| (&it[..], kind == Kind::Pattern));
+        Kind::ALL.into_iter().flat_map(of)
+    }
+
     /// Returns why the client must be disconnected, if it has missed a message.
     pub(crate) fn eviction(&self) -> Option<&'static str> {
         self.inbox.eviction()

@@ -77,6 +77,11 @@ impl PubSub {
         self.active.is_some() || spec.category == Category::PubSub
     }
 
+    /// Returns each subscribed name, and whether it is a pattern.
+    pub(super) fn subscriptions(&self) -> impl Iterator<Item = (&[u8], bool)> {
+        self.active.iter().flat_map(|active| active.subscriber.names())
+    }
+
     #[inline]
     pub(super) fn note_parsed(&mut self, bytes: usize) {
         if let Some(FailedWrite { bytes_left: Some(left), .. }) = &mut self.failed_write {
