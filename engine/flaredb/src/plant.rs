@@ -144,8 +144,8 @@ pub(crate) enum UserPlant {
     StoredTableTrusted,
     /// The first change does not wait until every node has recorded that there are users.
     FirstChangeUnannounced,
-    /// A node takes its own applied update for that of another node, and makes its changes again.
-    AppliedUpdateRepeated,
+    /// An update with an unknown outcome is planned again instead of being resent.
+    ResentWithNewId,
     /// A change is acknowledged before the other nodes enforce it.
     PeersNotAwaited,
 }

@@ -94,7 +94,7 @@ impl Change {
         let bytes = all.clone().map(|(name, row)| name.len() + row.rules.len()).sum::<usize>();
         if bytes > TABLE_BYTES_MAX || all.filter(|(name, _)| *name != DEFAULT).count() > USERS_MAX {
             return Err(format!(
-                "ERR the cluster may have at most {USERS_MAX} users with 2 MiB of rules; delete some"
+                "ERR a cluster may have at most {USERS_MAX} users with 2 MiB of rules; delete some"
             ));
         }
         table.last_id = table.last_id.max(row.id);

@@ -1,3 +1,4 @@
+use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
@@ -67,29 +68,40 @@ const RULES: &str = "on off nopass resetpass configpass >a >b <a reset ~* ~a* %R
     %~b ~) resetkeys &* &a &b* resetchannels +@all -@all +@read -@read +@fast +get -get +client \
     -client +client|id -client|id +get|a ( ) (+get ~c) () clearselectors";
 
+fn assert_replayable(rules: &[&str], setting: Option<&str>) {
+    let (mut table, mut copy) = (Table::default(), Table::default());
+    for pair in rules.chunks(2) {
+        let _ = set(&mut table, &format!("default {}", pair.join(" ")), setting);
+    }
+    let user = Arc::clone(users(&table, setting).get(DEFAULT).unwrap());
+    let line = format!("default reset {}", String::from_utf8_lossy(user.rules()));
+    set(&mut copy, &line, setting).unwrap();
+    assert_eq!(copy.rows[DEFAULT].rules, user.rules());
+}
+
+/// A selector drops redundant rules, which must change no decision.
+fn assert_last_match_decides(rules: &[&str]) {
+    let rules = Vec::from_iter(rules.iter().filter(|rule| rule.starts_with(['+', '-'])));
+    let mut selector = Selector::default();
+    rules.iter().for_each(|rule| selector.apply(rule.as_bytes()).unwrap());
+    for (name, first, category) in
+        [("get", "a", "read"), ("get", "b", "fast"), ("client", "id", "")]
+    {
+        let names = ["@all".into(), format!("@{category}"), name.into(), format!("{name}|{first}")];
+        let last = rules.iter().rfind(|rule| names.iter().any(|name| *name == rule[1..]));
+        let categories = crate::spec::acl::category(category.as_bytes());
+        let is_allowed = selector.allows_command(name, first.as_bytes(), categories);
+        assert_eq!(is_allowed, last.is_some_and(|rule| rule.starts_with('+')));
+    }
+}
+
 proptest! {
-    /// The listed rules create the same user, and dropping redundant rules changes no decision.
     #[test]
-    fn listed_rules_can_be_replayed(
-        picks in prop::collection::vec(prop::sample::select(Vec::from_iter(RULES.split(' '))), 0..20),
+    fn random_rules_keep_their_meaning(
+        rules in vec(prop::sample::select(Vec::from_iter(RULES.split(' '))), 0..20),
         setting in prop::option::of(Just(SETTING)),
     ) {
-        let (mut table, mut copy) = (Table::default(), Table::default());
-        picks.chunks(2).for_each(|it| _ = set(&mut table, &format!("default {}", it.join(" ")), setting));
-        let user = Arc::clone(users(&table, setting).get(DEFAULT).unwrap());
-        let line = format!("default reset {}", String::from_utf8_lossy(user.rules()));
-        set(&mut copy, &line, setting).unwrap();
-        prop_assert_eq!(&copy.rows[DEFAULT].rules, user.rules());
-
-        let commands = Vec::from_iter(picks.iter().filter(|rule| rule.starts_with(['+', '-'])));
-        let mut selector = Selector::default();
-        commands.iter().for_each(|rule| selector.apply(rule.as_bytes()).unwrap());
-        for (name, first, category) in [("get", "a", "read"), ("get", "b", "fast"), ("client", "id", "")] {
-            let names = ["@all".into(), format!("@{category}"), name.into(), format!("{name}|{first}")];
-            let last = commands.iter().rfind(|rule| names.iter().any(|name| *name == rule[1..]));
-            let categories = crate::spec::acl::category(category.as_bytes());
-            let is_allowed = selector.allows_command(name, first.as_bytes(), categories);
-            prop_assert_eq!(is_allowed, last.is_some_and(|rule| rule.starts_with('+')));
-        }
+        assert_replayable(&rules, setting);
+        assert_last_match_decides(&rules);
     }
 }

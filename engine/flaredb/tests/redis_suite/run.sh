@@ -13,7 +13,8 @@ units=("$@")
 if [ ${#units[@]} -eq 0 ]; then
     units=(unit/type/string unit/type/incr unit/type/hash unit/keyspace unit/expire unit/scan
         unit/multi unit/dump unit/type/list unit/type/list-2 unit/type/list-3 unit/type/set
-        unit/type/zset unit/type/stream unit/scripting unit/pubsub unit/pubsubshard)
+        unit/type/zset unit/type/stream unit/scripting unit/pubsub unit/pubsubshard
+        unit/acl unit/acl-v2 unit/auth)
 fi
 
 version=7.0.15
@@ -63,6 +64,17 @@ sed -i -E "$in_multi"' { /r x(read)?group /d; s/ \{\}\}\}$/}}/ }' tests/unit/mul
 sed -i 's/^foreach is_eval {0 1}/foreach is_eval {1}/' tests/unit/scripting.tcl
 # The first part of this unit needs no server of its own.
 sed -i '1s/ external:skip//' tests/unit/pubsubshard.tcl
+# The same for the ACL units. Their other parts test ACL files and users in redis.conf.
+sed -i '1s/ external:skip//; /^}/q' tests/unit/acl.tcl tests/unit/acl-v2.tcl
+# A rule must name a command that exists, so others replace DEBUG, MEMORY STATS and MEMORY DOCTOR.
+sed -i -E '/all DEBUG subcommands/,/^    \}/! s/debug/echo/g; /"function\|list"|fcall_ro/d
+    s/memory\|doctor/pubsub|numpat/; s/MEMORY DOCTOR/PUBSUB NUMPAT/; s/([+-])memory/\1pubsub/
+    s/memory\|stats/pubsub|channels/; s/MEMORY STATS/PUBSUB CHANNELS/' tests/unit/acl.tcl
+sed -i -E '/DRYRUN command-test (MIGRATE|SORT|GEORADIUS|PFCOUNT)/d' tests/unit/acl-v2.tcl
+# There is no requirepass, so each part of this unit sets the default user's password instead.
+sed -i -E 's/ external:skip//; s/r config set requirepass "/r acl setuser default resetpass ">/
+    /overrides \{requirepass/a r acl setuser default >foobar; r reset
+    /^\}/i r acl setuser default nopass' tests/unit/auth.tcl
 # The longest value may have 3 MiB.
 sed -i 's/"abcd" 1000000/"abcd" 700000/' tests/unit/type/string.tcl
 sed -E '/^#/d; /^$/d' "$here/excluded.txt" > excluded

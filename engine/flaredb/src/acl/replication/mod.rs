@@ -354,12 +354,12 @@ impl Replicator {
 
     /// Continues a batch with the table that the home group had after the batch's last request.
     fn advance(&mut self, batch: &mut Batch, home: &Table, cluster: &Cluster, now_ms: u64) {
-        let is_lost = UserPlant::AppliedUpdateRepeated.is_enabled();
         match &batch.update {
             _ if batch.committed.is_some() => return,
-            Some(update) if self.state.table.includes(update) && !is_lost => {
+            Some(update) if self.state.table.includes(update) => {
                 return self.commit(batch, now_ms);
             }
+            Some(_) if UserPlant::ResentWithNewId.is_enabled() => {}
             // Of the copies of an update, at most one is applied.
             Some(update) if home.accepts(update) => return batch.is_due = true,
             // Another node was faster.

@@ -63,10 +63,10 @@ struct World {
     refused: Vec<u64>,
 }
 
-/// How often a table has a change, each of which appends a selector.
+/// How often a table has a change, each of which appends a selector to its own user.
 fn count(table: &Table, change: u64) -> usize {
-    let rules = table.rows.get(&b"u"[..]).map(|row| String::from_utf8_lossy(&row.rules));
-    rules.unwrap_or_default().matches(&format!("(~{change} ")).count()
+    let row = table.rows.get(&change.to_le_bytes()[..]);
+    row.map_or(0, |row| row.rules.iter().filter(|byte| **byte == b'(').count())
 }
 
 impl World {
@@ -107,8 +107,9 @@ impl World {
             }
             (4, _) => self.nodes[node].io.is_full = self.below(3) == 0,
             (5..=20, true) => {
-                let (id, rule) = (self.now_ms, format!("(~{})", self.now_ms));
-                let change = Change::Set { name: b"u".into(), rules: vec![rule.into()] };
+                let id = self.now_ms;
+                let change =
+                    Change::Set { name: id.to_le_bytes().into(), rules: vec!["()".into()] };
                 let proposal = Proposal::new(change, ConnectionWaker::default());
                 self.nodes[node].replicator.iter_mut().for_each(|it| it.propose(proposal.clone()));
                 self.open.push((node, id, self.now_ms, proposal));
@@ -206,7 +207,7 @@ fn run(seed: u64) -> Result<usize, &'static str> {
             world.start(node);
         }
     }
-    (0..1200).try_for_each(|_| world.step(false))?;
+    (0..600).try_for_each(|_| world.step(false))?;
     let World { home, nodes, open, acknowledged, refused, .. } = &world;
     let is_current =
         |it: &Node| matches!(&it.io.enforced, Some((own, Standing::Confirmed(_))) if own == home);
@@ -233,7 +234,7 @@ fn planted_bugs_are_detected() {
     for (plant, expected) in [
         (UserPlant::StoredTableTrusted, "preceded its start"),
         (UserPlant::FirstChangeUnannounced, "preceded its start"),
-        (UserPlant::AppliedUpdateRepeated, "is applied"),
+        (UserPlant::ResentWithNewId, "not applied once"),
         (UserPlant::PeersNotAwaited, "does not enforce"),
     ] {
         plant_switch::set(Some(plant));

@@ -33,31 +33,34 @@ fn contains(path: &Path, text: &[u8]) -> bool {
 }
 
 #[test]
-fn contending_clients_lose_no_change() {
-    const CLIENTS: usize = 8;
-    const USERS_EACH: usize = 64;
+fn contending_clients_lose_no_change_in_a_large_table() {
+    const USERS: usize = 500;
     let cluster = start("users-contention");
+    set_user(&mut connect(cluster.client(1)), "shared");
+    // The changes that wait on one node are committed together.
     std::thread::scope(|scope| {
-        for id in 0..CLIENTS {
+        for first in (0..USERS).step_by(4) {
+            let mut client = connect(cluster.client(1));
+            let rules = (first..first + 4).map(|n| format!("u{n} on >{n} ~{n}:* +@read"));
+            scope.spawn(move || rules.for_each(|rules| set_user(&mut client, &rules)));
+        }
+    });
+    std::thread::scope(|scope| {
+        for id in 0..8 {
             let [mut client, mut other] = [id, id + 1].map(|n| connect(cluster.client(1 + n % 3)));
             scope.spawn(move || {
-                for n in 0..USERS_EACH {
-                    set_user(&mut client, &format!("u{id}-{n} on >{n} ~{id}:{n}:* +@read"));
-                    assert_ne!(call(&mut other, &format!("ACL GETUSER u{id}-{n}")), Reply::Nil);
-                    if n % 8 == 0 {
-                        set_user(&mut client, &format!("shared ~{id}:{n}"));
-                    }
+                for n in 0..5 {
+                    set_user(&mut client, &format!("shared +get ~{id}:{n}"));
+                    let line = format!("ACL DRYRUN shared GET {id}:{n}");
+                    assert_eq!(call(&mut other, &line), text("OK"));
                 }
             });
         }
     });
     for mut client in [1, 2, 3].map(|node| connect(cluster.client(node))) {
-        assert_eq!(call(&mut client, "ACL USERS").list().len(), CLIENTS * USERS_EACH + 2);
+        assert_eq!(call(&mut client, "ACL USERS").list().len(), USERS + 2);
         let shared = call(&mut client, "ACL GETUSER shared");
-        assert_eq!(
-            field(&shared, "keys").unwrap().text().split(' ').count(),
-            CLIENTS * USERS_EACH / 8
-        );
+        assert_eq!(field(&shared, "keys").unwrap().text().split(' ').count(), 8 * 5);
     }
 }
 
@@ -125,16 +128,18 @@ fn a_cluster_without_users_needs_no_quorum_for_them() {
     wait_for("node 1 knows that there are no users", TIMEOUT, || {
         cluster.data(1).join("USERS").exists()
     });
-    cluster.kill(3);
-    let reply = call(&mut connect(cluster.client(1)), "ACL SETUSER u");
-    assert!(is_error(&reply, "CLUSTERDOWN the users were not changed"), "{reply:?}");
-    (1..=2).for_each(|node| cluster.kill(node));
+    (1..=3).for_each(|node| cluster.kill(node));
     cluster.start_node(1);
     wait_for("the node is up", TIMEOUT, || ask(cluster.client(1), &["PING"]).is_ok());
     let mut client = connect(cluster.client(1));
     assert_eq!(call(&mut client, "PUBLISH c 1"), Reply::Integer(0));
-    assert_eq!(
-        call(&mut client, "ACL LIST").list(),
-        [text("user default on configpass ~* &* +@all")]
-    );
+    let users = call(&mut client, "ACL LIST");
+    assert_eq!(users.list(), [text("user default on configpass ~* &* +@all")]);
+
+    cluster.start_node(2);
+    wait_for("the first change is refused for lack of node 3", TIMEOUT, || {
+        let reply = call(&mut client, "ACL SETUSER u");
+        assert!(is_error(&reply, "CLUSTERDOWN the users were not changed"), "{reply:?}");
+        is_error(&reply, "node 3 is unreachable")
+    });
 }

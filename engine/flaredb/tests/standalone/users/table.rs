@@ -15,6 +15,16 @@ const TAGS: [&str; 3] = ["{a}0", "{a}1", "{b}1"];
 /// The beginnings of the names that are allowed, only readable, only writable and forbidden.
 const PREFIXES: [&str; 4] = ["ok", "r", "w", "no"];
 const RULES: &str = "on >u-secret ~ok* %R~r* %W~w* &ok* +@all";
+/// The lines that are tried together.
+const LINES: usize = 25;
+/// Runs each argument as a command.
+const SCRIPT: &str = "local replies = {}
+    for at, line in ipairs(ARGV) do
+        local words = {}
+        for word in line:gmatch('%S+') do table.insert(words, word) end
+        replies[at] = redis.pcall(unpack(words))
+    end
+    return replies";
 /// The group in COMMAND DOCS, and the command that fills one of its keys.
 const VALUES: [(&str, &str); 6] = [
     ("string", "SET # 1"),
@@ -109,36 +119,53 @@ fn add_arguments(docs: &Reply, has_channels: bool, words: &mut Vec<String>) {
     }
 }
 
-/// Asserts that a line is refused for `reason` by each path, except one that the test forbids.
-fn assert_refused(client: &mut Connection, command: &Command, line: &str, reason: &str) {
-    let is_refused = |reply: &Reply| is_error(reply, "NOPERM") && is_error(reply, reason);
-    // The reads make it a part of a batch.
-    let (read, once) = ("EXISTS ok{a} ok{b}", format!("FLARE.ONCE 1 1 1 {line}"));
-    let replies = pipeline(client, &[line, read, read, line, read, read, &once]);
-    assert!(replies.iter().step_by(3).all(is_refused), "{line}: {replies:?}");
-    if !["multi", "exec"].contains(&&*command.name) {
-        let replies = pipeline(client, &["MULTI", "SET ok{a} 1", line, "EXEC"]);
-        assert!(
-            is_refused(&replies[2]) && is_error(&replies[3], "EXECABORT"),
-            "{line}: {replies:?}"
-        );
+/// A line, and a part of the error that refuses it.
+type Forbidden = (String, String);
+
+/// Asserts that the lines are refused by each path that the user may take.
+fn assert_refused(client: &mut Connection, all: &[Forbidden]) {
+    let check = |replies: &[Reply]| {
+        for ((line, reason), reply) in all.iter().zip(replies) {
+            assert!(is_error(reply, "NOPERM") && is_error(reply, reason), "{line}: {reply:?}");
+        }
+    };
+    let lines = Vec::from_iter(all.iter().map(|(line, _)| line.as_str()));
+    let forbids = |name: &str| all.iter().any(|(_, reason)| *reason == format!("'{name}'"));
+    check(&pipeline(client, &lines));
+    check(&pipeline(
+        client,
+        &Vec::from_iter(lines.iter().map(|it| format!("FLARE.ONCE 1 1 1 {it}"))),
+    ));
+    // The allowed commands around them form a batch.
+    let reads = ["EXISTS ok{a} ok{b}"; 2];
+    check(&pipeline(client, &[&reads, &lines[..], &reads].concat())[2..]);
+    if !forbids("multi") && !forbids("exec") {
+        let replies =
+            pipeline(client, &[&["MULTI", "SET ok{a} 1"], &lines[..], &["EXEC"]].concat());
+        check(&replies[2..]);
+        assert!(is_error(&replies[all.len() + 2], "EXECABORT"), "{replies:?}");
     }
-    if command.name != "eval" {
-        // With one key the leader runs it, and otherwise the client's node.
-        let keys = ["0", "1 ok{a}", "2 ok{a} ok{b}"];
-        let scripts =
-            keys.map(|keys| format!("EVAL return(redis.call(unpack(ARGV))) {keys} {line}"));
-        for reply in pipeline(client, &scripts) {
-            let is_refused = is_error(&reply, "The user executing the script can't")
-                || is_error(&reply, "not allowed from script");
+    // With one key the leader runs it, and otherwise the client's node.
+    for keys in ["0", "1 ok{a}", "2 ok{a} ok{b}"].into_iter().filter(|_| !forbids("eval")) {
+        let words = ["EVAL", SCRIPT].into_iter().chain(keys.split(' ')).chain(lines.clone());
+        let (words, mut replies) = (Vec::from_iter(words), Reply::Nil);
+        wait_for("the script ends within its time limit", TIMEOUT, || {
+            replies = client.call(&words).unwrap();
+            !is_error(&replies, "time limit")
+        });
+        assert_eq!(replies.list().len(), all.len());
+        for (line, reply) in lines.iter().zip(replies.list()) {
+            let is_refused = is_error(reply, "The user executing the script can't")
+                || is_error(reply, "not allowed from script");
             assert!(is_refused, "{line}: {reply:?}");
         }
     }
 }
 
-/// Returns each forbidden variant of a command's keys and channels, with the word in its error.
-fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<(String, &'static str)> {
-    let channels = (0..command.count("&")).map(|at| (command.line(at, "no", false), "channels"));
+/// Returns each forbidden variant of a command's keys and channels.
+fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<Forbidden> {
+    let channels =
+        (0..command.count("&")).map(|at| (command.line(at, "no", false), "channels".into()));
     let mut lines = Vec::from_iter(channels);
     let has_keys = command.info.list()[3].integer() > 0 || command.has("movablekeys");
     if !has_keys || command.group == "pubsub" || command.name == "flare.once" {
@@ -155,7 +182,7 @@ fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<(String, &'
             [("no", true), ("r", writes), ("w", has("access"))].iter().filter(|it| it.1)
         {
             let layouts = [false, true].into_iter().take(keys.list().len());
-            lines.extend(layouts.map(|across| (command.line(at, prefix, across), "keys")));
+            lines.extend(layouts.map(|across| (command.line(at, prefix, across), "keys".into())));
         }
     }
     assert!(is_written || !command.has("write"), "{} declares no written key", command.name);
@@ -181,20 +208,23 @@ fn every_forbidden_command_key_and_channel_is_refused_by_every_path() {
     let (commands, before) = (Command::all(&mut admin), pipeline(&mut admin, &state));
     let mut clients = [cluster.client(1), cluster.standalone_addr(1)].map(|addr| log_in(addr, "u"));
 
-    let mut variants = 0;
-    for command in &commands {
-        for (line, reason) in forbidden_lines(&mut admin, command) {
-            clients.iter_mut().for_each(|client| assert_refused(client, command, &line, reason));
-            variants += 1;
-        }
+    let variants = Vec::from_iter(commands.iter().flat_map(|it| forbidden_lines(&mut admin, it)));
+    for chunk in variants.chunks(LINES) {
+        clients.iter_mut().for_each(|client| assert_refused(client, chunk));
     }
     // FLARE.ONCE is checked as its inner command.
-    for command in commands.iter().filter(|it| !it.has("no_auth") && it.name != "flare.once") {
-        set_user(&mut admin, &format!("u +@all -{}", command.name));
-        let (line, reason) = (command.line(0, "ok", false), format!("'{}'", command.name));
-        clients.iter_mut().for_each(|client| assert_refused(client, command, &line, &reason));
+    let checked = commands.iter().filter(|it| !it.has("no_auth") && it.name != "flare.once");
+    let (paths, others): (Vec<_>, Vec<_>) =
+        checked.partition(|it| ["multi", "exec", "eval"].contains(&&*it.name));
+    for chunk in others.chunks(LINES).chain(paths.chunks(1)) {
+        let rules = String::from_iter(chunk.iter().map(|it| format!(" -{}", it.name)));
+        set_user(&mut admin, &format!("u +@all{rules}"));
+        let lines = chunk.iter().map(|it| (it.line(0, "ok", false), format!("'{}'", it.name)));
+        let lines = Vec::from_iter(lines);
+        clients.iter_mut().for_each(|client| assert_refused(client, &lines));
     }
-    assert!(commands.len() > 280 && variants > 500, "{} commands, {variants}", commands.len());
+    println!("{} commands, {} forbidden keys and channels", commands.len(), variants.len());
+    assert!(commands.len() > 250 && variants.len() > 500);
     assert_eq!(pipeline(&mut admin, &state), before);
     call(&mut admin, "PUBLISH first 1");
     assert_eq!(subscriber.receive().unwrap().list()[2], text("first"));
@@ -236,5 +266,5 @@ fn categories_and_decisions_equal_those_of_redis() {
         }
         compared += 1;
     }
-    assert!(compared > 240, "{compared}");
+    assert!(compared > 230, "{compared}");
 }

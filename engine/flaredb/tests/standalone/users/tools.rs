@@ -28,7 +28,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     };
     let mut admin = connect(cluster.standalone_addr(1));
     assert_eq!(retry(&mut admin, "SET k v"), text("OK"));
-    let operator = "operator on >operator-secret +flare.admin +acl|list".to_owned();
+    let operator = "operator on >operator-secret +flare.admin +info +acl|list".to_owned();
     for rules in [documented("backup"), documented("monitor"), operator, "default off".into()] {
         set_user(&mut admin, &rules);
     }
