@@ -65,14 +65,17 @@ sed -i 's/^foreach is_eval {0 1}/foreach is_eval {1}/' tests/unit/scripting.tcl
 # The first part of this unit needs no server of its own.
 sed -i '1s/ external:skip//' tests/unit/pubsubshard.tcl
 # The same for the ACL units. Their other parts test ACL files and users in redis.conf.
-sed -i '1s/ external:skip//; /^}/q' tests/unit/acl.tcl tests/unit/acl-v2.tcl
+for name in acl acl-v2; do sed -i '1s/ external:skip//; /^}/q' "tests/unit/$name.tcl"; done
 # A rule must name a command that exists, so others replace DEBUG, MEMORY STATS and MEMORY DOCTOR.
+# Single assertions about FUNCTION, FCALL_RO, MIGRATE, SORT, GEORADIUS and PFCOUNT are removed.
 sed -i -E '/all DEBUG subcommands/,/^    \}/! s/debug/echo/g; /"function\|list"|fcall_ro/d
     s/memory\|doctor/pubsub|numpat/; s/MEMORY DOCTOR/PUBSUB NUMPAT/; s/([+-])memory/\1pubsub/
     s/memory\|stats/pubsub|channels/; s/MEMORY STATS/PUBSUB CHANNELS/' tests/unit/acl.tcl
 sed -i -E '/DRYRUN command-test (MIGRATE|SORT|GEORADIUS|PFCOUNT)/d' tests/unit/acl-v2.tcl
 # There is no requirepass, so each part of this unit sets the default user's password instead.
+# Nodes replicate by Raft, so there is no masterauth.
 sed -i -E 's/ external:skip//; s/r config set requirepass "/r acl setuser default resetpass ">/
+    /^    start_server .*masterauth/,/^    \}/d
     /overrides \{requirepass/a r acl setuser default >foobar; r reset
     /^\}/i r acl setuser default nopass' tests/unit/auth.tcl
 # The longest value may have 3 MiB.
