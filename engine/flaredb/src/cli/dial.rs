@@ -77,6 +77,19 @@ impl DialOptions {
     /// # Errors
     /// See [`DialError`].
     pub fn dialer(&self) -> Result<Dialer, DialError> {
+        self.dialer_with(std::env::var("FLAREDB_USER").ok(), std::env::var("FLAREDB_PASSWORD").ok())
+    }
+
+    pub(crate) fn new([cacert, cert, key]: [Option<PathBuf>; 3], sni: Vec<String>) -> Self {
+        Self { cacert, cert, key, sni }
+    }
+
+    /// Like [`Self::dialer`], with these credentials.
+    pub(crate) fn dialer_with(
+        &self,
+        user: Option<String>,
+        password: Option<String>,
+    ) -> Result<Dialer, DialError> {
         let read = |path: &Path| {
             let failed = |error| DialError::File { path: path.to_owned(), error };
             std::fs::read(path).map_err(failed)
@@ -90,10 +103,9 @@ impl DialOptions {
             }
             _ => return Err(DialError::Options),
         };
-        let [user, password] = ["FLAREDB_USER", "FLAREDB_PASSWORD"].map(std::env::var);
         // A user with `nopass` accepts any password.
-        let password = password.ok().or_else(|| user.is_ok().then(String::new));
-        Ok(Dialer { user: user.ok(), password, tls })
+        let password = password.or_else(|| user.is_some().then(String::new));
+        Ok(Dialer { user, password, tls })
     }
 }
 
@@ -113,7 +125,7 @@ impl Dialer {
         stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
         let secure = secure.map_err(io::Error::other)?;
-        let mut dialed = Dialed { stream, secure, input: BytesMut::new() };
+        let mut dialed = Dialed { stream, secure, input: BytesMut::new(), is_new: true };
         let Some(password) = &self.password else { return Ok(dialed) };
         if self.tls.is_none() {
             // Where TLS is spoken this fails: the password is not for everybody on the way.
@@ -134,7 +146,8 @@ impl Dialer {
 fn explain_timeout(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock => {
-            io::Error::other(format!("no reply within {} s", REPLY_TIMEOUT.as_secs()))
+            let text = format!("no reply within {} s", REPLY_TIMEOUT.as_secs());
+            io::Error::new(io::ErrorKind::TimedOut, text)
         }
         _ => error,
     }
@@ -151,6 +164,8 @@ pub struct Dialed {
     secure: Option<Secure>,
     /// What has come and was not read yet.
     input: BytesMut,
+    /// Whether nothing has been received yet.
+    is_new: bool,
 }
 
 impl Dialed {
@@ -170,19 +185,29 @@ impl Dialed {
     /// # Errors
     /// Fails if the connection breaks or times out, or the reply is malformed.
     pub fn hear(&mut self) -> io::Result<Reply> {
-        let mut chunk = Vec::new();
         loop {
             if let Some((reply, length)) = Reply::parse(&self.input).map_err(io::Error::other)? {
                 self.input.advance(length);
                 return Ok(reply);
             }
-            chunk.resize(64 << 10, 0);
-            let length = self.stream.read(&mut chunk).map_err(explain_timeout)?;
-            if length == 0 || self.input.len() > REPLY_BYTES_MAX {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            self.take(&chunk[..length])?;
+            self.receive()?;
         }
+    }
+
+    /// Waits for more bytes, and returns all that have not been consumed.
+    pub(crate) fn receive(&mut self) -> io::Result<&mut BytesMut> {
+        let mut chunk = vec![0; 64 << 10];
+        let length = self.stream.read(&mut chunk).map_err(explain_timeout)?;
+        if length == 0 || self.input.len() > REPLY_BYTES_MAX {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.take(&chunk[..length])?;
+        Ok(&mut self.input)
+    }
+
+    /// Sets how long [`Self::receive`] waits before it fails with [`io::ErrorKind::TimedOut`].
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(timeout))
     }
 
     /// Sends a command and discards a successful reply.
@@ -209,11 +234,12 @@ impl Dialed {
 
     fn take(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(secure) = &mut self.secure else {
-            if self.input.is_empty() && bytes.first() == Some(&TLS_ALERT) {
+            let is_new = std::mem::take(&mut self.is_new);
+            if is_new && bytes.first() == Some(&TLS_ALERT) {
                 let text = "the node requires TLS; pass its CA certificate with --cacert";
                 return Err(io::Error::other(text));
             }
-            if self.input.is_empty() && bytes.starts_with(HTTP_RESPONSE) {
+            if is_new && bytes.starts_with(HTTP_RESPONSE) {
                 let text = "this is an HTTP port, used by `flaredb status`; use the client port";
                 return Err(io::Error::other(text));
             }

@@ -6,6 +6,7 @@ pub(crate) mod console;
 pub(crate) mod dev;
 pub(crate) mod dial;
 pub(crate) mod generate;
+mod import;
 mod inspect;
 pub(crate) mod load;
 pub(crate) mod selftest;
@@ -28,6 +29,7 @@ use self::backup::{BackupOptions, RestoreOptions, SalvageOptions};
 use self::console::{StatusOptions, TopOptions};
 use self::dev::DevOptions;
 use self::generate::Generate;
+use self::import::ImportOptions;
 use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
 use self::start::StartOptions;
@@ -139,6 +141,22 @@ Environment:
   FLAREDB_USER      User to authenticate as [default: default]
   FLAREDB_PASSWORD  Its password, if the nodes require one")]
     Restore(RestoreOptions),
+    /// Copy a live Redis or Valkey into a running cluster, and follow its writes
+    #[command(after_help = "\
+The import runs until it is stopped; run it again to resume. The cluster must not serve
+applications before a run with --cut-over has succeeded.
+
+Examples:
+  flaredb import --from redis://old:6379               Copy the keys and follow changes
+  flaredb import --from redis://old:6379 --cut-over    Verify and finish, once writes have stopped
+  flaredb import --from redis://old:6379 --cut-over --pause-source 5m
+
+Environment:
+  IMPORT_SOURCE_USER      User on the source, unless the URL has one
+  IMPORT_SOURCE_PASSWORD  Password on the source, unless the URL has one
+  FLAREDB_USER            User to authenticate as [default: default]
+  FLAREDB_PASSWORD        Its password, if the nodes require one")]
+    Import(Box<ImportOptions>),
     /// Recover keys from stopped nodes to an RDB file after quorum is lost
     #[command(after_help = "\
 Use this when a majority of nodes is permanently lost. The data directories are not modified. Each
@@ -215,6 +233,7 @@ pub fn run() -> ExitCode {
         Command::Admin(options) => exit_code(admin::run(&options)),
         Command::Backup(options) => exit_code(backup::backup(&options)),
         Command::Restore(options) => exit_code(backup::restore(&options)),
+        Command::Import(options) => exit_code(import::run(&options)),
         Command::Salvage(options) => exit_code(backup::salvage(&options)),
         Command::Inspect(options) => match inspect::run(&options) {
             Ok(code) => code,

@@ -1,6 +1,8 @@
-//! Turns a collection into the Redis commands that create it, for RESTORE and `flaredb restore`.
+//! Turns a hash or a collection into the Redis commands that create it.
 
-use super::{Object, Stream, Strings};
+use std::collections::BTreeMap;
+
+use super::{Field, Object, Stream, Strings, Value};
 
 /// The most elements in one command, which bounds the time that it takes to apply.
 const ELEMENTS_MAX: usize = 512;
@@ -8,7 +10,7 @@ const ELEMENTS_MAX: usize = 512;
 const BYTES_MAX: usize = 64 << 10;
 
 impl Object {
-    /// Calls `emit` with the name and arguments of each command that creates this list, set,
+    /// Calls `emit` with the name and arguments of each command that creates this hash, list, set,
     /// sorted set or stream under `key`, which must not exist. Stops at the first error. Emits
     /// nothing for other types.
     pub(crate) fn for_each_command<E>(
@@ -17,6 +19,7 @@ impl Object {
         mut emit: impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
+            Self::Basic(Value::Hash(fields)) => add_fields(key, fields, &mut emit),
             Self::Basic(_) => Ok(()),
             Self::List(elements) => add_elements("rpush", key, elements, &[], &mut emit),
             Self::Set(members) => add_elements("sadd", key, members, &[], &mut emit),
@@ -26,6 +29,49 @@ impl Object {
             Self::Stream(stream) => add_entries(key, stream, &mut emit),
         }
     }
+}
+
+fn add_fields<E>(
+    key: &[u8],
+    fields: &[Field],
+    emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
+) -> Result<(), E> {
+    for part in parts(fields, |field| field.name.len() + field.value.len()) {
+        let pairs = part.iter().flat_map(|field| [&field.name[..], &field.value]);
+        emit("hset", &Vec::from_iter([key].into_iter().chain(pairs)))?;
+    }
+    let mut expiring: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
+    for field in fields {
+        field.deadline.iter().for_each(|at| expiring.entry(*at).or_default().push(&field.name));
+    }
+    for (at, names) in expiring {
+        for names in parts(&names, |name| name.len()) {
+            let (at, count) = (at.to_string(), names.len().to_string());
+            let head = [key, at.as_bytes(), b"FIELDS", count.as_bytes()];
+            emit("hpexpireat", &[&head, names].concat())?;
+        }
+    }
+    Ok(())
+}
+
+/// Divides `rest` into the shares of consecutive commands.
+fn parts<T>(mut rest: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+    std::iter::from_fn(move || {
+        let count = share(rest.iter().map(&size));
+        let part;
+        (part, rest) = rest.split_at_checked(count)?;
+        Some(part)
+    })
+}
+
+/// Returns how many elements of these sizes the next command takes: at least one.
+fn share(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut bytes = 0;
+    let fits = |size: &usize| {
+        bytes += size;
+        bytes <= BYTES_MAX
+    };
+    sizes.take(ELEMENTS_MAX).take_while(fits).count().max(1)
 }
 
 /// `scores` is empty, or has the score that precedes each element.
@@ -38,13 +84,7 @@ fn add_elements<E>(
 ) -> Result<(), E> {
     let mut start = 0;
     while start < elements.len() {
-        let mut bytes = 0;
-        let fits = |element: &&[u8]| {
-            bytes += element.len();
-            bytes <= BYTES_MAX
-        };
-        let candidates = elements.range(start..elements.len()).take(ELEMENTS_MAX);
-        let end = start + candidates.take_while(fits).count().max(1);
+        let end = start + share(elements.range(start..elements.len()).map(<[u8]>::len));
         // This format is the shortest that parses to the same number.
         let texts = scores.get(start..end).unwrap_or_default().iter().map(|s| format!("{s:?}"));
         let texts: Vec<String> = texts.collect();

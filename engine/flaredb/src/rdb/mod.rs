@@ -43,7 +43,7 @@ mod writer;
 pub use error::RdbError;
 pub(crate) use extensions::Extensions;
 pub use object::{Object, ObjectEntry, Strings};
-pub(crate) use payload::{Counted, PartialPayload};
+pub(crate) use payload::{Counted, PartialPayload, parse_object_within};
 pub use payload::{parse_object, parse_payload, payload};
 pub use reader::Reader;
 pub use stream::{Stream, StreamId, StreamMetadata};

@@ -97,6 +97,11 @@ pub fn parse_payload(payload: &[u8]) -> Option<Value> {
 /// Parses a DUMP payload. Returns `None` if it is corrupt or has an unsupported version.
 #[must_use]
 pub fn parse_object(payload: &[u8]) -> Option<Object> {
+    parse_object_within(payload, EXPANDED_BYTES_MAX)
+}
+
+/// Like [`parse_object`], for a value whose strings have at most `bytes_max` together.
+pub(crate) fn parse_object_within(payload: &[u8], bytes_max: u64) -> Option<Object> {
     let (value, end) = payload.split_at_checked(payload.len().checked_sub(END_BYTES)?)?;
     let version = u16::from_le_bytes(*end.first_chunk()?);
     let checksum = u64::from_le_bytes(*end.last_chunk()?);
@@ -105,7 +110,7 @@ pub fn parse_object(payload: &[u8]) -> Option<Object> {
         return None;
     }
     let (code, body) = value.split_first()?;
-    let mut reader = Reader::bare(body, u32::from(version), version >= VALKEY, EXPANDED_BYTES_MAX);
+    let mut reader = Reader::bare(body, u32::from(version), version >= VALKEY, bytes_max);
     let object = reader.object(0, *code).ok()?;
     reader.is_at_end().then_some(object)
 }

@@ -5,6 +5,7 @@ use std::io::Read;
 use super::hashes::{self, Templates};
 use super::input::Input;
 use super::{Entry, Extensions, Object, ObjectEntry, RdbError, Value, collections, opcode, skip};
+use crate::resp::number::parse_u64;
 
 /// The first version whose files end with a checksum.
 const CHECKSUM_VERSION: u32 = 5;
@@ -23,6 +24,7 @@ pub struct Reader<R> {
     /// Its own types have numbers that mean something else in files of Redis.
     is_valkey: bool,
     db: u64,
+    stream_db: u64,
     templates: Templates,
     extensions: Extensions,
     over: bool,
@@ -47,7 +49,7 @@ impl<R: Read> Reader<R> {
 
     fn with_input(input: Input<R>, version: u32, is_valkey: bool) -> Self {
         let (templates, extensions) = (Templates::new(), Extensions::default());
-        Self { input, version, is_valkey, db: 0, templates, extensions, over: false }
+        Self { input, version, is_valkey, db: 0, stream_db: 0, templates, extensions, over: false }
     }
 
     /// Iterates over the remaining keys, with the contents of every supported type.
@@ -71,6 +73,11 @@ impl<R: Read> Reader<R> {
     /// Returns the functions and module data skipped so far.
     pub(crate) fn extensions(&self) -> &Extensions {
         &self.extensions
+    }
+
+    /// Returns the database that is selected in the replication stream that follows the file.
+    pub(crate) fn stream_db(&self) -> u64 {
+        self.stream_db
     }
 
     /// Reads a value that stands by itself. All its strings together have at most `bytes_max`.
@@ -143,7 +150,10 @@ impl<R: Read> Reader<R> {
         match code {
             opcode::IDLE => input.skip_lengths(1)?,
             opcode::FREQUENCY => input.skip(1)?,
-            opcode::ABOUT => input.skip_strings(2)?,
+            opcode::ABOUT => match &input.string()?[..] {
+                b"repl-stream-db" => self.stream_db = parse_u64(&input.string()?).unwrap_or(0),
+                _ => input.skip_string()?,
+            },
             opcode::SIZE => input.skip_lengths(2)?,
             opcode::SLOT_INFO => input.skip_lengths(3)?,
             opcode::FUNCTIONS => self.extensions.read_library(input)?,

@@ -4,6 +4,7 @@
 
 mod blocking;
 mod differential;
+mod import;
 mod job_backlog;
 mod jobs;
 mod long_replies;

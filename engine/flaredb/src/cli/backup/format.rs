@@ -31,6 +31,8 @@ pub(super) struct Saved {
 }
 
 impl FormatOptions {
+    pub(super) const REDIS: Self = Self { field_ttl: Encoding::Redis };
+
     pub(super) fn field_ttl(self) -> FieldTtl {
         match self.field_ttl {
             Encoding::Redis => FieldTtl::Redis,

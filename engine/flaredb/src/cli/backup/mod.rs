@@ -6,6 +6,7 @@
 
 mod chunk;
 mod cut;
+mod destination;
 mod directory;
 mod format;
 mod input;
@@ -17,7 +18,10 @@ pub(super) mod schedule;
 mod selection;
 mod validate;
 
+pub(crate) use destination::Destination;
+pub(crate) use restore::{is_retryable, leader_in};
 pub use salvage::{SalvageOptions, salvage};
+pub(crate) use validate::{Contents, Filter};
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -42,21 +46,20 @@ use format::{FormatOptions, Saved};
 use input::Input;
 use owners::Owned;
 use restore::Loader;
-use validate::{Contents, Filter};
 
 /// Rate-limited progress output.
-struct Progress {
+pub(crate) struct Progress {
     last_printed: Instant,
 }
 
 impl Progress {
     const INTERVAL: Duration = Duration::from_secs(2);
 
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { last_printed: Instant::now() }
     }
 
-    fn print(&mut self, what: impl FnOnce() -> String) {
+    pub(crate) fn print(&mut self, what: impl FnOnce() -> String) {
         if self.last_printed.elapsed() > Self::INTERVAL {
             self.last_printed = Instant::now();
             eprintln!("{}", what());
@@ -64,14 +67,14 @@ impl Progress {
     }
 }
 
-/// Connection options shared by `backup` and `restore`.
+/// Connection options shared by `backup`, `restore` and `import`.
 #[derive(Clone, Debug, Args)]
-struct ConnectOptions {
+pub(crate) struct ConnectOptions {
     /// Client address (HOST:PORT) of any node; the other nodes are discovered from it
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "ADDR")]
     #[arg(value_parser = server_common::address::parse_server)]
     at: SocketAddr,
-    /// Time limit for backing up one group, or for a restore to make progress (ms, s or m)
+    /// Time limit for backing up one group, or for writes to make progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION")]
     #[arg(default_value = "10m", value_parser = duration)]
     timeout: Duration,
@@ -237,6 +240,13 @@ fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), Backu
 /// # Errors
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
+    let saved = write_backup(options)?;
+    eprintln!("saved {} keys to {}", saved.keys, options.file.display());
+    eprintln!("{}", options.format.compatibility(saved));
+    Ok(())
+}
+
+fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
     let (mut cluster, initial, _) = connect(&options.connect)?;
     let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
@@ -247,16 +257,13 @@ pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
     if let Some(Err(node)) = at_cut {
         eprintln!("node {node} runs an older version, so each group is saved at its own time");
     }
-    let saved = match at_cut {
-        Some(Ok(saved)) => saved,
+    match at_cut {
+        Some(Ok(saved)) => Ok(saved),
         _ => {
             let mut source = save::Source::new(cluster, cluster_id, initial);
-            write_atomically(path, |out| source.save(timeout, field_ttl, out))?
+            write_atomically(path, |out| source.save(timeout, field_ttl, out))
         }
-    };
-    eprintln!("saved {} keys to {}", saved.keys, options.file.display());
-    eprintln!("{}", options.format.compatibility(saved));
-    Ok(())
+    }
 }
 
 /// Runs `write` on standard output, or on a temporary file that is renamed to `path` on success.

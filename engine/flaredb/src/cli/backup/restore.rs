@@ -5,6 +5,7 @@
 //! in chunks instead, each under `FLARE.ONCE` and after the previous one has been acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::thread;
@@ -17,16 +18,12 @@ use super::validate::Filter;
 use super::{BackupError, Progress, RestoreStats, owners};
 use crate::cli::admin::remote::Cluster;
 use crate::cli::dial::{Dialed, Dialer};
-use crate::rdb::{Field, Object, Reader, Value};
+use crate::rdb::{Object, Reader, Value};
 use crate::resp::reply::{Reply, put_command};
 use crate::slots::{SlotMap, SlotTable, slot_of};
 
 /// Keys are gathered until their commands take so much, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// Fields are set until their command takes so much, in bytes.
-const COMMAND_BYTES: usize = 64 << 10;
-/// So many fields get their deadline at once.
-const FIELDS_AT_ONCE: usize = 256;
 /// Before keys are sent again that were not taken.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -76,36 +73,16 @@ impl KeyCommands {
     }
 
     /// What the key held before goes only if it is replaced.
-    fn hash(key: &[u8], fields: &[Field], deadline: Option<&[u8]>, replace: bool) -> Self {
+    fn hash(key: &[u8], hash: &Object, deadline: Option<&[u8]>, replace: bool) -> Self {
         let mut unit = Self::new(key);
         if replace {
             unit.add(&[b"DEL", key]);
         }
-        let mut rest = fields;
-        while !rest.is_empty() {
-            let (mut bytes, mut words) = (0, vec![&b"HSET"[..], key]);
-            let fits = |field: &&Field| {
-                bytes += field.name.len() + field.value.len();
-                bytes <= COMMAND_BYTES
-            };
-            let count = rest.iter().take_while(fits).count().max(1);
-            let (now, later) = rest.split_at(count);
-            words.extend(now.iter().flat_map(|field| [&field.name[..], &field.value]));
-            unit.add(&words);
-            rest = later;
-        }
+        let Ok(()) = hash.for_each_command(key, |name, args| {
+            unit.add(&[&[name.as_bytes()], args].concat());
+            Ok::<_, Infallible>(())
+        });
         deadline.iter().for_each(|at| unit.add(&[b"PEXPIREAT", key, at]));
-        let mut expiring: BTreeMap<u64, Vec<&[u8]>> = BTreeMap::new();
-        for field in fields {
-            field.deadline.iter().for_each(|at| expiring.entry(*at).or_default().push(&field.name));
-        }
-        for (at, names) in expiring {
-            for names in names.chunks(FIELDS_AT_ONCE) {
-                let (at, count) = (at.to_string(), names.len().to_string());
-                let head = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", count.as_bytes()];
-                unit.add(&[&head, names].concat());
-            }
-        }
         unit
     }
 }
@@ -174,8 +151,8 @@ impl Loader {
                 Object::Basic(Value::String(value)) => {
                     Some(KeyCommands::string(key, value, deadline))
                 }
-                Object::Basic(Value::Hash(fields)) => {
-                    Some(KeyCommands::hash(key, fields, deadline, self.replace))
+                hash @ Object::Basic(Value::Hash(_)) => {
+                    Some(KeyCommands::hash(key, hash, deadline, self.replace))
                 }
                 Object::Basic(Value::Other(_)) => None,
                 collection => self.collection(key, collection, deadline, &mut progress)?,
@@ -352,7 +329,7 @@ impl Loader {
             let Some(unit) = units.pop_front() else { break };
             match refusal {
                 None => {}
-                Some(text) if RETRYABLE.iter().any(|prefix| text.starts_with(prefix)) => {
+                Some(text) if is_retryable(&text) => {
                     let text = String::from_utf8_lossy(&text).into_owned();
                     match leader_in(&text) {
                         Some(leader) => self.leaders.insert(self.group_of(&unit), leader),
@@ -370,6 +347,11 @@ impl Loader {
     }
 }
 
+/// Returns whether the same request may succeed after this error reply.
+pub(crate) fn is_retryable(error: &[u8]) -> bool {
+    RETRYABLE.iter().any(|prefix| error.starts_with(prefix))
+}
+
 /// Returns the text of an error reply, or of the first error in the reply to EXEC.
 fn first_error(reply: Reply) -> Option<Vec<u8>> {
     match reply {
@@ -380,7 +362,7 @@ fn first_error(reply: Reply) -> Option<Vec<u8>> {
 }
 
 /// Where to go, as `MOVED 3999 10.0.0.1:7000` says it. IPv6 addresses have no brackets there.
-fn leader_in(refusal: &str) -> Option<SocketAddr> {
+pub(crate) fn leader_in(refusal: &str) -> Option<SocketAddr> {
     let (_, addr) = refusal.strip_prefix("MOVED ")?.split_once(' ')?;
     let (ip, port) = addr.rsplit_once(':')?;
     Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
@@ -389,6 +371,7 @@ fn leader_in(refusal: &str) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rdb::Field;
 
     #[test]
     fn a_long_hash_is_set_in_several_commands_and_each_field_once() {
@@ -398,17 +381,18 @@ mod tests {
             deadline: None,
         };
         let fields: Vec<_> = (0..10).map(|n| field(n, 20_000)).collect();
-        let unit = KeyCommands::hash(b"key", &fields, Some(b"9"), true);
+        let hash = |fields| Object::Basic(Value::Hash(fields));
+        let unit = KeyCommands::hash(b"key", &hash(fields.clone()), Some(b"9"), true);
         let (mut rest, mut words) = (&unit.commands[..], Vec::new());
         while let Some((Reply::Array(command), length)) = Reply::parse(rest).unwrap() {
             rest = &rest[length..];
             words.push(command);
         }
         assert_eq!((rest.len(), words.len()), (0, unit.count));
-        let sets = words.iter().filter(|c| c[0] == Reply::Bulk(b"HSET".to_vec()));
+        let sets = words.iter().filter(|c| c[0] == Reply::Bulk(b"hset".to_vec()));
         assert_eq!(sets.clone().count(), 4);
         assert_eq!(sets.map(|c| (c.len() - 2) / 2).sum::<usize>(), fields.len());
-        let long = [field(1, 2 * COMMAND_BYTES)];
+        let long = hash(vec![field(1, 200_000)]);
         assert_eq!(
             KeyCommands::hash(b"key", &long, None, false).count,
             1,

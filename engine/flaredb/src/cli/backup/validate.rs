@@ -25,7 +25,7 @@ pub(super) enum Skip {
 
 /// Selects the keys to restore. Both passes use one filter, so they agree on what has expired.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Filter {
+pub(crate) struct Filter {
     /// `None` means database 0, without the user's consent to skip the others.
     database: Option<u64>,
     value_bytes_max: usize,
@@ -36,6 +36,24 @@ impl Filter {
     pub(super) fn new(database: Option<u64>, value_bytes_max: usize) -> Self {
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
         Self { database, value_bytes_max, now_ms }
+    }
+
+    /// Returns a filter that treats nothing as expired.
+    pub(crate) fn without_expiry(database: Option<u64>, value_bytes_max: usize) -> Self {
+        Self { database, value_bytes_max, now_ms: 0 }
+    }
+
+    /// Returns the database that the user has selected.
+    pub(crate) fn database(&self) -> Option<u64> {
+        self.database
+    }
+
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max
+    }
+
+    pub(crate) fn accepts(&self, entry: &mut ObjectEntry) -> bool {
+        self.apply(entry).is_none()
     }
 
     /// Removes the expired fields of `entry`, and returns why it is not restored, if it is not.
@@ -71,7 +89,7 @@ impl Filter {
 }
 
 /// The contents of a valid file.
-pub(super) struct Contents {
+pub(crate) struct Contents {
     filter: Filter,
     keys: u64,
     /// The number of keys and the first key, by reason.
@@ -81,7 +99,7 @@ pub(super) struct Contents {
 
 impl Contents {
     /// Reads the whole file and verifies its checksum.
-    pub(super) fn read(input: impl Read, filter: Filter) -> Result<Self, RdbError> {
+    pub(crate) fn read(input: impl Read, filter: Filter) -> Result<Self, RdbError> {
         let (mut reader, mut progress) = (Reader::new(input)?, Progress::new());
         let (mut keys, mut skipped) = (0, BTreeMap::new());
         for (count, entry) in reader.objects().enumerate() {
@@ -102,7 +120,7 @@ impl Contents {
     }
 
     /// Returns the number of keys to restore.
-    pub(super) fn keys(&self) -> u64 {
+    pub(crate) fn keys(&self) -> u64 {
         self.keys
     }
 
@@ -112,7 +130,7 @@ impl Contents {
     }
 
     /// Describes the data that a restore would lose.
-    pub(super) fn unsupported(&self) -> Vec<String> {
+    pub(crate) fn unsupported(&self) -> Vec<String> {
         let (mut lines, found) =
             (self.describe_keys(|skip| !self.is_harmless(skip)), &self.extensions);
         if !found.libraries().is_empty() {

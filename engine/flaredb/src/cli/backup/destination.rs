@@ -1,0 +1,65 @@
+//! The operations of backup and restore that an import needs on its target cluster.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use super::format::FormatOptions;
+use super::{BackupError, BackupOptions, ConnectOptions};
+use super::{connect, keys_of, value_bytes_max, write_backup};
+use crate::cli::dial::Dialer;
+
+/// A running cluster. It stays usable if the node that it was discovered from fails.
+#[derive(Clone)]
+pub(crate) struct Destination {
+    options: ConnectOptions,
+    dialer: Dialer,
+    nodes: Vec<SocketAddr>,
+}
+
+impl Destination {
+    pub(crate) fn find(options: &ConnectOptions) -> Result<Self, BackupError> {
+        let (cluster, _, dialer) = connect(options)?;
+        let records = cluster.records().values().filter(|record| !record.removed);
+        let others = records.filter_map(|record| record.spec.client_addr);
+        let nodes = std::iter::once(options.at).chain(others).collect();
+        Ok(Self { options: options.clone(), dialer, nodes })
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Returns the client addresses of the nodes; at least one.
+    pub(crate) fn nodes(&self) -> &[SocketAddr] {
+        &self.nodes
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.options.timeout
+    }
+
+    pub(crate) fn value_bytes_max(&self) -> Result<usize, BackupError> {
+        Ok(value_bytes_max(&self.reachable())?)
+    }
+
+    /// Counts the keys. The result is zero only if every slot was seen empty.
+    pub(crate) fn count_keys(&self) -> Result<u64, BackupError> {
+        let (mut cluster, slots, _) = connect(&self.reachable())?;
+        keys_of(&mut cluster, slots, self.timeout())
+    }
+
+    /// Writes a backup to `path`.
+    pub(crate) fn save(&self, path: &Path) -> Result<(), BackupError> {
+        let (file, format, connect) = (path.to_owned(), FormatOptions::REDIS, self.reachable());
+        write_backup(&BackupOptions { file, per_group: false, format, connect }).map(drop)
+    }
+
+    fn reachable(&self) -> ConnectOptions {
+        let replies = |at: &&SocketAddr| {
+            self.dialer.dial(**at).and_then(|mut node| node.ask(&[b"PING"])).is_ok()
+        };
+        let at = *self.nodes.iter().find(replies).unwrap_or(&self.options.at);
+        ConnectOptions { at, ..self.options.clone() }
+    }
+}

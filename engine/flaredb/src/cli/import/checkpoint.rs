@@ -1,0 +1,132 @@
+//! The progress of an import, which is stored in the target as one JSON string. Pure.
+
+use serde::{Deserialize, Serialize};
+
+use super::error::{ImportError, Result};
+use crate::slots::SlotSet;
+
+/// The only key that an import adds to the target.
+pub(super) const KEY: &[u8] = b"__flaredb_import__";
+
+/// A prefix of a replication stream: its replication ID and its length.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    id: String,
+    offset: u64,
+}
+
+impl Position {
+    /// Returns `None` if a part is invalid. An ID is safe to use in a file name.
+    pub(super) fn parse(id: &str, offset: &str) -> Option<Self> {
+        let is_valid = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        is_valid.then_some(Self { id: id.to_owned(), offset: offset.parse().ok()? })
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    pub(super) fn at(&self, offset: u64) -> Self {
+        Self { id: self.id.clone(), offset }
+    }
+}
+
+/// The contents of the target in the slots of one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stage {
+    /// No keys.
+    Empty,
+    /// Keys that must be deleted before a snapshot is loaded.
+    Stale,
+    /// The first `keys` keys of a spooled snapshot, and perhaps a part of the next.
+    Loading { snapshot: u64, keys: usize },
+    /// The result of the stream up to `position`, where it has selected the database `db`.
+    Following { position: Position, db: u64 },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Checkpoint {
+    /// The run that wrote it, and a counter. `WATCH` compares values, so none may occur twice.
+    version: (u64, u64),
+    database: u64,
+    shards: Vec<(SlotSet, Stage)>,
+    /// The number of commands of the source that did not take effect in the target.
+    skipped: u64,
+    /// Whether the source is no longer followed, and expiry times are being restored.
+    is_finishing: bool,
+}
+
+impl Checkpoint {
+    /// Returns a copy that `owner` writes `steps` versions later.
+    pub(super) fn successor(&self, owner: u64, steps: u64) -> Self {
+        Self { version: (owner, self.version.1 + steps), ..self.clone() }
+    }
+
+    /// Sets the source's database. Fails if keys of another one have been imported.
+    pub(super) fn select(&mut self, database: u64) -> Result<()> {
+        if self.has_written() && database != self.database {
+            return Err(ImportError::Database(self.database));
+        }
+        self.database = database;
+        Ok(())
+    }
+
+    /// Sets the slots of the shards. One whose slots have changed needs a new snapshot, and so do
+    /// all if the target `has_other_keys`.
+    pub(super) fn set_shards(&mut self, shards: &[SlotSet], has_other_keys: bool) {
+        let new = if has_other_keys || self.has_written() { Stage::Stale } else { Stage::Empty };
+        let stage = |slots: &SlotSet| {
+            let old = self.shards.iter().find(|(old, _)| old == slots && !has_other_keys);
+            old.map_or(&new, |(_, stage)| stage).clone()
+        };
+        self.shards = shards.iter().map(|slots| (slots.clone(), stage(slots))).collect();
+    }
+
+    pub(super) fn shards(&self) -> Vec<SlotSet> {
+        self.shards.iter().map(|(slots, _)| slots.clone()).collect()
+    }
+
+    pub(super) fn slots(&self, shard: usize) -> &SlotSet {
+        &self.shards[shard].0
+    }
+
+    pub(super) fn stage(&self, shard: usize) -> &Stage {
+        &self.shards[shard].1
+    }
+
+    /// Returns the shard's offset, if it follows a stream.
+    pub(super) fn position(&self, shard: usize) -> Option<&Position> {
+        let Stage::Following { position, .. } = self.stage(shard) else { return None };
+        Some(position)
+    }
+
+    pub(super) fn set_stage(&mut self, shard: usize, stage: Stage) {
+        self.shards[shard].1 = stage;
+    }
+
+    /// Returns whether the keys of the target belong to this import.
+    pub(super) fn has_written(&self) -> bool {
+        self.shards.iter().any(|(_, stage)| *stage != Stage::Empty)
+    }
+
+    pub(super) fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    pub(super) fn add_skipped(&mut self, count: usize) {
+        self.skipped += count as u64;
+    }
+
+    pub(super) fn is_finishing(&self) -> bool {
+        self.is_finishing
+    }
+
+    pub(super) fn begin_finishing(&mut self) {
+        self.is_finishing = true;
+    }
+}

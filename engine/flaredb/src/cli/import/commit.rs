@@ -1,0 +1,165 @@
+//! Applies commands exactly once, by replacing the checkpoint in the same transaction.
+//!
+//! A transaction watches the checkpoint, so of all attempts that start from one checkpoint, at
+//! most one commits. After a lost reply, the stored checkpoint tells which. All I/O is in [`Store`].
+
+use super::checkpoint::Checkpoint;
+use super::commands::Commands;
+use super::error::{ImportError, Result};
+
+/// A killed import can still commit its last transaction. A running one keeps committing.
+const CLAIM_ATTEMPTS: u32 = 3;
+
+/// Why a request has failed. A transaction may have been applied in either case, or may be later.
+#[derive(Debug)]
+pub(super) enum Failure {
+    Transient(String),
+    /// The same request would fail again.
+    Refused(String),
+}
+
+/// The index and the error reply of each command that failed in a committed transaction.
+pub(super) type Errors = Vec<(usize, String)>;
+
+/// The target cluster.
+pub(super) trait Store {
+    /// Watches and reads the checkpoint, and opens a transaction.
+    fn begin(&mut self) -> Result<Option<Vec<u8>>, Failure>;
+    /// Sets or deletes the checkpoint and runs commands in the open transaction, unless the
+    /// checkpoint has changed.
+    fn execute(&mut self, next: Option<&[u8]>, commands: &Commands) -> Result<Errors, Failure>;
+    /// Returns the next cursor and a page of keys, as `SCAN` does for a whole cluster.
+    fn scan(&mut self, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), Failure>;
+    /// Waits after a transient failure, which has followed `retries` others. Fails at a timeout.
+    fn back_off(&mut self, retries: u32, why: &str) -> Result<()>;
+}
+
+/// The certain outcome of a transaction.
+pub(super) enum Outcome {
+    /// It was applied once. If its reply was lost, the errors are unknown and none are listed.
+    Applied(Errors),
+    /// It was not applied, and never will be.
+    Refused(String),
+}
+
+pub(super) struct Committer<S> {
+    store: S,
+    owner: u64,
+    /// The last checkpoint that is known to be stored, and its encoding.
+    checkpoint: Checkpoint,
+    stored: Option<Vec<u8>>,
+}
+
+impl<S: Store> Committer<S> {
+    /// `owner` must differ between runs.
+    pub(super) fn new(store: S, owner: u64) -> Self {
+        Self { store, owner, checkpoint: Checkpoint::default(), stored: None }
+    }
+
+    pub(super) fn checkpoint(&self) -> &Checkpoint {
+        &self.checkpoint
+    }
+
+    /// Reads the stored checkpoint.
+    pub(super) fn read(&mut self) -> Result<Option<Checkpoint>> {
+        self.stored = self.retry(S::begin)?;
+        let checkpoint = self.stored.as_deref().map(serde_json::from_slice).transpose()?;
+        self.checkpoint = checkpoint.clone().unwrap_or_default();
+        Ok(checkpoint)
+    }
+
+    /// Takes over the checkpoint that was read, which fences all earlier runs. Fails if one of
+    /// them keeps committing, or has begun to finish the import meanwhile.
+    pub(super) fn claim(&mut self, change: impl Fn(&mut Checkpoint) -> Result<()>) -> Result<()> {
+        let (existed, was_finishing) = (self.stored.is_some(), self.checkpoint.is_finishing());
+        for _ in 0..CLAIM_ATTEMPTS {
+            let mut changed = self.checkpoint.clone();
+            change(&mut changed)?;
+            match self.update(|checkpoint| *checkpoint = changed) {
+                Err(ImportError::Fenced) => {}
+                result => return result,
+            }
+            if self.read()?.map_or(existed, |now| now.is_finishing() != was_finishing) {
+                break;
+            }
+        }
+        Err(ImportError::Fenced)
+    }
+
+    /// Applies `commands` and changes the checkpoint, atomically.
+    pub(super) fn commit(
+        &mut self,
+        commands: &Commands,
+        change: impl FnOnce(&mut Checkpoint),
+    ) -> Result<Outcome> {
+        let mut next = self.checkpoint.clone();
+        change(&mut next);
+        self.replace(commands, Some(next.successor(self.owner, 1)))
+    }
+
+    /// Changes only the checkpoint.
+    pub(super) fn update(&mut self, change: impl FnOnce(&mut Checkpoint)) -> Result<()> {
+        require_applied(self.commit(&Commands::default(), change)?)
+    }
+
+    /// Deletes the checkpoint.
+    pub(super) fn remove(&mut self) -> Result<()> {
+        require_applied(self.replace(&Commands::default(), None)?)
+    }
+
+    pub(super) fn scan(&mut self, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>)> {
+        self.retry(|store| store.scan(cursor))
+    }
+
+    fn replace(&mut self, commands: &Commands, next: Option<Checkpoint>) -> Result<Outcome> {
+        let encoded = next.as_ref().map(serde_json::to_vec).transpose()?;
+        // An earlier attempt may be in flight when a later one is refused. A fence settles both.
+        let fence = self.checkpoint.successor(self.owner, 2);
+        let encoded_fence = Some(serde_json::to_vec(&fence)?);
+        let (previous, mut refusal) = (self.stored.clone(), None);
+        let outcome = self.retry(|store| {
+            let mut stored = store.begin()?;
+            if stored == previous && refusal.is_none() {
+                match store.execute(encoded.as_deref(), commands) {
+                    Ok(errors) => return Ok(Some(Outcome::Applied(errors))),
+                    Err(Failure::Refused(why)) => refusal = Some(why),
+                    Err(transient) => return Err(transient),
+                }
+                stored = store.begin()?;
+            }
+            if stored == previous {
+                store.execute(encoded_fence.as_deref(), &Commands::default())?;
+            } else if stored == encoded {
+                return Ok(Some(Outcome::Applied(Errors::new())));
+            } else if stored != encoded_fence {
+                return Ok(None);
+            }
+            Ok(refusal.take().map(Outcome::Refused))
+        })?;
+        let outcome = outcome.ok_or(ImportError::Fenced)?;
+        (self.checkpoint, self.stored) = match outcome {
+            Outcome::Applied(_) => (next.unwrap_or_default(), encoded),
+            Outcome::Refused(_) => (fence, encoded_fence),
+        };
+        Ok(outcome)
+    }
+
+    fn retry<T>(&mut self, mut attempt: impl FnMut(&mut S) -> Result<T, Failure>) -> Result<T> {
+        let mut retries = 0;
+        loop {
+            match attempt(&mut self.store) {
+                Ok(value) => return Ok(value),
+                Err(Failure::Transient(why)) => self.store.back_off(retries, &why)?,
+                Err(Failure::Refused(why)) => {
+                    return Err(ImportError::Refused(format!("a request: {why}")));
+                }
+            }
+            retries += 1;
+        }
+    }
+}
+
+fn require_applied(outcome: Outcome) -> Result<()> {
+    let Outcome::Refused(why) = outcome else { return Ok(()) };
+    Err(ImportError::Refused(format!("the checkpoint: {why}")))
+}

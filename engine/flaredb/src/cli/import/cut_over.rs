@@ -1,0 +1,227 @@
+//! Ends an import after comparing a new snapshot of each shard with a backup of the target.
+//!
+//! The streams are applied exactly up to the snapshots' offsets, so both sides must be identical,
+//! including keys that are about to expire.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::ImportOptions;
+use super::apply::open;
+use super::checkpoint::{Checkpoint, Position};
+use super::commands::{create, quote};
+use super::commit::Committer;
+use super::compare::Comparison;
+use super::error::{ImportError, Result};
+use super::expiry::{original, postpone_entry};
+use super::follow::Follower;
+use super::link::fetch_snapshot;
+use super::state_dir::StateDir;
+use super::target::Target;
+use super::writer::Writer;
+use crate::cli::backup::{Destination, Filter};
+use crate::rdb::{Object, ObjectEntry, Reader, Value};
+use crate::slots::{SlotSet, slot_of};
+
+const MIGRATING: &str = "slots are moving in the source; run it again when they have stopped";
+
+pub(super) struct CutOver<'a, 'f> {
+    follower: &'a mut Follower<'f>,
+    destination: &'a Destination,
+    dir: &'a StateDir,
+    options: &'a ImportOptions,
+    shards: Vec<SlotSet>,
+}
+
+impl<'a, 'f> CutOver<'a, 'f> {
+    pub(super) fn new(
+        follower: &'a mut Follower<'f>,
+        destination: &'a Destination,
+        dir: &'a StateDir,
+        options: &'a ImportOptions,
+    ) -> Self {
+        let shards = follower.applier().checkpoint().shards();
+        Self { follower, destination, dir, options, shards }
+    }
+
+    pub(super) fn run(mut self) -> Result<()> {
+        self.check_slots()?;
+        // The second round applies the writes that arrived during a long first one.
+        self.follower.catch_up().and_then(|()| self.follower.catch_up())?;
+        let (pause, started) = (self.options.pause_source, Instant::now());
+        let left = || pause.map(|pause| pause.saturating_sub(started.elapsed()));
+        let result = self.pause(pause).and_then(|()| self.verify()).and_then(|()| match left() {
+            Some(Duration::ZERO) => Err(failed("the pause has ended; raise --pause-source")),
+            _ => Ok(()),
+        });
+        if result.is_err() && pause.is_some() {
+            // Otherwise the pause ends by itself.
+            let _ = self.on_primaries(&[b"CLIENT", b"UNPAUSE"]);
+        }
+        result?;
+        finish(self.follower.stop(), self.dir)?;
+        println!("cut-over complete; FlareDB can serve applications");
+        match left() {
+            Some(Duration::ZERO) => println!("the pause has ended, and the source accepts writes"),
+            Some(left) => println!("the source stays paused for another {} s", left.as_secs()),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn pause(&self, pause: Option<Duration>) -> Result<()> {
+        let Some(ms) = pause.map(|pause| pause.as_millis().to_string()) else { return Ok(()) };
+        self.on_primaries(&[b"CLIENT", b"PAUSE", ms.as_bytes(), b"WRITE"])
+    }
+
+    /// Sends a command to every primary, even if it fails on some.
+    fn on_primaries(&self, words: &[&[u8]]) -> Result<()> {
+        let source = self.follower.source();
+        let send = |slots| source.ask(source.primary(slots)?, words).map(drop);
+        Vec::from_iter(self.shards.iter().map(send)).into_iter().collect()
+    }
+
+    /// Succeeds if the target is equal to the source, and no client has written to that since.
+    fn verify(&mut self) -> Result<()> {
+        eprintln!("fetching snapshots to compare");
+        let positions = self.fetch_snapshots()?;
+        for (shard, position) in positions.iter().enumerate() {
+            self.follower.applier().validate(open(&self.dir.source_snapshot(shard))?)?;
+            let is_reached = self.follower.advance(shard, position)?;
+            let applied = self.follower.applier().checkpoint().position(shard);
+            if !is_reached || applied.map(Position::offset) != Some(position.offset()) {
+                return Err(failed(
+                    "the source has changed its primary or sent an old snapshot; run it again",
+                ));
+            }
+        }
+        let mut differences = self.compare()?;
+        let may_repair = self.options.repair || self.follower.applier().checkpoint().skipped() > 0;
+        if !differences.is_empty() && may_repair {
+            println!("copying {} keys from the source", differences.len());
+            self.repair(&differences)?;
+            differences = self.compare()?;
+        }
+        if !differences.is_empty() {
+            let remedy = if may_repair {
+                "stop other clients of FlareDB"
+            } else {
+                "pass --repair to copy them"
+            };
+            return Err(failed(&format!("{} keys differ; {remedy}", differences.len())));
+        }
+        let before = self.follower.applier().client_writes();
+        for (shard, slots) in self.shards.iter().enumerate() {
+            let end = self.follower.source().position(slots)?;
+            if end.id() != positions[shard].id() || !self.follower.advance(shard, &end)? {
+                return Err(failed("the source has restarted or failed over; run it again"));
+            }
+        }
+        match self.follower.applier().client_writes() - before {
+            0 => self.check_slots(),
+            writes => Err(failed(&format!(
+                "the source took {writes} writes during the comparison; stop the application or \
+                 pass --pause-source"
+            ))),
+        }
+    }
+
+    /// A migration deletes keys from a shard, but does not add them to another in the target.
+    fn check_slots(&self) -> Result<()> {
+        let source = self.follower.source();
+        let is_stable = !source.is_migrating()? && source.shards()? == self.shards;
+        if is_stable { Ok(()) } else { Err(failed(MIGRATING)) }
+    }
+
+    fn fetch_snapshots(&self) -> Result<Vec<Position>> {
+        let (source, dir) = (&*self.follower.source(), self.dir);
+        thread::scope(|scope| {
+            let fetch = |(shard, slots)| {
+                scope.spawn(move || fetch_snapshot(source, slots, &dir.source_snapshot(shard)))
+            };
+            let threads = Vec::from_iter(self.shards.iter().enumerate().map(fetch));
+            let results = threads.into_iter().map(|thread| thread.join());
+            results.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+        })
+    }
+
+    /// Prints the result, and returns the keys that differ.
+    fn compare(&mut self) -> Result<BTreeMap<Vec<u8>, &'static str>> {
+        eprintln!("comparing all keys");
+        let (mut comparison, filter) = (Comparison::default(), self.follower.applier().filter());
+        self.destination.save(&self.dir.target_snapshot())?;
+        for entry in Reader::new(open(&self.dir.target_snapshot())?)?.objects() {
+            comparison.add_target(entry?);
+        }
+        for_each_source_key(self.dir, &self.shards, filter, |entry| {
+            comparison.add_source(entry);
+            Ok(())
+        })?;
+        let (differences, report) = comparison.finish();
+        println!("{report}");
+        Ok(differences)
+    }
+
+    fn repair(&mut self, keys: &BTreeMap<Vec<u8>, &str>) -> Result<()> {
+        let filter = self.follower.applier().filter();
+        let mut writer = Writer::new(self.follower.applier().committer());
+        keys.keys().try_for_each(|key| writer.add(&[b"del", key]))?;
+        for_each_source_key(self.dir, &self.shards, filter, |entry| {
+            let differs = keys.contains_key(&entry.key);
+            if differs { create(&entry, false, |words| writer.add(words)) } else { Ok(()) }
+        })?;
+        writer.flush()
+    }
+}
+
+/// Visits the keys of the source's snapshots, as the target should hold them.
+fn for_each_source_key(
+    dir: &StateDir,
+    shards: &[SlotSet],
+    filter: Filter,
+    mut visit: impl FnMut(ObjectEntry) -> Result<()>,
+) -> Result<()> {
+    for (shard, slots) in shards.iter().enumerate() {
+        for entry in Reader::new(open(&dir.source_snapshot(shard))?)?.objects() {
+            let mut entry = entry?;
+            if !slots.contains(slot_of(&entry.key)) {
+                let key = quote(&entry.key);
+                return Err(failed(&format!(
+                    "key {key} is outside its primary's slots, so {MIGRATING}"
+                )));
+            } else if filter.accepts(&mut entry) {
+                postpone_entry(&mut entry);
+                visit(entry)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Restores the expiry times that the target's backup shows, and deletes the state of the import.
+/// It can be repeated with a new backup.
+pub(super) fn finish(committer: &mut Committer<Target>, dir: &StateDir) -> Result<()> {
+    committer.update(Checkpoint::begin_finishing)?;
+    eprintln!("restoring expiry times");
+    let restored = |stored: Option<u64>| Some(original(stored?)?.to_string().into_bytes());
+    let mut writer = Writer::new(committer);
+    for entry in Reader::new(open(&dir.target_snapshot())?)?.objects() {
+        let ObjectEntry { key, deadline, object, .. } = entry?;
+        if let Object::Basic(Value::Hash(fields)) = object {
+            for (at, name) in
+                fields.iter().filter_map(|it| Some((restored(it.deadline)?, &it.name)))
+            {
+                writer.add(&[b"hpexpireat", &key, &at, b"fields", b"1", name])?;
+            }
+        }
+        restored(deadline).map_or(Ok(()), |at| writer.add(&[b"pexpireat", &key, &at]))?;
+    }
+    writer.flush()?;
+    committer.remove()?;
+    dir.remove()
+}
+
+fn failed(why: &str) -> ImportError {
+    ImportError::CutOver(why.to_owned())
+}

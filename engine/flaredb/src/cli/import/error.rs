@@ -1,0 +1,59 @@
+//! The errors that stop an import.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::cli::backup::BackupError;
+use crate::rdb::RdbError;
+
+pub(super) type Result<T, E = ImportError> = std::result::Result<T, E>;
+
+/// Why an import has stopped. It can be resumed after any of these.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli) enum ImportError {
+    #[error("invalid source: {0}")]
+    Options(String),
+    #[error("cannot read from the source at {addr}: {why}")]
+    Source { addr: String, why: String },
+    #[error(transparent)]
+    Cluster(#[from] BackupError),
+    #[error("cannot access {path}: {error}; check the free space and permissions of --state-dir")]
+    File { path: PathBuf, error: io::Error },
+    #[error("another import is using {0}; stop it first")]
+    Locked(PathBuf),
+    #[error("cannot read a snapshot: {0}. Delete the spool in --state-dir to fetch a new one")]
+    Snapshot(#[from] RdbError),
+    #[error(
+        "the replication stream is malformed at offset {0}; delete the spool in --state-dir to \
+         fetch it again"
+    )]
+    Stream(u64),
+    #[error("the cluster is not empty ({0} keys); pass --flush-target to delete all its keys")]
+    NotEmpty(u64),
+    #[error("no import is in progress in this cluster; start one with --from")]
+    NotStarted,
+    #[error("the import in progress copies database {0}; pass --database {0}")]
+    Database(u64),
+    #[error("cannot read the checkpoint: {0}; use the version of flaredb that began the import")]
+    Checkpoint(#[from] serde_json::Error),
+    #[error(
+        "the checkpoint was changed by another import or client; run only one import per cluster"
+    )]
+    Fenced,
+    #[error(
+        "the source has data that FlareDB cannot hold:\n  {0}\npass --skip-unsupported to continue \
+         without it"
+    )]
+    Unsupported(String),
+    #[error("FlareDB refused {0}; remove the cause and run the import again")]
+    Refused(String),
+    #[error("no progress within {timeout:?}: {why}. Run the import again to resume it")]
+    Timeout { timeout: Duration, why: String },
+    #[error("cut-over failed: {0}. The import can be resumed")]
+    CutOver(String),
+}
+
+pub(super) fn at_path(path: &Path) -> impl Fn(io::Error) -> ImportError {
+    move |error| ImportError::File { path: path.to_owned(), error }
+}

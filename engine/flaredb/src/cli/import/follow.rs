@@ -1,0 +1,197 @@
+//! The main loop: applies the shards in turn, reports the lag, and notices when slots move.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::apply::Applier;
+use super::checkpoint::Position;
+use super::commands::BATCH_BYTES;
+use super::commit::Committer;
+use super::error::{ImportError, Result};
+use super::link::Link;
+use super::source::Source;
+use super::spool::Spool;
+use super::state_dir::StateDir;
+use super::target::Target;
+use crate::slots::SlotSet;
+use crate::sync::lock;
+
+/// The time for which a small backlog may grow, so that a transaction covers many commands.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// The interval of status lines, and of checks of the source's slots.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Follower<'a> {
+    applier: Applier<Target>,
+    source: Arc<Source>,
+    dir: &'a StateDir,
+    timeout: Duration,
+    /// One for each shard of the checkpoint.
+    links: Vec<Link>,
+    /// When each backlog was seen, with the offsets received by then, until they are applied.
+    backlogs: VecDeque<(Instant, Vec<u64>)>,
+    /// The time, command count and text of the last status line.
+    status: (Instant, usize, String),
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(
+        applier: Applier<Target>,
+        source: Arc<Source>,
+        dir: &'a StateDir,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let (links, backlogs, status) =
+            (Vec::new(), VecDeque::new(), (Instant::now(), 0, "".into()));
+        let mut follower = Self { applier, source, dir, timeout, links, backlogs, status };
+        follower.start_links().map(|()| follower)
+    }
+
+    pub(super) fn applier(&mut self) -> &mut Applier<Target> {
+        &mut self.applier
+    }
+
+    pub(super) fn source(&self) -> Arc<Source> {
+        Arc::clone(&self.source)
+    }
+
+    /// Disconnects from the source, and returns the committer.
+    pub(super) fn stop(&mut self) -> &mut Committer<Target> {
+        self.links.iter().for_each(Link::stop);
+        self.links.clear();
+        self.applier.committer()
+    }
+
+    /// Follows the source until an error occurs.
+    pub(super) fn follow(&mut self) -> Result<()> {
+        let mut moved = None;
+        loop {
+            let mut is_idle = true;
+            for shard in 0..self.links.len() {
+                is_idle &= !self.step(shard, u64::MAX)?;
+            }
+            if self.lag_bytes() < BATCH_BYTES as u64 / 16 || is_idle {
+                thread::sleep(BATCH_DELAY);
+            }
+            if !self.report() {
+                continue;
+            }
+            // A resharding moves one slot after another. Snapshots are fetched when it has ended.
+            match (self.moved_shards(), moved.take()) {
+                (Some(shards), Some(before)) if shards == before => {
+                    eprintln!("slots have moved in the source; their shards need new snapshots");
+                    self.stop().update(|checkpoint| checkpoint.set_shards(&shards, false))?;
+                    self.start_links()?;
+                }
+                (shards, _) => moved = shards,
+            }
+        }
+    }
+
+    /// Applies a shard's stream up to `goal`, and no further unless it is there already. Returns
+    /// `false` if the source has left that history, as after a restart or failover.
+    pub(super) fn advance(&mut self, shard: usize, goal: &Position) -> Result<bool> {
+        let (slots, mut progressed_at) =
+            (self.applier.checkpoint().slots(shard).clone(), Instant::now());
+        loop {
+            let applied = self.applier.checkpoint().position(shard);
+            let spool = lock(self.links[shard].spool());
+            let has_history = spool.end().is_some_and(|end| end.id() == goal.id());
+            if has_history
+                && applied.is_some_and(|at| spool.covers(at) && at.offset() >= goal.offset())
+            {
+                return Ok(true);
+            }
+            drop(spool);
+            if self.step(shard, goal.offset())? {
+                progressed_at = Instant::now();
+            } else if self.source.position(&slots)?.id() != goal.id() {
+                return Ok(false);
+            } else if progressed_at.elapsed() > self.timeout {
+                let why = format!("the source has not sent the stream of slots {slots}");
+                return Err(ImportError::Timeout { timeout: self.timeout, why });
+            } else {
+                thread::sleep(5 * BATCH_DELAY);
+            }
+            self.report();
+        }
+    }
+
+    /// Applies everything that the source has executed before this call.
+    pub(super) fn catch_up(&mut self) -> Result<()> {
+        for (shard, slots) in self.applier.checkpoint().shards().iter().enumerate() {
+            while !self.advance(shard, &self.source.position(slots)?)? {}
+        }
+        Ok(())
+    }
+
+    fn start_links(&mut self) -> Result<()> {
+        let checkpoint = self.applier.checkpoint();
+        for (shard, slots) in checkpoint.shards().into_iter().enumerate() {
+            let spool = Spool::open(self.dir.spool(&slots), checkpoint.stage(shard))?;
+            self.links.push(Link::start(self.source(), slots, spool));
+        }
+        self.backlogs.clear();
+        Ok(())
+    }
+
+    fn step(&mut self, shard: usize, until: u64) -> Result<bool> {
+        self.links[shard].check()?;
+        let received = |link: &Link| lock(link.spool()).end().map_or(0, |end| end.offset());
+        if self.backlogs.back().is_none_or(|(seen, _)| seen.elapsed() > 5 * BATCH_DELAY) {
+            self.backlogs.push_back((Instant::now(), self.links.iter().map(received).collect()));
+        }
+        self.applier.step(shard, self.links[shard].spool(), until)
+    }
+
+    /// Returns the source's shards if they have changed and no slot is migrating.
+    fn moved_shards(&self) -> Option<Vec<SlotSet>> {
+        let shards = self.source.shards().ok()?;
+        (shards != self.applier.checkpoint().shards() && !self.source.is_migrating().ok()?)
+            .then_some(shards)
+    }
+
+    /// Returns the applied and the received offset of a shard whose snapshot has been loaded.
+    fn offsets(&self, shard: usize) -> Option<(u64, u64)> {
+        let spool = lock(self.links[shard].spool());
+        let applied = self.applier.checkpoint().position(shard).filter(|at| spool.covers(at))?;
+        Some((applied.offset(), spool.end()?.offset()))
+    }
+
+    fn lag_bytes(&self) -> u64 {
+        let offsets = (0..self.links.len()).filter_map(|shard| self.offsets(shard));
+        offsets.map(|(applied, received)| received - applied).sum()
+    }
+
+    /// Prints a status line, if it is due and differs from the last. Returns whether it was due.
+    fn report(&mut self) -> bool {
+        let elapsed = self.status.0.elapsed();
+        if elapsed < STATUS_INTERVAL {
+            return false;
+        }
+        let offsets = Vec::from_iter((0..self.links.len()).map(|shard| self.offsets(shard)));
+        let is_pending = |(seen, now): (&u64, &Option<(u64, u64)>)| {
+            now.is_some_and(|(applied, received)| applied < received.min(*seen))
+        };
+        self.backlogs.retain(|(_, seen)| seen.iter().zip(&offsets).any(is_pending));
+        let age = self.backlogs.front().map_or(0.0, |(seen, _)| seen.elapsed().as_secs_f64());
+        let links = self.links.iter().zip(&offsets);
+        let following = links.filter(|(link, at)| link.is_streaming() && at.is_some()).count();
+        let commands = self.applier.commands();
+        let line = format!(
+            "following {following} of {} primaries: lag {} bytes ({age:.1} s), applied {commands} \
+             commands ({:.0}/s), skipped {}",
+            self.links.len(),
+            self.lag_bytes(),
+            (commands - self.status.1) as f64 / elapsed.as_secs_f64(),
+            self.applier.checkpoint().skipped(),
+        );
+        if line != self.status.2 {
+            eprintln!("{line}");
+        }
+        self.status = (Instant::now(), commands, line);
+        true
+    }
+}

@@ -1,0 +1,188 @@
+//! Replication links: they copy what a primary sends to files, however slow the target is.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::checkpoint::Position;
+use super::error::{ImportError, Result, at_path};
+use super::psync::{Decoder, Event};
+use super::source::{Source, failed};
+use super::spool::Spool;
+use super::unique_number;
+use crate::cli::backup::Progress;
+use crate::resp::reply::put_command;
+use crate::slots::SlotSet;
+use crate::sync::lock;
+
+/// The interval of acknowledgements, reconnections and checks for a request to stop.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The default `repl-timeout` of Redis. A primary sends a `PING` every ten seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Error replies that no retry changes.
+const FATAL: [&str; 4] = ["NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown command"];
+
+/// The thread that fills one shard's spool. It reconnects until it is dropped.
+pub(super) struct Link {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<Result<()>>>,
+}
+
+struct Shared {
+    spool: Mutex<Spool>,
+    is_streaming: AtomicBool,
+    must_stop: AtomicBool,
+}
+
+impl Link {
+    pub(super) fn start(source: Arc<Source>, slots: SlotSet, spool: Spool) -> Self {
+        let (is_streaming, must_stop) = Default::default();
+        let shared = Arc::new(Shared { spool: Mutex::new(spool), is_streaming, must_stop });
+        let own = Arc::clone(&shared);
+        Self { shared, thread: Some(thread::spawn(move || own.run(&source, &slots))) }
+    }
+
+    pub(super) fn spool(&self) -> &Mutex<Spool> {
+        &self.shared.spool
+    }
+
+    pub(super) fn is_streaming(&self) -> bool {
+        self.shared.is_streaming.load(Ordering::Relaxed)
+    }
+
+    /// Returns the error that has ended the thread, if there is one.
+    pub(super) fn check(&mut self) -> Result<()> {
+        let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) else {
+            return Ok(());
+        };
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Asks the thread to stop. Dropping the link waits for that.
+    pub(super) fn stop(&self) {
+        self.shared.must_stop.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.stop();
+        self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Shared {
+    fn run(&self, source: &Source, slots: &SlotSet) -> Result<()> {
+        let mut progress = Progress::new();
+        while !self.must_stop.load(Ordering::Relaxed) {
+            let result = source.primary(slots).and_then(|addr| self.replicate(source, slots, addr));
+            self.is_streaming.store(false, Ordering::Relaxed);
+            match &result {
+                Err(error @ ImportError::Source { why, .. })
+                    if !FATAL.iter().any(|prefix| why.starts_with(prefix)) =>
+                {
+                    progress.print(|| format!("slots {slots}: {error}; retrying"));
+                    thread::sleep(POLL_INTERVAL);
+                }
+                _ => return result,
+            }
+        }
+        Ok(())
+    }
+
+    fn replicate(&self, source: &Source, slots: &SlotSet, addr: SocketAddr) -> Result<()> {
+        let (from, path) = (lock(&self.spool).end(), lock(&self.spool).partial_path());
+        psync(source, addr, from, &path, |event| {
+            match event {
+                Some(Event::Continue(at)) => {
+                    eprintln!("slots {slots}: resuming from {addr} at offset {}", at.offset());
+                    lock(&self.spool).continue_at(at)?;
+                }
+                Some(Event::SnapshotEnd(at)) => {
+                    eprintln!("slots {slots}: received a snapshot from {addr}");
+                    lock(&self.spool).install(at, unique_number())?;
+                }
+                Some(Event::Stream(bytes)) => lock(&self.spool).append(&bytes)?,
+                _ => return Ok(self.must_stop.load(Ordering::Relaxed).then_some(())),
+            }
+            self.is_streaming.store(true, Ordering::Relaxed);
+            Ok(None)
+        })
+    }
+}
+
+/// Writes a new snapshot of a shard to `path`, and returns its position.
+pub(super) fn fetch_snapshot(source: &Source, slots: &SlotSet, path: &Path) -> Result<Position> {
+    psync(source, source.primary(slots)?, None, path, |event| match event {
+        Some(Event::SnapshotEnd(position)) => Ok(Some(position)),
+        _ => Ok(None),
+    })
+}
+
+/// Requests the stream after `from`, and writes a snapshot to `path` if the source sends one.
+/// Passes the other events to `handle`, and `None` at intervals, until it returns a value.
+fn psync<T>(
+    source: &Source,
+    addr: SocketAddr,
+    from: Option<Position>,
+    path: &Path,
+    mut handle: impl FnMut(Option<Event>) -> Result<Option<T>>,
+) -> Result<T> {
+    let (mut connection, broken) = (source.dial(addr)?, |error| failed(addr, error));
+    connection.tell(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]).map_err(broken)?;
+    let (mut request, mut ack) = (Vec::new(), Vec::new());
+    let next = from.as_ref().map_or("-1".to_owned(), |at| (at.offset() + 1).to_string());
+    let id = from.as_ref().map_or("?", Position::id);
+    put_command(&mut request, &[b"PSYNC", id.as_bytes(), next.as_bytes()]);
+    // Offset 0 keeps the link alive, but satisfies neither WAIT nor the choice of a new primary.
+    put_command(&mut ack, &[b"REPLCONF", b"ACK", b"0"]);
+    connection
+        .send(&request)
+        .and_then(|()| connection.set_timeout(POLL_INTERVAL))
+        .map_err(broken)?;
+    let (mut decoder, mut file, mut progress) = (Decoder::Status(from), None, Progress::new());
+    let (mut received_at, mut polled_at, mut bytes) = (Instant::now(), Instant::now(), 0);
+    loop {
+        match connection.receive() {
+            Ok(input) => {
+                while let Some(event) = decoder.decode(input).map_err(|why| failed(addr, why))? {
+                    if let Event::Snapshot(part) = event {
+                        let open = file.take().map_or_else(|| File::create(path), Ok);
+                        open.and_then(|open| file.insert(open).write_all(&part))
+                            .map_err(at_path(path))?;
+                        bytes += part.len();
+                        progress
+                            .print(|| format!("received {bytes} bytes of a snapshot from {addr}"));
+                        continue;
+                    }
+                    // An open file would keep its space after the snapshot is deleted.
+                    file = None;
+                    if let Some(result) = handle(Some(event))? {
+                        return Ok(result);
+                    }
+                }
+                received_at = Instant::now();
+            }
+            Err(error) if !matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Interrupted) => {
+                return Err(broken(error));
+            }
+            Err(_) if received_at.elapsed() > SILENCE_MAX => {
+                return Err(failed(addr, format!("it has sent nothing for {SILENCE_MAX:?}")));
+            }
+            Err(_) => {}
+        }
+        if polled_at.elapsed() >= POLL_INTERVAL {
+            polled_at = Instant::now();
+            if let Some(result) = handle(None)? {
+                return Ok(result);
+            } else if decoder.is_streaming() {
+                connection.send(&ack).map_err(broken)?;
+            }
+        }
+    }
+}

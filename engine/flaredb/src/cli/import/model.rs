@@ -1,0 +1,262 @@
+//! A seeded model of a source and a target around the real spool, applier and committer.
+//!
+//! The source restarts, fails over with lost writes, and trims its backlog. The target loses,
+//! delays and refuses transactions, and expires keys. Imports crash, lose their spool and compete.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::Mutex;
+
+use super::apply::Applier;
+use super::checkpoint::{KEY, Position, Stage};
+use super::commands::Commands;
+use super::commit::{Committer, Errors, Failure, Store};
+use super::error::{ImportError, Result};
+use super::expiry::{original, postpone};
+use super::spool::Spool;
+use crate::cli::backup::Filter;
+use crate::rdb::Writer;
+use crate::resp::number::parse_u64;
+use crate::resp::reply::put_command;
+use crate::slots::SlotSet;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Bug {
+    IgnoredWatch,
+    SeparateCheckpoint,
+    TimelyExpiry,
+}
+
+/// Lists with their expiry times. A repeated, lost or reordered push changes them.
+type Keys = BTreeMap<Vec<u8>, (Vec<Vec<u8>>, Option<u64>)>;
+type Stored = Option<Vec<u8>>;
+
+fn run_command(keys: &mut Keys, words: &[&[u8]]) {
+    match words {
+        [b"rpush", key, elements @ ..] => {
+            keys.entry(key.to_vec()).or_default().0.extend(elements.iter().map(|it| it.to_vec()));
+        }
+        [b"pexpireat" | b"persist", key, at @ ..] => {
+            keys.entry(key.to_vec())
+                .and_modify(|it| it.1 = at.first().and_then(|at| parse_u64(at)));
+        }
+        [b"del", key] => drop(keys.remove(*key)),
+        [b"flushall"] => keys.clear(),
+        _ => {}
+    }
+}
+
+#[derive(Clone, Default)]
+struct Primary {
+    keys: Keys,
+    stream: Vec<u8>,
+}
+
+#[derive(Default)]
+struct World {
+    seed: u64,
+    clock: u64,
+    bug: Option<Bug>,
+    has_faults: bool,
+    primary: Primary,
+    replica: Primary,
+    /// The replication ID, and the offset up to which the previous one is valid.
+    id: (u64, usize),
+    backlog_start: usize,
+    keys: Keys,
+    checkpoint: Stored,
+    /// The watched and the next checkpoint of transactions that may still arrive.
+    in_flight: Vec<(Stored, Stored, Commands)>,
+    saw_half_a_transaction: bool,
+}
+
+impl World {
+    fn random(&mut self, bound: usize) -> usize {
+        self.seed = crate::kv::hash(self.seed, b"next");
+        self.seed as usize % bound
+    }
+
+    fn fails(&mut self, one_in: usize) -> bool {
+        self.has_faults && self.random(one_in) == 0
+    }
+
+    fn write(&mut self, command: &str) {
+        let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
+        run_command(&mut self.primary.keys, &words);
+        put_command(&mut self.primary.stream, &words);
+    }
+
+    fn run_source(&mut self) {
+        self.clock += 1;
+        let (key, now) = (self.random(12), self.clock);
+        for (key, _) in self.primary.keys.clone().iter().filter(|(_, it)| it.1 == Some(now)) {
+            self.write(&format!("del {}", key.escape_ascii()));
+        }
+        match self.random(100) {
+            0 => self.write("flushall"),
+            1 => self.id = (self.id.0 + 1, self.primary.stream.len()),
+            2 => {
+                self.primary = self.replica.clone();
+                self.primary
+                    .keys
+                    .clone()
+                    .keys()
+                    .for_each(|key| self.write(&format!("persist {}", key.escape_ascii())));
+                self.id = (self.id.0 + 1, self.replica.stream.len());
+                self.backlog_start = self.backlog_start.min(self.id.1);
+            }
+            3..6 => self.backlog_start = self.primary.stream.len(),
+            6..20 => self.replica = self.primary.clone(),
+            20..35 => self.write(&format!("pexpireat {key} {}", now + 10)),
+            35..55 => self.write(&format!("persist {key}")),
+            55..65 => {
+                let commands = format!("multi,rpush x {now},rpush y {now},exec");
+                commands.split(',').for_each(|command| self.write(command));
+            }
+            _ => self.write(&format!("rpush {key} {now}")),
+        }
+    }
+
+    /// Does the work of a link that has reconnected: fetches a snapshot or a part of the stream.
+    fn replicate(&mut self, spool: &mut Spool) {
+        let (id, length) = (self.id.0.to_string(), self.primary.stream.len());
+        let end = Position::parse(&id, &length.to_string()).unwrap();
+        let from = spool.end().map(|at| (at.id().parse::<u64>().unwrap(), at.offset() as usize));
+        let is_known =
+            |(id, at): &(u64, usize)| *id == self.id.0 || id + 1 == self.id.0 && *at <= self.id.1;
+        if let Some((_, at)) = from.filter(is_known).filter(|(_, at)| *at >= self.backlog_start) {
+            let to = if self.has_faults { at + self.random(length - at + 1) } else { length };
+            spool.continue_at(end.at(at as u64)).unwrap();
+            return spool.append(&self.primary.stream[at..to]).unwrap();
+        }
+        let mut keys = Vec::from_iter(self.primary.keys.clone());
+        keys.sort_by_cached_key(|_| self.random(100));
+        let mut file = Writer::new(Vec::new(), 0).unwrap();
+        for (key, (list, deadline)) in keys {
+            file.list(&key, list.len() as u64, &list, deadline).unwrap();
+        }
+        fs::write(spool.partial_path(), file.finish().unwrap()).unwrap();
+        spool.install(end, self.random(usize::MAX) as u64).unwrap();
+    }
+
+    fn commit(&mut self, (watched, next, commands): (Stored, Stored, Commands)) -> bool {
+        let (clock, is_timely) = (self.clock, self.bug == Some(Bug::TimelyExpiry));
+        let is_live = |at| original(at).filter(|_| is_timely).unwrap_or(at) > clock;
+        self.keys.retain(|_, (_, deadline)| deadline.is_none_or(is_live));
+        if watched != self.checkpoint && self.bug != Some(Bug::IgnoredWatch) {
+            return false;
+        }
+        commands.iter().for_each(|words| run_command(&mut self.keys, &words));
+        let is_loading = self
+            .checkpoint
+            .as_ref()
+            .is_some_and(|it| !it.escape_ascii().to_string().contains("Following"));
+        if !is_loading && commands.iter().any(|words| words[0] == b"rpush") {
+            self.saw_half_a_transaction |= self.keys.get(&b"x"[..]) != self.keys.get(&b"y"[..]);
+        }
+        if self.bug == Some(Bug::SeparateCheckpoint) && self.fails(10) {
+            return false;
+        }
+        self.checkpoint = next;
+        true
+    }
+
+    fn deliver_delayed(&mut self) {
+        if !self.in_flight.is_empty() && self.fails(3) {
+            let index = self.random(self.in_flight.len());
+            let transaction = self.in_flight.swap_remove(index);
+            self.commit(transaction);
+        }
+    }
+}
+
+/// A connection to the model's target, with the checkpoint that it watches.
+struct Connection<'a>(&'a RefCell<World>, Stored);
+
+impl Store for Connection<'_> {
+    fn begin(&mut self) -> Result<Stored, Failure> {
+        self.0.borrow_mut().deliver_delayed();
+        self.1 = self.0.borrow().checkpoint.clone();
+        Ok(self.1.clone())
+    }
+
+    fn execute(&mut self, next: Option<&[u8]>, commands: &Commands) -> Result<Errors, Failure> {
+        let mut world = self.0.borrow_mut();
+        world.deliver_delayed();
+        let transaction = (self.1.clone(), next.map(<[u8]>::to_vec), commands.clone());
+        if commands.count() > 2 && world.fails(5) {
+            return Err(Failure::Refused("over a limit".into()));
+        } else if world.fails(6) {
+            world.in_flight.push(transaction);
+        } else if world.commit(transaction) && !world.fails(6) {
+            return Ok(Errors::new());
+        }
+        Err(Failure::Transient("no reply".into()))
+    }
+
+    fn scan(&mut self, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), Failure> {
+        let (world, after) = (self.0.borrow(), cursor.strip_prefix(b">").unwrap_or_default());
+        let page =
+            Vec::from_iter(world.keys.keys().filter(|key| &key[..] > after).take(4).cloned());
+        let next = page.last().map_or(b"0".to_vec(), |last| [b">", &last[..]].concat());
+        Ok((next, [page, vec![KEY.to_vec()]].concat()))
+    }
+
+    /// A crash is an error, after which the applier is dropped.
+    fn back_off(&mut self, _: u32, _: &str) -> Result<()> {
+        if self.0.borrow_mut().fails(4) { Err(ImportError::NotStarted) } else { Ok(()) }
+    }
+}
+
+fn start(world: &RefCell<World>) -> Result<Applier<Connection<'_>>> {
+    let owner = world.borrow_mut().random(usize::MAX) as u64;
+    let mut committer = Committer::new(Connection(world, None), owner);
+    committer.read()?;
+    committer.claim(|checkpoint| {
+        checkpoint.set_shards(&[SlotSet::all()], false);
+        Ok(())
+    })?;
+    Ok(Applier::new(committer, Filter::without_expiry(None, 100), false))
+}
+
+/// Returns whether the target ends equal to the source, and has never shown half a transaction.
+fn ends_equal(seed: u64, bug: Option<Bug>) -> bool {
+    let world = RefCell::new(World { seed, bug, has_faults: true, ..World::default() });
+    let dir = tempfile::tempdir().unwrap();
+    let open = |stage: &Stage| Mutex::new(Spool::open(dir.path().join("spool"), stage).unwrap());
+    let (mut spool, mut appliers) = (open(&Stage::Empty), Vec::new());
+    for round in 0..=120 {
+        world.borrow_mut().has_faults = round < 120;
+        (0..3).for_each(|_| world.borrow_mut().run_source());
+        if appliers.is_empty() || round == 120 || world.borrow_mut().fails(20) {
+            let Ok(applier) = start(&world) else { continue };
+            if world.borrow_mut().fails(5) {
+                fs::remove_dir_all(dir.path().join("spool")).unwrap();
+            }
+            spool = open(applier.checkpoint().stage(0));
+            appliers.push(applier);
+        }
+        world.borrow_mut().replicate(spool.get_mut().unwrap());
+        appliers.retain_mut(|applier| applier.step(0, &spool, u64::MAX).is_ok());
+    }
+    while appliers.last_mut().unwrap().step(0, &spool, u64::MAX).unwrap() {}
+    let mut world = world.borrow_mut();
+    for transaction in std::mem::take(&mut world.in_flight) {
+        world.commit(transaction);
+    }
+    world.primary.keys.values_mut().for_each(|(_, deadline)| *deadline = deadline.map(postpone));
+    world.keys == world.primary.keys && !world.saw_half_a_transaction
+}
+
+#[test]
+fn the_target_ends_equal_to_the_source() {
+    (0..200).for_each(|seed| assert!(ends_equal(seed, None), "seed {seed}"));
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for bug in [Bug::IgnoredWatch, Bug::SeparateCheckpoint, Bug::TimelyExpiry] {
+        assert!((0..200).any(|seed| !ends_equal(seed, Some(bug))), "{bug:?}");
+    }
+}

@@ -1,0 +1,147 @@
+//! Finds the primaries of the source, and sends ordinary commands to them.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+
+use server_common::address::Address;
+
+use super::checkpoint::Position;
+use super::error::{ImportError, Result};
+use crate::cli::dial::{Dialed, Dialer};
+use crate::resp::reply::Reply;
+use crate::slots::{SLOTS, SlotRange, SlotSet};
+use crate::sync::lock;
+
+pub(super) struct Source {
+    address: Address,
+    dialer: Dialer,
+    is_cluster: bool,
+    /// The nodes of a cluster, to ask when the one in the URL is down.
+    known: Mutex<BTreeSet<SocketAddr>>,
+}
+
+/// A line of `CLUSTER NODES`.
+struct Node {
+    addr: SocketAddr,
+    slots: SlotSet,
+    /// A node reports only its own migrations.
+    is_migrating: bool,
+}
+
+impl Source {
+    pub(super) fn connect(address: Address, dialer: Dialer) -> Result<Self> {
+        let mut source = Self { address, dialer, is_cluster: false, known: Mutex::default() };
+        let (_, info) = source.ask_any(&[b"INFO", b"cluster"])?;
+        source.is_cluster = field(&info, "cluster_enabled") == Some("1");
+        Ok(source)
+    }
+
+    pub(super) fn dial(&self, addr: SocketAddr) -> Result<Dialed> {
+        self.dialer.dial(addr).map_err(|error| failed(addr, error))
+    }
+
+    /// Sends a command on a new connection, and returns its reply as text.
+    pub(super) fn ask(&self, addr: SocketAddr, words: &[&[u8]]) -> Result<String> {
+        match self.dial(addr)?.ask(words).map_err(|error| failed(addr, error))? {
+            Reply::Error(text) => Err(failed(addr, String::from_utf8_lossy(&text))),
+            reply => Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()),
+        }
+    }
+
+    /// Returns the slots of each shard, in ascending order. Together they are all slots.
+    pub(super) fn shards(&self) -> Result<Vec<SlotSet>> {
+        if !self.is_cluster {
+            return Ok(vec![SlotSet::all()]);
+        }
+        let mut shards = Vec::from_iter(self.primaries()?.into_iter().map(|node| node.slots));
+        shards.sort_by_key(SlotSet::first);
+        let missing = SlotSet::all().difference(&SlotSet::union_of(shards.iter()));
+        if !missing.is_empty() {
+            return Err(failed(&self.address, format!("slots {missing} have no primary")));
+        }
+        Ok(shards)
+    }
+
+    /// Returns the current primary of a shard.
+    pub(super) fn primary(&self, slots: &SlotSet) -> Result<SocketAddr> {
+        if !self.is_cluster {
+            return Ok(self.ask_any(&[b"PING"])?.0);
+        }
+        let primary = self.primaries()?.into_iter().find(|node| node.slots == *slots);
+        primary.map(|node| node.addr).ok_or_else(|| failed(&self.address, "slots have moved"))
+    }
+
+    /// Returns whether a primary has a slot in the migrating or importing state.
+    pub(super) fn is_migrating(&self) -> Result<bool> {
+        for Node { addr, .. } in if self.is_cluster { self.primaries()? } else { Vec::new() } {
+            let text = self.ask(addr, &[b"CLUSTER", b"NODES"])?;
+            if parse_nodes(&text, addr.ip()).any(|node| node.is_migrating) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the end of a shard's stream. Fails on a replica, which may lack writes.
+    pub(super) fn position(&self, slots: &SlotSet) -> Result<Position> {
+        let addr = self.primary(slots)?;
+        let info = self.ask(addr, &[b"INFO", b"replication"])?;
+        let parts = field(&info, "master_replid").zip(field(&info, "master_repl_offset"));
+        let position = parts.and_then(|(id, offset)| Position::parse(id, offset));
+        let position = position.filter(|_| field(&info, "role") == Some("master"));
+        position.ok_or_else(|| failed(addr, "it is not a primary; name the primary in --from"))
+    }
+
+    fn primaries(&self) -> Result<Vec<Node>> {
+        let (asked, text) = self.ask_any(&[b"CLUSTER", b"NODES"])?;
+        let mut nodes = Vec::from_iter(parse_nodes(&text, asked.ip()));
+        *lock(&self.known) = nodes.iter().map(|node| node.addr).collect();
+        nodes.retain(|node| !node.slots.is_empty());
+        Ok(nodes)
+    }
+
+    /// Returns the first node that replies, and its reply. The URL's host is resolved each time.
+    fn ask_any(&self, words: &[&[u8]]) -> Result<(SocketAddr, String)> {
+        let (known, mut first_error) = (lock(&self.known).clone(), None);
+        for addr in self.address.resolve().into_iter().chain(known) {
+            match self.ask(addr, words) {
+                Ok(reply) => return Ok((addr, reply)),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| failed(&self.address, "the host name does not resolve")))
+    }
+}
+
+/// Builds an error, with the flags and variables that apply to the source.
+pub(super) fn failed(addr: impl Display, why: impl Display) -> ImportError {
+    let mut why = why.to_string().replace(" --c", " --source-c").replace("--sni", "--source-sni");
+    if why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
+        why += " Pass the password in the URL or in IMPORT_SOURCE_PASSWORD";
+    }
+    ImportError::Source { addr: addr.to_string(), why }
+}
+
+/// Returns a field of an `INFO` reply.
+fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+}
+
+/// Parses the reply of the node at `asked`, which may not know its own IP address.
+fn parse_nodes(text: &str, asked: IpAddr) -> impl Iterator<Item = Node> {
+    let range = |word: &str| {
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+        (first <= last && last < SLOTS).then_some(SlotRange { first, last })
+    };
+    text.lines().filter_map(move |line| {
+        let (ip, port) = line.split(' ').nth(1)?.split('@').next()?.rsplit_once(':')?;
+        let is_own = ip.is_empty() && line.contains("myself");
+        let addr =
+            SocketAddr::new(if is_own { asked } else { ip.parse().ok()? }, port.parse().ok()?);
+        let slots = line.split(' ').skip(8).filter_map(range).collect();
+        Some(Node { addr, slots, is_migrating: line.contains(" [") })
+    })
+}

@@ -1,0 +1,225 @@
+//! `flaredb import` from real Redis processes.
+
+#[path = "../../../../net/tests/support/authority.rs"]
+mod authority;
+mod harness;
+mod workload;
+
+use std::fs;
+
+use self::harness::{Source, TIMEOUT, Target, connect, expect_exit, wait_for_output};
+use self::workload::{Writer, fill};
+use crate::support::cluster::fresh_folder;
+use crate::support::node::wait_for;
+use crate::support::ports;
+use crate::support::resp::{Reply, slot};
+
+const CHECKPOINT: &str = "__flaredb_import__";
+
+/// `IMPORT_KEYS` sets the number of keys, and `PROGRAM` the binary.
+#[test]
+fn an_import_under_writes_and_kills_ends_equal() {
+    let keys = std::env::var("IMPORT_KEYS").map_or(4000, |keys| keys.parse().unwrap());
+    let Some(source) = Source::start("--repl-backlog-size 64mb") else { return };
+    let writer = Writer::start(source.address, fill(&source, keys));
+    let mut target = Target::start("import-kills", &source);
+    let checkpoint = |target: &Target| format!("{:?}", target.ask(&format!("GET {CHECKPOINT}")));
+    let kill_leader = |target: &mut Target| {
+        let mut groups = target.cluster.groups(1).unwrap().into_values();
+        let group = groups.find(|it| (it.first_slot..=it.last_slot).contains(&slot(CHECKPOINT)));
+        let leader = group.unwrap().leader.max(1) as usize;
+        target.cluster.kill(leader);
+        target.cluster.start_node(leader);
+    };
+
+    let mut import = target.import("");
+    wait_for("keys arrive", TIMEOUT, || checkpoint(&target).contains("ing\\\""));
+    import.kill();
+    let mut outputs = import.output();
+    import = target.import("");
+    wait_for_output(&mut import, "resuming from");
+    kill_leader(&mut target);
+    for _ in 0..2 {
+        target.wait_for(&source, "marker", &mut import);
+        import.kill();
+        outputs += &import.output();
+        import = target.import("");
+    }
+    target.wait_for(&source, "marker", &mut import);
+    kill_leader(&mut target);
+    target.wait_for(&source, "marker", &mut import);
+    wait_for_output(&mut import, "following 1 of 1 primaries: lag");
+    import.kill();
+    outputs += &import.output();
+    outputs += &target.expect("--cut-over", 1, "writes during the comparison");
+    let commands = writer.stop();
+    outputs += &target.expect("--cut-over", 0, ", 0 differ");
+    let count = target.assert_equal(&[&source]);
+    println!("{outputs}the source took {commands} commands; {count} keys are equal");
+    assert_eq!(outputs.matches("received a snapshot").count(), 1);
+    assert!(count >= keys && !outputs.contains("copies the keys") && !outputs.contains("copying"));
+}
+
+#[test]
+fn expiry_restarts_and_limits_lose_nothing() {
+    let Some(mut source) = Source::start("--repl-diskless-sync no") else { return };
+    let mut target = Target::start("import-restarts", &source);
+    source.run("SET gone 1,SET kept 1");
+    let mut import = target.import("");
+    target.wait_for(&source, "marker", &mut import);
+
+    let mut client = connect(source.address);
+    assert_eq!(harness::send(&mut client, "INCR n,WAIT 1 600")[1], redis::Value::Int(0));
+
+    // The source restarts with a new replication ID, and can continue the stream.
+    source.run("CONFIG SET repl-ping-replica-period 3600");
+    target.wait_for(&source, "marker", &mut import);
+    source.run("SAVE");
+    source.restart();
+    wait_for_output(&mut import, "resuming from");
+
+    // TTLs end while the import is down, after the source has changed them.
+    let fields = if source.has_field_ttls() { ",HPEXPIRE h 3000 FIELDS 2 a b" } else { "" };
+    source.run(&format!("SET a v PX 3000,RPUSH b v,PEXPIRE b 3000,HSET h a 1 b 1 c 1{fields}"));
+    target.wait_for(&source, "marker", &mut import);
+    import.kill();
+    let fields = if fields.is_empty() { "" } else { ",HPERSIST h FIELDS 1 a,HINCRBY h a 1" };
+    source
+        .run(&format!("PERSIST a,APPEND a w,EXPIRE b 9000,RPUSH b w,SET timer v PX 3000{fields}"));
+    wait_for("the TTLs end", TIMEOUT, || !source.call::<bool>("EXISTS timer"));
+    import = target.import("");
+    target.wait_for(&source, "marker", &mut import);
+    import.kill();
+    source.run("INCR marker");
+    target.ask("SET kept 2");
+    target.ask("SET extra 1");
+    let output = target.expect("--cut-over --pause-source 10m", 1, ", 2 differ");
+    assert!(output.contains("`kept`: different value") && output.contains("`extra`: only in"));
+
+    // The source loses writes, so it sends a new snapshot.
+    source.run("DEL gone");
+    source.restart();
+    source.run("DEL gone,SET new 1");
+    import = target.import("");
+    target.wait_for(&source, "after-restart", &mut import);
+    assert_eq!(target.ask("EXISTS gone extra a"), Reply::Integer(0));
+
+    // A transaction and a rename between groups are over FlareDB's limits.
+    let value = "v".repeat(900_000);
+    source.run(&format!("MULTI,{}EXEC", format!("RPUSH big {value},").repeat(5)));
+    let payload: Vec<u8> = source.call("DUMP new");
+    let mut client = connect(source.address);
+    redis::cmd("RESTORE").arg("restored").arg(900_000).arg(payload).exec(&mut client).unwrap();
+    target.wait_for(&source, "after-restart", &mut import);
+    assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
+    source.run("RENAME big large,LSET large 0 x");
+    wait_for_output(&mut import, "skipped LSET `large`: ERR");
+    import.kill();
+    target.expect("--cut-over", 0, "copying 2 keys");
+    target.assert_equal(&[&source]);
+}
+
+#[test]
+fn unsafe_imports_stop_with_a_remedy() {
+    let (dir, authority, port) =
+        (fresh_folder(), authority::Authority::new(), ports::address().port());
+    let ([cert, key], path) = (authority.sign(&["127.0.0.1"]), dir.path().display());
+    for (name, pem) in [("ca", &authority.pem), ("cert", &cert), ("key", &key)] {
+        fs::write(dir.path().join(name), pem).unwrap();
+    }
+    let tls = format!("--tls-port {port} --tls-cert-file {path}/cert --tls-key-file {path}/key");
+    let Some(source) = Source::start(&format!("{tls} --tls-auth-clients no")) else { return };
+    let mut target = Target::start("import-errors", &source);
+    source.run("ACL SETUSER importer on >s3cret@ +psync +replconf +ping +info");
+    source.run("SET a 1 EX 9000,XGROUP CREATE jobs workers $ MKSTREAM");
+    target.expect("", 1, "consumer groups of 1 streams (first: `jobs`)");
+    assert_eq!(target.ask("DBSIZE"), Reply::Integer(0));
+    source.run("DEL jobs");
+    target.ask("SET old 1");
+    target.expect("", 1, "not empty (1 keys); pass --flush-target");
+
+    let (url, ca) = (target.url.clone(), format!("--source-cacert {path}/ca"));
+    target.url = format!("rediss://importer:s3cret@127.0.0.1:{port}");
+    assert!(!target.expect(&ca, 1, "WRONGPASS").contains("s3cret"));
+    target.url = format!("rediss://importer:s3cret%40@127.0.0.1:{port}");
+    let mut first = target.import(&format!("--flush-target {ca}"));
+    target.wait_for(&source, "marker", &mut first);
+    target.url = url;
+    target.expect("", 1, "another import is using");
+
+    // An import with another directory takes over, and the first one stops.
+    let _first_dir = std::mem::replace(&mut target.dir, fresh_folder());
+    let mut second = target.import("");
+    wait_for_output(&mut second, "resuming from");
+    target.wait_for(&source, "marker", &mut second);
+    assert!(!expect_exit(first, 1, "changed by another import").contains("s3cret"));
+
+    source.run("SETBIT bits 9 1");
+    expect_exit(second, 1, "SETBIT `bits`: the command is not supported");
+    target.expect("--database 1", 1, "pass --database 0");
+    let mut import = target.import("--skip-unsupported");
+    target.wait_for(&source, "marker", &mut import);
+    source.run("DEL bits");
+    target.wait_for(&source, "marker", &mut import);
+    import.kill();
+    target.expect("--detach", 0, "the import has ended");
+    target.assert_equal(&[&source]);
+}
+
+#[test]
+fn a_cluster_is_followed_through_a_failover_and_a_migration() {
+    let start = || Source::start("--cluster-enabled yes");
+    let (Some(mut first), Some(second), Some(replica)) = (start(), start(), start()) else {
+        return;
+    };
+    let [first_id, second_id, replica_id] =
+        [&first, &second, &replica].map(|node| node.call::<String>("CLUSTER MYID"));
+    first.run("CLUSTER ADDSLOTSRANGE 0 8191");
+    second.run("CLUSTER ADDSLOTSRANGE 8192 16383");
+    for (node, other) in [(&first, &second), (&replica, &first), (&replica, &second)] {
+        node.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.address.port(), other.bus));
+    }
+    let mut target = Target::start("import-cluster", &first);
+    let is_ready = |node: &Source| node.call::<String>("CLUSTER INFO").contains("state:ok");
+    wait_for("the nodes have met", TIMEOUT, || {
+        [&first, &second, &replica].map(is_ready) == [true; 3]
+    });
+    replica.run(&format!("CLUSTER REPLICATE {first_id}"));
+    // The tags `b` and `c` belong to the first primary, and `a` to the second.
+    first.run("RPUSH {b}list 1,SET {c}moved 1 EX 9000,SADD {c}set 1");
+    second.run("SET {a}flushed 1");
+    let mut import = target.import("");
+    target.wait_for(&second, "{a}marker", &mut import);
+    second.run("FLUSHALL");
+    target.wait_for(&second, "{a}after-flush", &mut import);
+    target.wait_for(&first, "{b}marker", &mut import);
+    assert_eq!(target.ask("EXISTS {a}flushed {b}list"), Reply::Integer(1));
+
+    wait_for("the replica has caught up", TIMEOUT, || {
+        harness::send(&mut connect(first.address), "PUBLISH a b,WAIT 1 100");
+        replica.call::<i64>("DBSIZE") == 4
+    });
+    first.kill();
+    replica.run("CLUSTER FAILOVER TAKEOVER,RPUSH {b}list 2");
+    target.wait_for(&replica, "{b}marker", &mut import);
+    target.url = format!("redis://{}", second.address);
+
+    let (slot, port) = (slot("c"), second.address.port());
+    let move_slot =
+        |node: &Source, state: &str| node.run(&format!("CLUSTER SETSLOT {slot} {state}"));
+    move_slot(&second, &format!("IMPORTING {replica_id}"));
+    move_slot(&replica, &format!("MIGRATING {second_id}"));
+    let migrate = |key| replica.run(&format!("MIGRATE 127.0.0.1 {port} {key} 0 60000"));
+    migrate("{c}moved");
+    import.kill();
+    target.expect("--cut-over", 1, "slots are moving");
+    import = target.import("");
+    wait_for_output(&mut import, "resuming from");
+    migrate("{c}set");
+    [&second, &replica].iter().for_each(|node| move_slot(node, &format!("NODE {second_id}")));
+    target.wait_for(&second, "{c}marker", &mut import);
+    import.kill();
+    let output = target.expect("--cut-over --pause-source 10m", 0, "stays paused");
+    assert!(!output.contains("copying"));
+    target.assert_equal(&[&second, &replica]);
+}
