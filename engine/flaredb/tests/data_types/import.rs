@@ -7,10 +7,9 @@ mod workload;
 
 use std::fs;
 
-use self::harness::{Source, TIMEOUT, Target, connect, expect_exit, wait_for_output};
+use self::harness::{Source, Target, connect, expect_exit, key_count, wait_for, wait_for_output};
 use self::workload::{Writer, fill};
 use crate::support::cluster::fresh_folder;
-use crate::support::node::wait_for;
 use crate::support::ports;
 use crate::support::resp::{Reply, slot};
 
@@ -19,7 +18,7 @@ const CHECKPOINT: &str = "__flaredb_import__";
 /// `IMPORT_KEYS` sets the number of keys, and `PROGRAM` the binary.
 #[test]
 fn an_import_under_writes_and_kills_ends_equal() {
-    let keys = std::env::var("IMPORT_KEYS").map_or(4000, |keys| keys.parse().unwrap());
+    let keys = key_count();
     let Some(source) = Source::start("--repl-backlog-size 64mb") else { return };
     let writer = Writer::start(source.address, fill(&source, keys));
     let mut target = Target::start("import-kills", &source);
@@ -33,21 +32,23 @@ fn an_import_under_writes_and_kills_ends_equal() {
     };
 
     let mut import = target.import("");
-    wait_for("keys arrive", TIMEOUT, || checkpoint(&target).contains("ing\\\""));
+    wait_for("keys arrive", || {
+        ["Loading", "Following"].iter().any(|it| checkpoint(&target).contains(it))
+    });
     import.kill();
     let mut outputs = import.output();
     import = target.import("");
     wait_for_output(&mut import, "resuming from");
     kill_leader(&mut target);
     for _ in 0..2 {
-        target.wait_for(&source, "marker", &mut import);
+        target.catch_up(&source, "marker", &mut import);
         import.kill();
         outputs += &import.output();
         import = target.import("");
     }
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
     kill_leader(&mut target);
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
     wait_for_output(&mut import, "following 1 of 1 primaries: lag");
     import.kill();
     outputs += &import.output();
@@ -66,14 +67,14 @@ fn expiry_restarts_and_limits_lose_nothing() {
     let mut target = Target::start("import-restarts", &source);
     source.run("SET gone 1,SET kept 1");
     let mut import = target.import("");
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
 
     let mut client = connect(source.address);
     assert_eq!(harness::send(&mut client, "INCR n,WAIT 1 600")[1], redis::Value::Int(0));
 
     // The source restarts with a new replication ID, and can continue the stream.
     source.run("CONFIG SET repl-ping-replica-period 3600");
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
     source.run("SAVE");
     source.restart();
     wait_for_output(&mut import, "resuming from");
@@ -81,28 +82,29 @@ fn expiry_restarts_and_limits_lose_nothing() {
     // TTLs end while the import is down, after the source has changed them.
     let fields = if source.has_field_ttls() { ",HPEXPIRE h 3000 FIELDS 2 a b" } else { "" };
     source.run(&format!("SET a v PX 3000,RPUSH b v,PEXPIRE b 3000,HSET h a 1 b 1 c 1{fields}"));
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
     import.kill();
     let fields = if fields.is_empty() { "" } else { ",HPERSIST h FIELDS 1 a,HINCRBY h a 1" };
     source
         .run(&format!("PERSIST a,APPEND a w,EXPIRE b 9000,RPUSH b w,SET timer v PX 3000{fields}"));
-    wait_for("the TTLs end", TIMEOUT, || !source.call::<bool>("EXISTS timer"));
+    wait_for("the TTLs end", || !source.call::<bool>("EXISTS timer"));
     import = target.import("");
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
+    assert_eq!(target.ask("GET a"), Reply::Text("vw".into()));
     import.kill();
-    source.run("INCR marker");
     target.ask("SET kept 2");
     target.ask("SET extra 1");
     let output = target.expect("--cut-over --pause-source 10m", 1, ", 2 differ");
     assert!(output.contains("`kept`: different value") && output.contains("`extra`: only in"));
 
     // The source loses writes, so it sends a new snapshot.
-    source.run("DEL gone");
+    source.run("SAVE,SET lost 1");
+    import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
     source.restart();
     source.run("DEL gone,SET new 1");
-    import = target.import("");
-    target.wait_for(&source, "after-restart", &mut import);
-    assert_eq!(target.ask("EXISTS gone extra a"), Reply::Integer(0));
+    target.catch_up(&source, "after-restart", &mut import);
+    assert_eq!(target.ask("EXISTS gone extra lost"), Reply::Integer(0));
 
     // A transaction and a rename between groups are over FlareDB's limits.
     let value = "v".repeat(900_000);
@@ -110,7 +112,7 @@ fn expiry_restarts_and_limits_lose_nothing() {
     let payload: Vec<u8> = source.call("DUMP new");
     let mut client = connect(source.address);
     redis::cmd("RESTORE").arg("restored").arg(900_000).arg(payload).exec(&mut client).unwrap();
-    target.wait_for(&source, "after-restart", &mut import);
+    target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
     source.run("RENAME big large,LSET large 0 x");
     wait_for_output(&mut import, "skipped LSET `large`: ERR");
@@ -143,7 +145,7 @@ fn unsafe_imports_stop_with_a_remedy() {
     assert!(!target.expect(&ca, 1, "WRONGPASS").contains("s3cret"));
     target.url = format!("rediss://importer:s3cret%40@127.0.0.1:{port}");
     let mut first = target.import(&format!("--flush-target {ca}"));
-    target.wait_for(&source, "marker", &mut first);
+    target.catch_up(&source, "marker", &mut first);
     target.url = url;
     target.expect("", 1, "another import is using");
 
@@ -151,16 +153,16 @@ fn unsafe_imports_stop_with_a_remedy() {
     let _first_dir = std::mem::replace(&mut target.dir, fresh_folder());
     let mut second = target.import("");
     wait_for_output(&mut second, "resuming from");
-    target.wait_for(&source, "marker", &mut second);
+    target.catch_up(&source, "marker", &mut second);
     assert!(!expect_exit(first, 1, "changed by another import").contains("s3cret"));
 
     source.run("SETBIT bits 9 1");
     expect_exit(second, 1, "SETBIT `bits`: the command is not supported");
     target.expect("--database 1", 1, "pass --database 0");
     let mut import = target.import("--skip-unsupported");
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
     source.run("DEL bits");
-    target.wait_for(&source, "marker", &mut import);
+    target.catch_up(&source, "marker", &mut import);
     import.kill();
     target.expect("--detach", 0, "the import has ended");
     target.assert_equal(&[&source]);
@@ -181,27 +183,25 @@ fn a_cluster_is_followed_through_a_failover_and_a_migration() {
     }
     let mut target = Target::start("import-cluster", &first);
     let is_ready = |node: &Source| node.call::<String>("CLUSTER INFO").contains("state:ok");
-    wait_for("the nodes have met", TIMEOUT, || {
-        [&first, &second, &replica].map(is_ready) == [true; 3]
-    });
+    wait_for("the nodes have met", || [&first, &second, &replica].map(is_ready) == [true; 3]);
     replica.run(&format!("CLUSTER REPLICATE {first_id}"));
     // The tags `b` and `c` belong to the first primary, and `a` to the second.
     first.run("RPUSH {b}list 1,SET {c}moved 1 EX 9000,SADD {c}set 1");
     second.run("SET {a}flushed 1");
     let mut import = target.import("");
-    target.wait_for(&second, "{a}marker", &mut import);
+    target.catch_up(&second, "{a}marker", &mut import);
     second.run("FLUSHALL");
-    target.wait_for(&second, "{a}after-flush", &mut import);
-    target.wait_for(&first, "{b}marker", &mut import);
+    target.catch_up(&second, "{a}after-flush", &mut import);
+    target.catch_up(&first, "{b}marker", &mut import);
     assert_eq!(target.ask("EXISTS {a}flushed {b}list"), Reply::Integer(1));
 
-    wait_for("the replica has caught up", TIMEOUT, || {
+    wait_for("the replica has caught up", || {
         harness::send(&mut connect(first.address), "PUBLISH a b,WAIT 1 100");
         replica.call::<i64>("DBSIZE") == 4
     });
     first.kill();
     replica.run("CLUSTER FAILOVER TAKEOVER,RPUSH {b}list 2");
-    target.wait_for(&replica, "{b}marker", &mut import);
+    target.catch_up(&replica, "{b}marker", &mut import);
     target.url = format!("redis://{}", second.address);
 
     let (slot, port) = (slot("c"), second.address.port());
@@ -217,7 +217,7 @@ fn a_cluster_is_followed_through_a_failover_and_a_migration() {
     wait_for_output(&mut import, "resuming from");
     migrate("{c}set");
     [&second, &replica].iter().for_each(|node| move_slot(node, &format!("NODE {second_id}")));
-    target.wait_for(&second, "{c}marker", &mut import);
+    target.catch_up(&second, "{c}marker", &mut import);
     import.kill();
     let output = target.expect("--cut-over --pause-source 10m", 0, "stays paused");
     assert!(!output.contains("copying"));

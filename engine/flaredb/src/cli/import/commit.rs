@@ -1,7 +1,8 @@
 //! Applies commands exactly once, by replacing the checkpoint in the same transaction.
 //!
 //! A transaction watches the checkpoint, so of all attempts that start from one checkpoint, at
-//! most one commits. After a lost reply, the stored checkpoint tells which. All I/O is in [`Store`].
+//! most one commits. After a lost reply, the stored checkpoint tells which.
+//! All I/O is in [`Store`].
 
 use super::checkpoint::Checkpoint;
 use super::commands::Commands;

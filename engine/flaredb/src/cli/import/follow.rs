@@ -1,6 +1,5 @@
 //! The main loop: applies the shards in turn, reports the lag, and notices when slots move.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -30,8 +29,6 @@ pub(super) struct Follower<'a> {
     timeout: Duration,
     /// One for each shard of the checkpoint.
     links: Vec<Link>,
-    /// When each backlog was seen, with the offsets received by then, until they are applied.
-    backlogs: VecDeque<(Instant, Vec<u64>)>,
     /// The time, command count and text of the last status line.
     status: (Instant, usize, String),
 }
@@ -43,9 +40,8 @@ impl<'a> Follower<'a> {
         dir: &'a StateDir,
         timeout: Duration,
     ) -> Result<Self> {
-        let (links, backlogs, status) =
-            (Vec::new(), VecDeque::new(), (Instant::now(), 0, "".into()));
-        let mut follower = Self { applier, source, dir, timeout, links, backlogs, status };
+        let (links, status) = (Vec::new(), (Instant::now(), 0, String::new()));
+        let mut follower = Self { applier, source, dir, timeout, links, status };
         follower.start_links().map(|()| follower)
     }
 
@@ -72,7 +68,7 @@ impl<'a> Follower<'a> {
             for shard in 0..self.links.len() {
                 is_idle &= !self.step(shard, u64::MAX)?;
             }
-            if self.lag_bytes() < BATCH_BYTES as u64 / 16 || is_idle {
+            if is_idle || self.lag().0 < BATCH_BYTES as u64 / 16 {
                 thread::sleep(BATCH_DELAY);
             }
             if !self.report() {
@@ -133,16 +129,11 @@ impl<'a> Follower<'a> {
             let spool = Spool::open(self.dir.spool(&slots), checkpoint.stage(shard))?;
             self.links.push(Link::start(self.source(), slots, spool));
         }
-        self.backlogs.clear();
         Ok(())
     }
 
     fn step(&mut self, shard: usize, until: u64) -> Result<bool> {
         self.links[shard].check()?;
-        let received = |link: &Link| lock(link.spool()).end().map_or(0, |end| end.offset());
-        if self.backlogs.back().is_none_or(|(seen, _)| seen.elapsed() > 5 * BATCH_DELAY) {
-            self.backlogs.push_back((Instant::now(), self.links.iter().map(received).collect()));
-        }
         self.applier.step(shard, self.links[shard].spool(), until)
     }
 
@@ -153,16 +144,16 @@ impl<'a> Follower<'a> {
             .then_some(shards)
     }
 
-    /// Returns the applied and the received offset of a shard whose snapshot has been loaded.
-    fn offsets(&self, shard: usize) -> Option<(u64, u64)> {
-        let spool = lock(self.links[shard].spool());
-        let applied = self.applier.checkpoint().position(shard).filter(|at| spool.covers(at))?;
-        Some((applied.offset(), spool.end()?.offset()))
-    }
-
-    fn lag_bytes(&self) -> u64 {
-        let offsets = (0..self.links.len()).filter_map(|shard| self.offsets(shard));
-        offsets.map(|(applied, received)| received - applied).sum()
+    /// Returns the lag in bytes and in time, and how many shards are connected and loaded.
+    fn lag(&self) -> (u64, Duration, usize) {
+        let (mut bytes, mut time, mut following) = (0, Duration::ZERO, 0);
+        for (shard, link) in self.links.iter().enumerate() {
+            let applied = self.applier.checkpoint().position(shard);
+            let Some(lag) = applied.and_then(|at| lock(link.spool()).lag(at)) else { continue };
+            (bytes, time) = (bytes + lag.0, time.max(lag.1));
+            following += usize::from(link.is_streaming());
+        }
+        (bytes, time, following)
     }
 
     /// Prints a status line, if it is due and differs from the last. Returns whether it was due.
@@ -171,20 +162,12 @@ impl<'a> Follower<'a> {
         if elapsed < STATUS_INTERVAL {
             return false;
         }
-        let offsets = Vec::from_iter((0..self.links.len()).map(|shard| self.offsets(shard)));
-        let is_pending = |(seen, now): (&u64, &Option<(u64, u64)>)| {
-            now.is_some_and(|(applied, received)| applied < received.min(*seen))
-        };
-        self.backlogs.retain(|(_, seen)| seen.iter().zip(&offsets).any(is_pending));
-        let age = self.backlogs.front().map_or(0.0, |(seen, _)| seen.elapsed().as_secs_f64());
-        let links = self.links.iter().zip(&offsets);
-        let following = links.filter(|(link, at)| link.is_streaming() && at.is_some()).count();
-        let commands = self.applier.commands();
+        let ((bytes, time, following), commands) = (self.lag(), self.applier.commands());
         let line = format!(
-            "following {following} of {} primaries: lag {} bytes ({age:.1} s), applied {commands} \
-             commands ({:.0}/s), skipped {}",
+            "following {following} of {} primaries: lag {bytes} bytes ({:.1} s), applied \
+             {commands} commands ({:.0}/s), skipped {}",
             self.links.len(),
-            self.lag_bytes(),
+            time.as_secs_f64(),
             (commands - self.status.1) as f64 / elapsed.as_secs_f64(),
             self.applier.checkpoint().skipped(),
         );

@@ -96,7 +96,8 @@ impl Shared {
     }
 
     fn replicate(&self, source: &Source, slots: &SlotSet, addr: SocketAddr) -> Result<()> {
-        let (from, path) = (lock(&self.spool).end(), lock(&self.spool).partial_path());
+        let from = lock(&self.spool).end();
+        let path = lock(&self.spool).partial_path();
         psync(source, addr, from, &path, |event| {
             match event {
                 Some(Event::Continue(at)) => {

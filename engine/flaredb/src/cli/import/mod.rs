@@ -1,18 +1,16 @@
-//! `flaredb import`: follows a live Redis or Valkey as a replica, and writes to FlareDB as a client.
+//! `flaredb import`: a replica of a live Redis or Valkey, and a client of FlareDB.
 //!
-//! ```text
-//! primary ── link ──► spool ──► batch, rewrite ──► apply ──► commit ── target ──► FlareDB
-//!            one thread each    └───────────────── main thread ──────────────┘
-//! ```
+//! One `link` thread per primary fills a `spool`. The main thread parses a `batch` from it, and
+//! `apply` writes that through `commit` to the `target`. `cut_over` verifies and ends the import.
 //!
 //! A *shard* is a primary of the source with its slots; a single server is one shard.
 //!
 //! # Invariants
-//! - Every write is in a transaction that also replaces the [checkpoint], and that aborts if the
+//! - Every write is in a transaction that also replaces the checkpoint, and that aborts if the
 //!   checkpoint has changed. So nothing is applied twice, by this process or another.
 //! - In a shard's slots, the target holds the keys of the primary at the checkpoint's offset,
 //!   unless the checkpoint counts a skipped command.
-//! - Only the source decides that a key has expired; see [expiry].
+//! - Only the source decides that a key has expired; see `expiry`.
 
 mod apply;
 mod batch;
@@ -83,9 +81,9 @@ pub(super) struct ImportOptions {
     #[arg(long, conflicts_with_all = ["cut_over", "flush_target"])]
     detach: bool,
     #[command(flatten)]
-    source: SourceOptions,
-    #[command(flatten)]
     connect: ConnectOptions,
+    #[command(flatten)]
+    source: SourceOptions,
 }
 
 /// Runs an import. Without `--cut-over` or `--detach`, it returns only after an error.

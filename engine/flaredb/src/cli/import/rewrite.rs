@@ -174,7 +174,7 @@ impl<'a> Rewriter<'a> {
         Ok(kept)
     }
 
-    /// Returns the postponed expiry time, given an option such as `px` or a name such as `expireat`.
+    /// Returns the postponed expiry time, given an option like `px` or a name like `expireat`.
     fn deadline(&self, unit: &[u8], time: &[u8]) -> Result<Vec<u8>, String> {
         let time = parse_i64(time).ok_or("the expiry time is not an integer")?;
         let ms = time.saturating_mul(if unit.starts_with(b"p") { 1 } else { 1000 });
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
     use crate::slots::SlotRange;
 
-    /// Rewrites a command for a shard that has every key but `foreign`. Postponed times show as `@`.
+    /// Rewrites a command for a shard that has every key but `foreign`. `@` marks postponed times.
     fn rewrite(database: Option<u64>, db: u64, command: &str) -> String {
         let slot = slot_of(b"foreign");
         let slots = SlotSet::all().difference(&SlotRange { first: slot, last: slot }.into());

@@ -13,11 +13,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use super::checkpoint::{Position, Stage};
 use super::error::{Result, at_path};
 
 const SEGMENT_BYTES: u64 = if cfg!(test) { 256 } else { 32 << 20 };
+const LAG_RESOLUTION: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Snapshot {
@@ -45,6 +47,8 @@ pub(super) struct Spool {
     dir: PathBuf,
     snapshot: Option<Snapshot>,
     segments: VecDeque<Segment>,
+    /// When each part of the stream began to arrive, and its end offset.
+    arrivals: VecDeque<(Instant, u64)>,
 }
 
 impl Spool {
@@ -69,7 +73,8 @@ impl Spool {
         }
         segments.sort_by_key(|segment| (segment.start.offset(), segment.end));
         let has_gap = segments.windows(2).any(|pair| pair[0].end != pair[1].start.offset());
-        let mut spool = Self { dir, snapshot, segments: segments.into() };
+        let mut spool =
+            Self { dir, snapshot, segments: segments.into(), arrivals: VecDeque::new() };
         match (stage, &spool.snapshot) {
             (Stage::Following { position, .. }, _) if !has_gap && spool.covers(position) => {}
             (Stage::Following { position, .. }, _) => {
@@ -80,6 +85,7 @@ impl Spool {
                 if !has_gap && found.number == *snapshot && spool.covers(&found.position) => {}
             _ => spool.clear()?,
         }
+        spool.arrivals.extend(spool.end().map(|end| (Instant::now(), end.offset())));
         Ok(spool)
     }
 
@@ -93,6 +99,13 @@ impl Spool {
     /// Returns the position from which the source must continue.
     pub(super) fn end(&self) -> Option<Position> {
         self.segments.back().map(|last| last.start.at(last.end))
+    }
+
+    /// Returns the bytes received after `applied`, and for how long the first have waited.
+    pub(super) fn lag(&self, applied: &Position) -> Option<(u64, Duration)> {
+        let bytes = self.end().filter(|_| self.covers(applied))?.offset() - applied.offset();
+        let oldest = self.arrivals.iter().find(|(_, end)| *end > applied.offset());
+        Some((bytes, oldest.map_or(Duration::ZERO, |(time, _)| time.elapsed())))
     }
 
     pub(super) fn snapshot(&self) -> Option<&Snapshot> {
@@ -129,15 +142,17 @@ impl Spool {
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> Result<()> {
-        let Some(mut last) = self.segments.pop_back() else { return Ok(()) };
-        let path = self.segment_path(&last.start);
+        let Some(Segment { start, end }) = self.segments.back() else { return Ok(()) };
+        let (path, start) = (self.segment_path(start), start.clone());
+        let end = end + bytes.len() as u64;
         let file = OpenOptions::new().append(true).open(&path);
-        let written = file.and_then(|mut file| file.write_all(bytes)).map_err(at_path(&path));
-        last.end += if written.is_ok() { bytes.len() as u64 } else { 0 };
-        let next =
-            (last.end - last.start.offset() >= SEGMENT_BYTES).then(|| last.start.at(last.end));
-        self.segments.push_back(last);
-        written.and_then(|()| next.map_or(Ok(()), |start| self.continue_at(start)))
+        file.and_then(|mut file| file.write_all(bytes)).map_err(at_path(&path))?;
+        self.segments.back_mut().into_iter().for_each(|last| last.end = end);
+        match self.arrivals.back_mut().filter(|(time, _)| time.elapsed() < LAG_RESOLUTION) {
+            Some(arrival) => arrival.1 = end,
+            None => self.arrivals.push_back((Instant::now(), end)),
+        }
+        if end - start.offset() < SEGMENT_BYTES { Ok(()) } else { self.continue_at(start.at(end)) }
     }
 
     /// Returns up to `length` bytes from an offset that the spool covers.
@@ -158,6 +173,7 @@ impl Spool {
 
     /// Deletes the snapshot, and the segments that end before `offset`.
     pub(super) fn trim(&mut self, offset: u64) -> Result<()> {
+        self.arrivals.drain(..self.arrivals.partition_point(|(_, end)| *end <= offset));
         if let Some(snapshot) = self.snapshot.take() {
             remove(&self.snapshot_path(&snapshot))?;
         }

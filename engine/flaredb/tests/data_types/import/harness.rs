@@ -9,11 +9,24 @@ use redis::{Connection, FromRedisValue, Value};
 use tempfile::TempDir;
 
 use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::node::{Process, ask, wait_for};
+use crate::support::node::{self, Process, ask};
 use crate::support::resp::Reply;
 use crate::support::{ports, tools};
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The size of the largest import, which `IMPORT_KEYS` sets.
+pub(super) fn key_count() -> usize {
+    std::env::var("IMPORT_KEYS").map_or(3000, |keys| keys.parse().unwrap())
+}
+
+fn timeout() -> Duration {
+    TIMEOUT + Duration::from_millis(key_count() as u64)
+}
+
+pub(super) fn wait_for(what: &str, holds: impl FnMut() -> bool) {
+    node::wait_for(what, timeout(), holds);
+}
 
 pub(super) fn connect(address: SocketAddr) -> Connection {
     redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap()
@@ -65,7 +78,7 @@ impl Source {
         let mut command = Command::new(program);
         command.args(self.options.split_whitespace()).args(["--save", ""]).current_dir(&self.dir);
         let process = self.process.insert(Process::spawn(command, &self.dir.path().join("log")));
-        wait_for("the source replies", TIMEOUT, || {
+        wait_for("the source replies", || {
             assert!(process.is_running());
             ask(self.address, &["PING"]).is_ok_and(|reply| reply == Reply::Text("PONG".into()))
         });
@@ -124,7 +137,7 @@ impl Target {
     /// Sends a command, again if a leader changes. It must be idempotent.
     pub(super) fn ask(&self, words: &str) -> Reply {
         let mut reply = None;
-        wait_for(words, TIMEOUT, || {
+        wait_for(words, || {
             reply = ask(self.cluster.standalone_addr(1), &Vec::from_iter(words.split(' '))).ok();
             !matches!(reply, None | Some(Reply::Error(_)))
         });
@@ -132,9 +145,9 @@ impl Target {
     }
 
     /// Waits until the import has applied all earlier writes of the source.
-    pub(super) fn wait_for(&self, source: &Source, key: &str, import: &mut Process) {
+    pub(super) fn catch_up(&self, source: &Source, key: &str, import: &mut Process) {
         let value = source.call::<i64>(&format!("INCR {key}"));
-        wait_for("the import catches up", TIMEOUT, || {
+        wait_for("the import catches up", || {
             assert!(import.is_running());
             self.ask(&format!("GET {key}")) == Reply::Text(value.to_string())
         });
@@ -152,7 +165,7 @@ impl Target {
             for keys in Vec::from_iter(scan(&mut connection)).chunks(500) {
                 let expected = read(&mut connection, keys, fields).unwrap();
                 let mut found = None;
-                wait_for("FlareDB serves reads", TIMEOUT, || {
+                wait_for("FlareDB serves reads", || {
                     found = read(&mut target, keys, fields);
                     found.is_some()
                 });
@@ -169,13 +182,13 @@ impl Target {
 }
 
 pub(super) fn expect_exit(mut import: Process, code: i32, text: &str) -> String {
-    assert_eq!(import.wait(TIMEOUT).code(), Some(code));
+    assert_eq!(import.wait(timeout()).code(), Some(code));
     assert!(import.output().contains(text), "no {text:?}");
     import.output()
 }
 
 pub(super) fn wait_for_output(import: &mut Process, text: &str) {
-    wait_for(text, TIMEOUT, || {
+    wait_for(text, || {
         let (is_running, is_found) = (import.is_running(), import.output().contains(text));
         assert!(is_running || is_found);
         is_found
@@ -184,7 +197,7 @@ pub(super) fn wait_for_output(import: &mut Process, text: &str) {
 
 fn scan(connection: &mut Connection) -> BTreeSet<String> {
     let (mut keys, mut cursor) = (BTreeSet::new(), "0".to_owned());
-    wait_for("the scan ends", TIMEOUT, || {
+    wait_for("the scan ends", || {
         let mut command = redis::cmd("SCAN");
         let page = command.arg(&cursor).arg("COUNT").arg(10_000).query(connection);
         let Ok::<(String, Vec<String>), _>((next, page)) = page else { return false };
