@@ -97,6 +97,11 @@ impl Users {
         self.by_name.values()
     }
 
+    /// Returns the lines of ACL LIST.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.iter().map(|user| [b"user", user.name(), user.rules()].join(&b' '))
+    }
+
     pub(crate) fn standing(&self) -> Standing {
         self.standing
     }

@@ -110,6 +110,10 @@ impl DialOptions {
 }
 
 impl Dialer {
+    pub(super) fn user(&self) -> Option<&str> {
+        self.user.as_deref()
+    }
+
     pub(super) fn tls(&self) -> Option<&NodeTls> {
         self.tls.as_ref()
     }

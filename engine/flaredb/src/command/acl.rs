@@ -111,7 +111,7 @@ fn cat(call: &mut Call<'_>) -> CommandResult {
 
 fn list(call: &mut Call<'_>) -> CommandResult {
     let users = call.server().users();
-    reply_all(call, users.iter().map(|user| [b"user", user.name(), user.rules()].join(&b' ')))
+    reply_all(call, users.lines())
 }
 
 fn get_user(call: &mut Call<'_>) -> CommandResult {

@@ -50,6 +50,9 @@ pub use stream::{Stream, StreamId, StreamMetadata};
 pub(crate) use writer::FieldTtl;
 pub use writer::Writer;
 
+/// The auxiliary field with the users of a FlareDB backup.
+pub(crate) const USERS_FIELD: &[u8] = b"flaredb-users";
+
 /// The Redis version that FlareDB is compatible with, as reported in RDB files, INFO and HELLO.
 pub(crate) const REDIS_VERSION: &str = flaredb_lua::REDIS_VERSION;
 

@@ -25,6 +25,7 @@ pub struct Reader<R> {
     is_valkey: bool,
     db: u64,
     stream_db: u64,
+    users: Vec<u8>,
     templates: Templates,
     extensions: Extensions,
     over: bool,
@@ -48,8 +49,18 @@ impl<R: Read> Reader<R> {
     }
 
     fn with_input(input: Input<R>, version: u32, is_valkey: bool) -> Self {
-        let (templates, extensions) = (Templates::new(), Extensions::default());
-        Self { input, version, is_valkey, db: 0, stream_db: 0, templates, extensions, over: false }
+        let (templates, extensions, users) = (Templates::new(), Extensions::default(), Vec::new());
+        Self {
+            input,
+            version,
+            is_valkey,
+            db: 0,
+            stream_db: 0,
+            users,
+            templates,
+            extensions,
+            over: false,
+        }
     }
 
     /// Iterates over the remaining keys, with the contents of every supported type.
@@ -78,6 +89,11 @@ impl<R: Read> Reader<R> {
     /// Returns the database that is selected in the replication stream that follows the file.
     pub(crate) fn stream_db(&self) -> u64 {
         self.stream_db
+    }
+
+    /// Returns the value of [`USERS_FIELD`](super::USERS_FIELD), or nothing.
+    pub(crate) fn users(&self) -> &[u8] {
+        &self.users
     }
 
     /// Reads a value that stands by itself. All its strings together have at most `bytes_max`.
@@ -152,6 +168,7 @@ impl<R: Read> Reader<R> {
             opcode::FREQUENCY => input.skip(1)?,
             opcode::ABOUT => match &input.string()?[..] {
                 b"repl-stream-db" => self.stream_db = parse_u64(&input.string()?).unwrap_or(0),
+                super::USERS_FIELD => self.users = input.string()?,
                 _ => input.skip_string()?,
             },
             opcode::SIZE => input.skip_lengths(2)?,

@@ -73,13 +73,18 @@ impl<W: Write> Writer<W> {
             ("flaredb-ver", env!("CARGO_PKG_VERSION")),
         ];
         for (name, value) in about {
-            writer.put(&[opcode::ABOUT])?;
-            writer.put_string(name.as_bytes())?;
-            writer.put_string(value.as_bytes())?;
+            writer.auxiliary(name.as_bytes(), value.as_bytes())?;
         }
         // Cluster nodes have no other.
         writer.put(&[opcode::DATABASE, 0])?;
         Ok(writer)
+    }
+
+    /// Writes an auxiliary field. Readers ignore those that they do not know.
+    pub(crate) fn auxiliary(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+        self.put(&[opcode::ABOUT])?;
+        self.put_string(name)?;
+        self.put_string(value)
     }
 
     /// Writes a string key. `deadline` is its expiry in Unix milliseconds.

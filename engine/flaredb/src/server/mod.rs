@@ -16,7 +16,7 @@ pub(crate) mod node;
 pub(crate) mod periodic;
 mod render;
 mod script_runner;
-mod users;
+pub(crate) mod users;
 
 pub use crate::config::settings::Settings;
 pub use crate::state::{DoorCounters, Server};

@@ -5,7 +5,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, UNIX_EPOCH};
@@ -14,7 +14,7 @@ use engine::{Client, GroupId, NodeId, Pending, RequestError};
 
 use super::periodic::Thread;
 use crate::acl::replication::{Cluster, Effects, Outcome, Replicator, Report, Stored};
-use crate::acl::{PasswordHash, Standing};
+use crate::acl::{PasswordHash, Standing, Users};
 use crate::config::Config;
 use crate::kv::users::{Table, Update};
 use crate::kv::{Answer, USERS_VERSION, hash};
@@ -32,7 +32,18 @@ struct UserFile {
     seed: u64,
 }
 
+/// Returns the latest users in the data directories of a cluster's stopped nodes.
+pub(crate) fn salvage<'a>(directories: impl Iterator<Item = &'a Path>, cluster_id: u128) -> Users {
+    let stored = directories.filter_map(|directory| UserFile::new(directory, cluster_id).load());
+    let table = stored.map(Stored::into_table).max_by_key(Table::version).unwrap_or_default();
+    Users::new(None).with_table(&table, Standing::Unconfirmed, false)
+}
+
 impl UserFile {
+    fn new(directory: &Path, cluster_id: u128) -> Self {
+        Self { directory: directory.into(), seed: hash(0, &cluster_id.to_le_bytes()) }
+    }
+
     /// Without a valid file, the node learns the users from its peers.
     fn load(&self) -> Option<Stored> {
         // The file may be a remnant in a directory that was otherwise wiped.
@@ -85,8 +96,7 @@ pub(super) struct Replication {
 impl Replication {
     /// Makes the server enforce the stored users. Call it before clients can connect.
     pub(super) fn load(server: &Server, config: &Config) -> Self {
-        let seed = hash(0, &config.cluster_id().to_le_bytes());
-        let (file, is_joining) = (UserFile { directory: config.data.clone(), seed }, config.join);
+        let (file, is_joining) = (UserFile::new(&config.data, config.cluster_id()), config.join);
         let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
         let password = config.password.as_ref().map(|text| PasswordHash::of(text.as_bytes()));
         let stored = file.load().unwrap_or_default();

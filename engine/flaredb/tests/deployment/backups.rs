@@ -38,6 +38,8 @@ fn a_node_backs_up_the_cluster_through_a_split_and_a_failure() {
     }
     await_backup_after(cluster.client(1), 0);
     let first = backups(&site.path("backups")).remove(0);
+    let set_user = || ask(cluster.client(2), &["ACL", "SETUSER", "app", "on"]);
+    wait_for("a user is added", TIMEOUT, || set_user().is_ok_and(|reply| reply == text("OK")));
     cluster.admin(2, "group split 1").unwrap();
     cluster.kill(3);
     assert_eq!(client.read(&["SET", "last", "v"], TIMEOUT), text("OK"));
@@ -50,6 +52,7 @@ fn a_node_backs_up_the_cluster_through_a_split_and_a_failure() {
     let _target = site.start(flaredb(), "");
     let at = site.client.to_string();
     shows(&run(flaredb().args(["restore", "--at", &at]).arg(&files[1])).1, "restored 51 keys");
+    assert_eq!(site.call("ACL USERS").list(), [text("app"), text("default")]);
 }
 
 #[test]

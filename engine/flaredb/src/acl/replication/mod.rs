@@ -50,6 +50,12 @@ pub(crate) struct Stored {
     table: Table,
 }
 
+impl Stored {
+    pub(crate) fn into_table(self) -> Table {
+        self.table
+    }
+}
+
 /// The message between nodes. The order of the fields is a part of its format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {

@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 
 use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId};
 
-use super::format::Saved;
+use super::format::{Header, Saved};
 use super::save::SlotWriter;
 use super::{BackupError, Progress, failed, owners, write_atomically};
 use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::Kv;
-use crate::rdb::FieldTtl;
 use crate::slots::{SlotMap, SlotRange, SlotSet, SlotTable};
 
 /// How long attempts at a cut go on between two progress lines.
@@ -39,7 +38,7 @@ pub(super) fn save(
     path: &Path,
     timeout: Duration,
     (initial, cluster_id): (SlotMap, u128),
-    field_ttl: FieldTtl,
+    header: &Header,
 ) -> Result<Result<Saved, NodeId>, BackupError> {
     if let Some(node) = outdated_node(cluster) {
         return Ok(Err(node));
@@ -47,11 +46,11 @@ pub(super) fn save(
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
     let (mut first_failure, mut progress) = (None, Progress::new());
     let mut take = Cut::take as fn(&mut _, _) -> _;
-    let mut writer = CutWriter::new(initial, cluster_id, field_ttl).with_progress();
+    let mut writer = CutWriter::new(initial, cluster_id).with_progress();
     loop {
         let why = match take(&mut gateway, ATTEMPTS_FOR.min(timeout)) {
             Ok(cut) => {
-                match write_atomically(path, |out| writer.write(&cut, &mut gateway, out)) {
+                match write_atomically(path, |out| writer.write(&cut, &mut gateway, header, out)) {
                     // Standard output cannot be rewound.
                     Err(BackupError::Ask(why)) if path.as_os_str() != "-" => why.to_string(),
                     result => return result.map(Ok),
@@ -101,15 +100,14 @@ impl<F: FnMut()> Write for Renewing<'_, F> {
 pub(super) struct CutWriter {
     initial: SlotMap,
     cluster_id: u128,
-    field_ttl: FieldTtl,
     shows_progress: bool,
     /// The groups that could not be read. A busy group may not keep its state for long.
     read_first: BTreeSet<GroupId>,
 }
 
 impl CutWriter {
-    pub(super) fn new(initial: SlotMap, cluster_id: u128, field_ttl: FieldTtl) -> Self {
-        Self { initial, cluster_id, field_ttl, shows_progress: false, read_first: BTreeSet::new() }
+    pub(super) fn new(initial: SlotMap, cluster_id: u128) -> Self {
+        Self { initial, cluster_id, shows_progress: false, read_first: BTreeSet::new() }
     }
 
     fn with_progress(self) -> Self {
@@ -120,12 +118,13 @@ impl CutWriter {
         &mut self,
         cut: &Cut,
         transport: &mut impl CutTransport,
+        header: &Header,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
         let Self { initial, cluster_id, .. } = *self;
         let reader = RefCell::new(CutReader::new(cut, transport));
         let mut out = Renewing(out, || reader.borrow_mut().renew());
-        let mut file = SlotWriter::new(&mut out, self.field_ttl)?;
+        let mut file = SlotWriter::new(&mut out, header)?;
         file.show_progress(self.shows_progress);
         let mut missing = SlotSet::from(SlotRange::ALL);
         let mut groups = Vec::from_iter(cut.groups());

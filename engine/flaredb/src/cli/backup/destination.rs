@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::format::FormatOptions;
+use super::users::UserList;
 use super::{BackupError, BackupOptions, ConnectOptions};
 use super::{connect, keys_of, value_bytes_max, write_backup};
 use crate::cli::dial::Dialer;
@@ -49,10 +50,11 @@ impl Destination {
         keys_of(&mut cluster, slots, self.timeout())
     }
 
-    /// Writes a backup to `path`.
+    /// Writes a backup of the keys to `path`.
     pub(crate) fn save(&self, path: &Path) -> Result<(), BackupError> {
         let (file, format, connect) = (path.to_owned(), FormatOptions::REDIS, self.reachable());
-        write_backup(&BackupOptions { file, per_group: false, format, connect }).map(drop)
+        let options = BackupOptions { file, per_group: false, format, connect };
+        write_backup(&options, |_, _| Ok(UserList::default())).map(drop)
     }
 
     fn reachable(&self) -> ConnectOptions {

@@ -16,6 +16,7 @@ mod salvage;
 mod save;
 pub(super) mod schedule;
 mod selection;
+mod users;
 mod validate;
 
 pub(crate) use destination::Destination;
@@ -46,6 +47,7 @@ use format::{FormatOptions, Saved};
 use input::Input;
 use owners::Owned;
 use restore::Loader;
+use users::UserList;
 
 /// Rate-limited progress output.
 pub(crate) struct Progress {
@@ -103,7 +105,7 @@ pub struct RestoreOptions {
     file: PathBuf,
     #[command(flatten)]
     connect: ConnectOptions,
-    /// Restore into a non-empty cluster, overwriting keys of the same name
+    /// Restore into a non-empty cluster, overwriting keys and users of the same name
     #[arg(long)]
     replace: bool,
     /// Restore this Redis database of the file and ignore the others [default: 0]
@@ -113,6 +115,9 @@ pub struct RestoreOptions {
     /// databases, consumer groups, functions or module data
     #[arg(long)]
     skip_unsupported: bool,
+    /// Do not restore the users in the file
+    #[arg(long)]
+    skip_users: bool,
     /// Validate the file and the cluster and report the outcome, without writing
     #[arg(long)]
     dry_run: bool,
@@ -240,19 +245,22 @@ fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), Backu
 /// # Errors
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
-    let saved = write_backup(options)?;
+    let saved = write_backup(options, UserList::fetch)?;
     eprintln!("saved {} keys to {}", saved.keys, options.file.display());
     eprintln!("{}", options.format.compatibility(saved));
     Ok(())
 }
 
-fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
+fn write_backup(
+    options: &BackupOptions,
+    users: fn(&mut Cluster, Duration) -> Result<UserList, BackupError>,
+) -> Result<Saved, BackupError> {
     let (mut cluster, initial, _) = connect(&options.connect)?;
     let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
     let (path, timeout) = (&options.file, options.connect.timeout);
-    let field_ttl = options.format.field_ttl();
-    let take_cut = || cut::save(&mut cluster, path, timeout, (initial, cluster_id), field_ttl);
+    let header = options.format.header(users(&mut cluster, timeout)?);
+    let take_cut = || cut::save(&mut cluster, path, timeout, (initial, cluster_id), &header);
     let at_cut = (!options.per_group).then(take_cut).transpose()?;
     if let Some(Err(node)) = at_cut {
         eprintln!("node {node} runs an older version, so each group is saved at its own time");
@@ -261,7 +269,7 @@ fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
         Some(Ok(saved)) => Ok(saved),
         _ => {
             let mut source = save::Source::new(cluster, cluster_id, initial);
-            write_atomically(path, |out| source.save(timeout, field_ttl, out))
+            write_atomically(path, |out| source.save(timeout, &header, out))
         }
     }
 }
@@ -315,16 +323,22 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
             return Err(BackupError::NotEmpty(there));
         }
     }
+    let users = Some(contents.users()).filter(|users| users.len() > 0 && !options.skip_users);
     if options.dry_run {
+        users.inspect(|users| eprintln!("dry run: the file has {} users", users.len()));
         eprintln!("dry run: would restore {} keys; no keys were written", contents.keys());
         return Ok(());
     }
     let records = cluster.records().values().filter(|record| !record.removed);
     let others = records.filter_map(|record| record.spec.client_addr);
     let nodes = std::iter::once(options.connect.at).chain(others).collect();
-    let loader = Loader::new(dialer, cluster, slots, nodes, timeout, options.replace);
+    let loader = Loader::new(dialer.clone(), cluster, slots, nodes, timeout, options.replace);
     let restored = loader.load(input.rewind().map_err(at_path(&options.file))?, filter)?;
     eprintln!("restored {} keys", restored.keys);
+    // Last, because they may lock this tool out.
+    if let Some(users) = users {
+        users.restore((options.connect.at, dialer), options.replace, timeout)?;
+    }
     restored
         .refused
         .map_or(Ok(()), |(count, key, why)| Err(BackupError::Partial { count, key, why }))

@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use clap::Args;
 use engine::{GroupId, OfflineError, OfflineNode, Replayed};
 
-use super::format::{FormatOptions, Saved};
+use super::format::{FormatOptions, Header, Saved};
 use super::save::SlotWriter;
 use super::selection::{Condition, Found, Selection};
+use super::users::UserList;
 use super::{BackupError, Progress, write_atomically};
 use crate::kv::{COMMAND_VERSION, Kv};
-use crate::rdb::FieldTtl;
+use crate::server::users;
 use crate::slots::{SlotMap, SlotSet, SlotTable};
 
 /// Arguments of `flaredb salvage`.
@@ -53,9 +54,10 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let mut directories = Directories { nodes, initial: SlotMap::new(groups as usize) };
     let found = directories.survey();
     let selection = Selection::of(&found);
-    let field_ttl = options.format.field_ttl();
-    let saved =
-        write_atomically(&options.file, |out| directories.write(&selection, field_ttl, out))?;
+    let cluster_id = directories.nodes.first().map_or(0, OfflineNode::cluster);
+    let users = users::salvage(directories.nodes.iter().map(OfflineNode::path), cluster_id);
+    let header = options.format.header(UserList::of(&users));
+    let saved = write_atomically(&options.file, |out| directories.write(&selection, &header, out))?;
     eprintln!(
         "salvaged {} keys to {}; recent writes may be missing from groups that had a majority \
          of their replicas on other nodes",
@@ -109,10 +111,10 @@ impl Directories {
     fn write(
         &mut self,
         selection: &Selection,
-        field_ttl: FieldTtl,
+        header: &Header,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
-        let mut file = SlotWriter::new(out, field_ttl)?;
+        let mut file = SlotWriter::new(out, header)?;
         for (group, slots) in selection.sources() {
             file.write(&self.newest(*group)?.machine, slots)?;
         }

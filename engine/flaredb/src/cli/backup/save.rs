@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use engine::{AdminStep, CutReader, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
 
-use super::format::Saved;
+use super::format::{Header, Saved};
 use super::owners::{self, Owned};
 use super::{BackupError, Progress};
 use crate::cli::admin::gateway::Gateway;
@@ -21,7 +21,7 @@ use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{Cluster, decode};
 use crate::cli::admin::safe_to_stop::full_disks;
 use crate::kv::{CutTransactions, Kv};
-use crate::rdb::{FieldTtl, Writer};
+use crate::rdb::{USERS_FIELD, Writer};
 use crate::resp::reply::Reply;
 use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable};
 
@@ -41,9 +41,12 @@ pub(super) struct SlotWriter<'o> {
 }
 
 impl<'o> SlotWriter<'o> {
-    pub(super) fn new(out: &'o mut dyn Write, field_ttl: FieldTtl) -> io::Result<Self> {
+    pub(super) fn new(out: &'o mut dyn Write, header: &Header) -> io::Result<Self> {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let writer = Writer::with_field_ttl(out, now.as_secs(), field_ttl)?;
+        let mut writer = Writer::with_field_ttl(out, now.as_secs(), header.field_ttl)?;
+        if header.users.len() > 0 {
+            writer.auxiliary(USERS_FIELD, &header.users.encode())?;
+        }
         let transactions = CutTransactions::default();
         Ok(Self {
             writer,
@@ -117,10 +120,10 @@ impl Source {
     pub(super) fn save(
         &mut self,
         timeout: Duration,
-        field_ttl: FieldTtl,
+        header: &Header,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
-        let mut file = SlotWriter::new(out, field_ttl)?;
+        let mut file = SlotWriter::new(out, header)?;
         let (mut until, mut progress) = (Instant::now() + timeout, Progress::new());
         loop {
             let mut failures = BTreeMap::new();

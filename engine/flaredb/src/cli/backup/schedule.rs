@@ -14,9 +14,10 @@ use engine::{Client, Cut, CutError, CutTransport, GroupId, Outcome, RequestError
 
 use super::cut::{ATTEMPTS_FOR, CutWriter};
 use super::directory::Directory;
+use super::format::FormatOptions;
+use super::users::UserList;
 use super::write_atomically;
 use crate::config::Config;
-use crate::rdb::FieldTtl;
 use crate::server::node::Node;
 use crate::server::periodic::{Periodic, Thread};
 use crate::slots::SlotMap;
@@ -40,7 +41,7 @@ pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>
         directory: Directory::new(path, &config.cluster, config.node),
         interval: values.backup_interval,
         keep: values.backup_keep,
-        writer: CutWriter::new(SlotMap::new(config.groups), config.cluster_id(), FieldTtl::Redis),
+        writer: CutWriter::new(SlotMap::new(config.groups), config.cluster_id()),
         link: Link { client: client.forwarding(), stopped },
         server,
     };
@@ -124,6 +125,9 @@ impl Schedule {
         let path = self.directory.file(time);
         let failed = |error| format!("cannot write {}: {error}", path.display());
         self.directory.prepare().map_err(failed)?;
+        let users = Some(self.server.users()).filter(|users| users.is_confirmed());
+        let users = users.ok_or("this node has not confirmed the cluster's users yet")?;
+        let header = FormatOptions::REDIS.header(UserList::of(&users));
         let cut = match Cut::take(&mut self.link, ATTEMPTS_FOR) {
             Err(CutError::NoLeader(group))
                 if self.server.slot_table().slots_of(group).is_empty() =>
@@ -133,7 +137,7 @@ impl Schedule {
             result => result,
         };
         let cut = cut.map_err(|error| format!("no consistent cut: {error}"))?;
-        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, out);
+        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, &header, out);
         let saved = write_atomically(&path, write)?;
         tracing::info!(keys = saved.keys, file = %path.display(), "scheduled backup finished");
         if let Err(error) = self.directory.prune(time, self.keep) {

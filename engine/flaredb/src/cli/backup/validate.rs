@@ -5,6 +5,7 @@ use std::io::Read;
 use std::time::UNIX_EPOCH;
 
 use super::Progress;
+use super::users::UserList;
 use crate::config::ENTRY_ROOM_BYTES;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
 
@@ -95,6 +96,7 @@ pub(crate) struct Contents {
     /// The number of keys and the first key, by reason.
     skipped: BTreeMap<Skip, (u64, String)>,
     extensions: Extensions,
+    users: UserList,
 }
 
 impl Contents {
@@ -116,7 +118,12 @@ impl Contents {
             }
             progress.print(|| format!("validated {count} keys so far"));
         }
-        Ok(Self { filter, keys, skipped, extensions: reader.extensions().clone() })
+        let (extensions, users) = (reader.extensions().clone(), UserList::decode(reader.users()));
+        Ok(Self { filter, keys, skipped, extensions, users })
+    }
+
+    pub(super) fn users(&self) -> &UserList {
+        &self.users
     }
 
     /// Returns the number of keys to restore.

@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use super::{is_error, log_in, retry, set_user, start_single};
-use crate::support::cluster::fresh_folder;
+use crate::support::cluster::{flaredb, fresh_folder};
 use crate::support::node::PROGRAM;
 use crate::support::resp::Reply;
+use crate::support::tools::find;
 use crate::{call, connect, start, text};
 
 /// Returns the arguments of the ACL SETUSER for this user in the manual.
@@ -57,11 +58,28 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     assert_eq!(retry(&mut log_in(client, "operator"), "ACL LIST"), users);
     assert!(is_error(&call(&mut guest, "PING"), "NOAUTH"));
 
-    let other = start_single("users-replay");
-    let mut admin = connect(other.client(1));
-    for line in users.list() {
-        let (name, rules) = line.text().strip_prefix("user ").unwrap().split_once(' ').unwrap();
-        set_user(&mut admin, &format!("{name} reset {rules}"));
+    // The users are in a backup and in a salvaged file, and Redis ignores them.
+    let salvaged = folder.path().join("salvaged.rdb").display().to_string();
+    cluster.kill(2);
+    flaredb(&["salvage", &salvaged, &cluster.data(2).display().to_string()]).unwrap();
+    for file in [file.display().to_string(), salvaged] {
+        let other = start_single("users-restored");
+        let restore = |flags: &[&str]| {
+            flaredb(&[&["restore", &file, "--at", &other.client(1).to_string()], flags].concat())
+        };
+        let mut admin = connect(other.client(1));
+        set_user(&mut admin, "monitor on >kept");
+        restore(&["--skip-users"]).unwrap();
+        assert_eq!(call(&mut admin, "ACL USERS").list().len(), 2);
+        assert_eq!(retry(&mut admin, "FLUSHALL"), text("OK"));
+        restore(&[]).unwrap();
+        let restored = call(&mut log_in(other.client(1), "backup"), "ACL LIST");
+        let differs = |line: &&Reply| !restored.list().contains(line);
+        let different = Vec::from_iter(users.list().iter().filter(differs));
+        assert!(matches!(different[..], [line] if line.text().starts_with("user monitor ")));
+        assert!(is_error(&call(&mut connect(other.client(1)), "GET k"), "NOAUTH"));
     }
-    assert_eq!(call(&mut log_in(other.client(1), "backup"), "ACL LIST"), users);
+    if let Some(check) = find("redis-check-rdb") {
+        assert!(Command::new(check).arg(&file).output().unwrap().status.success());
+    }
 }
