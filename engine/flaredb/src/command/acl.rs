@@ -7,7 +7,7 @@ use super::{Action, Call, CommandError, CommandResult, Once, SPECS, Spec, find};
 use crate::acl::{Change, Reason, Selector};
 use crate::resp::Writer;
 use crate::spec::acl::{NAMES, category};
-use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE};
 
 const NO_FILE: CommandError = CommandError::of(
     "ERR This Redis instance is not configured to use an ACL file. The cluster stores its users \
@@ -39,7 +39,6 @@ const SUBCOMMANDS: &[Spec] = &[
         .run(dry_run),
     Meta::sub("genpass", -2)
         .docs("[bits]", "Returns a random password in hexadecimal digits.")
-        .tips(&[tip::VARIES])
         .run(generate_password),
     admin("getuser", 3).docs("username", "Returns a user's rules.").run(get_user),
     admin("list", 2).summary("Returns one line of rules for each user.").run(list),

@@ -91,7 +91,9 @@ impl Once {
                 Action::Transform(wrap(&entry), transform)
             }
             Action::Slot(slot, Op::Write(entry)) => Action::Slot(slot, wrap(&entry)),
-            Action::FanOut(_, _, Op::Write(_)) => return Err(CommandError::NOT_ONCE),
+            Action::FanOut(_, _, Op::Write(_)) | Action::ChangeUsers(_) => {
+                return Err(CommandError::NOT_ONCE);
+            }
             other => other,
         })
     }
