@@ -114,8 +114,8 @@ fn expiry_restarts_and_limits_lose_nothing() {
     redis::cmd("RESTORE").arg("restored").arg(900_000).arg(payload).exec(&mut client).unwrap();
     target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
-    source.run("RENAME big large,LSET large 0 x");
-    wait_for_output(&mut import, "skipped LSET `large`: ERR");
+    source.run("RENAME big wide,LSET wide 0 x");
+    wait_for_output(&mut import, "skipped LSET `wide`: ERR");
     import.kill();
     target.expect("--cut-over", 0, "copying 2 keys");
     target.assert_equal(&[&source]);

@@ -136,6 +136,8 @@ fn psync<T>(
 ) -> Result<T> {
     let (mut connection, broken) = (source.dial(addr)?, |error| failed(addr, error));
     connection.tell(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]).map_err(broken)?;
+    // Valkey sends hash field TTLs only to a replica of version 9 or later. Redis rejects this.
+    connection.ask(&[b"REPLCONF", b"version", b"9.1.0"]).map_err(broken)?;
     let (mut request, mut ack) = (Vec::new(), Vec::new());
     let next = from.as_ref().map_or("-1".to_owned(), |at| (at.offset() + 1).to_string());
     let id = from.as_ref().map_or("?", Position::id);
@@ -168,6 +170,9 @@ fn psync<T>(
                     }
                 }
                 received_at = Instant::now();
+            }
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                return Err(failed(addr, "it has closed the connection; its log may say why"));
             }
             Err(error) if !matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Interrupted) => {
                 return Err(broken(error));

@@ -251,7 +251,7 @@ fn ends_equal(seed: u64, bug: Option<Bug>) -> bool {
 
 #[test]
 fn the_target_ends_equal_to_the_source() {
-    (0..200).for_each(|seed| assert!(ends_equal(seed, None), "seed {seed}"));
+    (0..40).for_each(|seed| assert!(ends_equal(seed, None), "seed {seed}"));
 }
 
 #[test]

@@ -52,7 +52,8 @@ impl Target {
         let replies = node.send(commands.bytes()).and_then(|()| {
             (0..commands.count()).map(|_| node.hear()).collect::<io::Result<Vec<_>>>()
         });
-        let replies = replies.map_err(|error| Failure::Transient(format!("no reply: {error}")))?;
+        let replies =
+            replies.map_err(|error| Failure::Transient(format!("request failed: {error}")))?;
         let Some(error) = replies.iter().find_map(error_text) else { return Ok(replies) };
         self.leader = leader_in(&error);
         // These would refuse every command, so none may be skipped for them.

@@ -1,7 +1,7 @@
 //! Keys of all types, and writes that are not idempotent or that the source rewrites.
 
 use std::net::SocketAddr;
-use std::sync::mpsc::{Sender, TryRecvError, channel};
+use std::sync::mpsc::{RecvTimeoutError::Timeout, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -59,22 +59,21 @@ pub(super) struct Writer(Sender<()>, JoinHandle<usize>);
 impl Writer {
     pub(super) fn start(address: SocketAddr, numbers: usize) -> Self {
         let (stop, stopped) = channel();
-        Self(
-            stop,
-            thread::spawn(move || {
-                let (mut connection, mut round, mut count) = (connect(address), 0, 0);
-                let template = WRITES.join(",");
-                while stopped.try_recv() == Err(TryRecvError::Empty) {
-                    round += 1;
-                    let [one, other] = [7919, 104_729].map(|it| (round * it % numbers).to_string());
-                    count +=
-                        send(&mut connection, &template.replace('#', &one).replace('%', &other))
-                            .len();
-                    thread::sleep(Duration::from_millis(if numbers > 10_000 { 10 } else { 100 }));
+        let write = move || {
+            let (mut connection, mut count) = (connect(address), 0);
+            // A small import runs on a debug build, and must keep up on a loaded machine.
+            let lines = if numbers > 10_000 { WRITES.len() } else { 1 };
+            for (round, lines) in WRITES.chunks(lines).cycle().enumerate() {
+                if stopped.recv_timeout(Duration::from_millis(20)) != Err(Timeout) {
+                    break;
                 }
-                count
-            }),
-        )
+                let [one, other] = [7919, 104_729].map(|it| (round * it % numbers).to_string());
+                let commands = lines.join(",").replace('#', &one).replace('%', &other);
+                count += send(&mut connection, &commands).len();
+            }
+            count
+        };
+        Self(stop, thread::spawn(write))
     }
 
     /// Returns the number of commands sent.
