@@ -72,7 +72,9 @@ impl Once {
         if self.write >> NUMBER_BITS != 0 {
             return Err(CommandError::of("ERR FLARE.ONCE sequence numbers must be below 2^48"));
         }
-        let range = (1 + user.id() % u64::from(u16::MAX)) << NUMBER_BITS;
+        // A retry must have the same number after the user's permissions have changed.
+        let range = u64::from(user.name() != DEFAULT) + user.id() % u64::from(u16::MAX);
+        let range = range << NUMBER_BITS;
         Ok(Self { write: range | self.write, first: range | self.first, ..self })
     }
 

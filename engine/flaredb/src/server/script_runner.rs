@@ -19,7 +19,6 @@ use crate::kv::{Answer, Kv, Query};
 use crate::resp::number::parse_u64;
 use crate::resp::{KeptArgs, Version, Writer};
 use crate::spec::{DENY_OOM, WRITE};
-use crate::state::memory::MemoryState;
 use crate::state::{DoorCounters, Server};
 use crate::sync::lock;
 
@@ -127,7 +126,7 @@ impl Runner for ScriptRunner {
         let flags = script.flags().unwrap_or_default();
         let is_full = match store.slots().next() {
             _ if flags.allow_oom => false,
-            None => flags.declared && self.server.memory_state() == MemoryState::Full,
+            None => flags.declared && self.server.is_memory_full(),
             Some(_) => self.is_full(context.view, &mut store.slots()),
         };
         // A script with a shebang declares whether it writes.

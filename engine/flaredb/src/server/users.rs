@@ -100,8 +100,7 @@ impl Replication {
         let started = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
         let password = config.password.as_ref().map(|text| PasswordHash::of(text.as_bytes()));
         let stored = file.load().unwrap_or_default();
-        let replicator =
-            Replicator::new((NodeId(config.node), started), stored, password, is_joining);
+        let replicator = Replicator::new((NodeId(config.node), started), stored, password);
         let (table, standing) = replicator.current();
         server.set_users(server.users().with_table(table, standing, is_joining));
         let (sender, inputs) = mpsc::channel();
@@ -174,7 +173,10 @@ impl Io {
         connected.retain(|id| peers.contains(id) && !is_outdated(id));
         let has_outdated = peers.iter().any(|id| is_outdated(id) && view.is_connected(*id));
         let (has_home, applied) = (home(view).is_some(), self.server.applied_users_version());
-        Cluster { peers, connected, has_outdated, connections, has_home, applied }
+        let is_outside = self.is_joining
+            && !self.server.users().is_confirmed()
+            && !view.groups().iter().any(|group| group.replicas.contains(&view.node()));
+        Cluster { peers, connected, has_outdated, connections, is_outside, has_home, applied }
     }
 }
 

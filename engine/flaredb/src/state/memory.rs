@@ -88,9 +88,14 @@ impl Server {
         })
     }
 
+    /// Unlike [`Self::memory_state`], this reads no file.
+    pub(crate) fn is_memory_full(&self) -> bool {
+        self.ownership.memory.is_full()
+    }
+
     pub(crate) fn memory_state(&self) -> MemoryState {
         match self.memory_budget() {
-            _ if self.ownership.memory.is_full() => MemoryState::Full,
+            _ if self.is_memory_full() => MemoryState::Full,
             Some(budget) if budget.percent() >= WARNING_PERCENT => MemoryState::NearlyFull,
             _ => MemoryState::Ok,
         }

@@ -3,7 +3,7 @@
 use engine::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, Counter, GroupHealth, GroupId, NodeId, NodeView};
 
-use super::memory::{MemoryBudget, MemoryState};
+use super::memory::MemoryBudget;
 use super::process::resident_bytes;
 use super::topology::Health;
 use super::{DoorCounters, Server, lock};
@@ -118,7 +118,7 @@ metrics! {
     /// Share of that limit in use, in percent. The whole process counts toward a cgroup's limit.
     memory_used_percent = Gauge(|server, _| server.memory_budget().map_or(0, MemoryBudget::percent));
     /// 1 if this node is over its memory limit, so that its groups refuse writes.
-    memory_full = Gauge(|server, _| (server.memory_state() == MemoryState::Full).into());
+    memory_full = Gauge(|server, _| server.is_memory_full().into());
     /// Client connections with a subscription.
     pubsub_clients = Gauge(|server, _| server.pubsub().stats().clients as u64),
         INFO "pubsub_clients" after "cluster_connections";

@@ -1,7 +1,13 @@
 //! Process and machine statistics from `/proc`. Unavailable values are reported as 0.
 
 use std::fs::read_to_string;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
+use crate::sync::lock;
+
+/// A cgroup's limit can change, but finding it takes several files.
+const CGROUP_CACHE_TIME: Duration = Duration::from_secs(5);
 /// In these the kernel gives times to processes, whatever its own are.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// Places of the times in user mode and in the kernel, counted behind the program's name.
@@ -29,7 +35,11 @@ pub(crate) fn machine_bytes() -> u64 {
 
 /// The memory limit of this process's cgroup, in bytes, if it is below the machine's memory.
 pub(crate) fn cgroup_bytes() -> Option<u64> {
-    server_common::cgroup::memory_limit().filter(|limit| *limit < machine_bytes())
+    static CACHE: Mutex<Option<(Instant, Option<u64>)>> = Mutex::new(None);
+    let cache = &mut *lock(&CACHE);
+    cache.take_if(|(read_at, _)| read_at.elapsed() > CGROUP_CACHE_TIME);
+    let read = || server_common::cgroup::memory_limit().filter(|limit| *limit < machine_bytes());
+    cache.get_or_insert_with(|| (Instant::now(), read())).1
 }
 
 fn bytes(file: &str, name: &str) -> u64 {
@@ -56,7 +66,7 @@ mod tests {
 
     #[test]
     fn a_process_that_works_takes_time_and_memory() {
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         while cpu_seconds()[0] + cpu_seconds()[1] == 0.0 {
             assert!(started.elapsed().as_secs() < 20, "{:?}", cpu_seconds());
         }

@@ -103,6 +103,8 @@ pub(crate) struct Cluster {
     pub(crate) has_outdated: bool,
     /// Changes whenever a peer connects.
     pub(crate) connections: u64,
+    /// This node was started to join a cluster, and holds no replica. It may not be a member.
+    pub(crate) is_outside: bool,
     pub(crate) has_home: bool,
     /// The latest version that a local replica has applied.
     pub(crate) applied: Version,
@@ -149,7 +151,6 @@ pub(crate) struct Replicator {
     /// The node, and the ID of its last update.
     writer: (u64, u64),
     configured: Option<PasswordHash>,
-    is_joining: bool,
     state: Stored,
     is_stored: bool,
     is_confirmed: bool,
@@ -173,13 +174,11 @@ impl Replicator {
         (node, update_id): (NodeId, u64),
         state: Stored,
         configured: Option<PasswordHash>,
-        is_joining: bool,
     ) -> Self {
         let is_trusted = state.phase == Phase::Users && UserPlant::StoredTableTrusted.is_enabled();
         Self {
             writer: (node.0, update_id),
             configured,
-            is_joining,
             is_confirmed: state.phase == Phase::NoUsers || is_trusted,
             state,
             is_stored: true,
@@ -309,7 +308,7 @@ impl Replicator {
         let heard = cluster.peers.iter().filter(|peer| self.reports.contains_key(peer)).count();
         // A joining node may not know the members yet.
         2 * (heard + 1) > cluster.peers.len() + 1
-            && heard >= usize::from(self.is_joining)
+            && heard >= usize::from(cluster.is_outside)
             && self.reports.values().all(|report| report.version <= self.version())
     }
 
@@ -317,7 +316,8 @@ impl Replicator {
         if self.state.phase == Phase::Unknown {
             let has_witness = self.reports.values().any(|report| report.phase == Phase::NoUsers)
                 || cluster.has_outdated;
-            if has_witness || self.has_heard_majority(cluster) {
+            // Joining nodes may be a majority of those that they know.
+            if has_witness || !cluster.is_outside && self.has_heard_majority(cluster) {
                 self.set_phase(Phase::NoUsers);
                 self.is_confirmed = true;
             }
@@ -364,6 +364,10 @@ impl Replicator {
             _ if batch.committed.is_some() => return,
             Some(update) if self.state.table.includes(update) => {
                 return self.commit(batch, now_ms);
+            }
+            // Group 1 was created again, and its versions precede those of the table in use.
+            Some(update) if home.includes(update) => {
+                return (batch.obstacle, batch.deadline_ms) = (NO_HOME.into(), now_ms);
             }
             Some(_) if UserPlant::ResentWithNewId.is_enabled() => {}
             // Of the copies of an update, at most one is applied.

@@ -83,12 +83,12 @@ impl World {
         // Only node 0 has a replica.
         let applied = if node == 0 { self.home.version() } else { Version::default() };
         let connections = self.connections;
-        Cluster { peers, connected, connections, applied, has_home: true, has_outdated: false }
+        Cluster { peers, connected, connections, applied, has_home: true, ..Cluster::default() }
     }
 
     fn start(&mut self, node: usize) {
         let (Node { replicator, io, required }, id) = (&mut self.nodes[node], NodeId(node as u64));
-        *replicator = Some(Replicator::new((id, self.now_ms << 20), io.disk.clone(), None, false));
+        *replicator = Some(Replicator::new((id, self.now_ms << 20), io.disk.clone(), None));
         (io.enforced, io.request, *required) = (None, None, self.acknowledged.clone());
         self.connections += 1;
     }
@@ -240,5 +240,20 @@ fn planted_bugs_are_detected() {
         plant_switch::set(Some(plant));
         let mut errors = SEEDS.filter_map(|seed| run(seed).err());
         assert!(errors.any(|error| error.contains(expected)), "{plant:?}");
+    }
+}
+
+#[test]
+fn joining_nodes_do_not_confirm_each_other_and_a_sole_member_confirms_itself() {
+    for (peers, is_outside, is_confirmed) in [(&[1, 2][..], true, false), (&[], false, true)] {
+        let mut replicator = Replicator::new((NodeId(0), 0), Stored::default(), None);
+        let peers = Vec::from_iter(peers.iter().copied().map(NodeId));
+        peers.last().into_iter().for_each(|peer| replicator.receive(*peer, Report::default()));
+        replicator.poll(
+            &Cluster { peers, is_outside, ..Cluster::default() },
+            0,
+            &mut Io::default(),
+        );
+        assert_eq!(matches!(replicator.current().1, Standing::Confirmed(_)), is_confirmed);
     }
 }

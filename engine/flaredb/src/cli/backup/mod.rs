@@ -27,6 +27,7 @@ pub(crate) use validate::{Contents, Filter};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -292,11 +293,15 @@ fn write_atomically(
         file.sync_all()?;
         fs::rename(&partial, path).map_err(at_path(path))?;
         // The new name must be durable before an older backup is deleted. A directory may be
-        // writable but not readable.
-        if let Ok(directory) = File::open(path.with_file_name(".")) {
-            directory.sync_all()?;
+        // unreadable, and some network file systems cannot sync one.
+        match File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()) {
+            Err(error)
+                if !matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) =>
+            {
+                Err(error.into())
+            }
+            _ => Ok(saved),
         }
-        Ok(saved)
     });
     if named.is_err() {
         let _ = fs::remove_file(&partial);

@@ -50,23 +50,28 @@ impl<'a, 'f> CutOver<'a, 'f> {
         // The second round applies the writes that arrived during a long first one.
         self.follower.catch_up().and_then(|()| self.follower.catch_up())?;
         let (pause, started) = (self.options.pause_source, Instant::now());
-        let left = || pause.map(|pause| pause.saturating_sub(started.elapsed()));
-        let result = self.pause(pause).and_then(|()| self.verify()).and_then(|()| match left() {
-            Some(Duration::ZERO) => Err(failed("the pause has ended; raise --pause-source")),
-            _ => Ok(()),
+        let left = |since: Instant| pause.map(|pause| pause.saturating_sub(since.elapsed()));
+        let result = self.pause(pause).and_then(|()| self.verify()).and_then(|()| {
+            // Restoring the expiry times gets a whole pause of its own.
+            let renewed = Instant::now();
+            self.pause(pause)?;
+            match left(started) {
+                Some(Duration::ZERO) => Err(failed("the pause has ended; raise --pause-source")),
+                _ => Ok(renewed),
+            }
         });
         if result.is_err() && pause.is_some() {
             // Otherwise the pause ends by itself.
             let _ = self.on_primaries(&[b"CLIENT", b"UNPAUSE"]);
         }
-        result?;
+        let renewed = result?;
         finish(self.follower.stop(), self.dir)?;
-        println!("cut-over complete; FlareDB can serve applications");
-        match left() {
-            Some(Duration::ZERO) => println!("the pause has ended, and the source accepts writes"),
+        match left(renewed) {
+            Some(Duration::ZERO) => return Err(ImportError::Unverified("the pause ran out")),
             Some(left) => println!("the source stays paused for another {} s", left.as_secs()),
             None => {}
         }
+        println!("cut-over complete; FlareDB can serve applications");
         Ok(())
     }
 
@@ -111,7 +116,8 @@ impl<'a, 'f> CutOver<'a, 'f> {
             };
             return Err(failed(&format!("{} keys differ; {remedy}", differences.len())));
         }
-        let before = self.follower.applier().client_writes();
+        let applier = self.follower.applier();
+        let (before, skipped) = (applier.client_writes(), applier.checkpoint().skipped());
         for (shard, slots) in self.shards.iter().enumerate() {
             let end = self.follower.source().position(slots)?;
             if end.id() != positions[shard].id() || !self.follower.advance(shard, &end)? {
@@ -119,6 +125,9 @@ impl<'a, 'f> CutOver<'a, 'f> {
             }
         }
         match self.follower.applier().client_writes() - before {
+            0 if self.follower.applier().checkpoint().skipped() > skipped => {
+                Err(failed("a deletion was skipped after the comparison; run it again"))
+            }
             0 => self.check_slots(),
             writes => Err(failed(&format!(
                 "the source took {writes} writes during the comparison; stop the application or \

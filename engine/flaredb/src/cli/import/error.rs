@@ -52,6 +52,11 @@ pub(in crate::cli) enum ImportError {
     Timeout { timeout: Duration, why: String },
     #[error("cut-over failed: {0}. The import can be resumed")]
     CutOver(String),
+    #[error(
+        "the import has ended, but {0} after the comparison. FlareDB lacks any writes that the \
+         source has accepted since. If there may be some, import again with --flush-target"
+    )]
+    Unverified(&'static str),
 }
 
 pub(super) fn at_path(path: &Path) -> impl Fn(io::Error) -> ImportError {

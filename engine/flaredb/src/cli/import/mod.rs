@@ -66,7 +66,7 @@ pub(super) struct ImportOptions {
     #[arg(long)]
     skip_unsupported: bool,
     /// Start in a non-empty cluster, and delete all its keys
-    #[arg(long)]
+    #[arg(long, conflicts_with = "cut_over")]
     flush_target: bool,
     /// Catch up, compare all keys, and end the import if they are equal
     #[arg(long)]
@@ -99,6 +99,9 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
         committer.claim(|_| Ok(()))?;
         destination.save(&dir.target_snapshot())?;
         cut_over::finish(&mut committer, &dir)?;
+        if is_finishing && !options.detach {
+            return Err(ImportError::Unverified("the cut-over was interrupted"));
+        }
         println!("the import has ended; FlareDB can serve applications");
         return Ok(());
     };

@@ -209,15 +209,19 @@ fn is(word: &[u8], name: &str) -> bool {
 }
 
 /// The source turns an approximate trim into an exact one, but leaves its `LIMIT`, which only a
-/// replica accepts then. The options end at the entry's ID, which has a hyphen.
+/// replica accepts then. The first word that is no option is the entry's ID.
 fn without_trim_limit<'w>(words: &Words<'w>) -> Vec<&'w [u8]> {
-    let is_threshold = |at: usize| ["=", "~", "minid"].iter().any(|name| is(words[at - 1], name));
-    let options =
-        (2..words.len()).take_while(|at| !words[*at].contains(&b'-') || is_threshold(*at));
-    match options.filter(|at| at + 1 < words.len()).find(|at| is(words[*at], "limit")) {
-        Some(at) => [&words[..at], &words[at + 2..]].concat(),
-        None => words.to_vec(),
+    let is_any = |word, names: &[&str]| names.iter().any(|name| is(word, name));
+    let mut at = 2;
+    while let [option, next, ..] = words.get(at..).unwrap_or_default() {
+        at += match option {
+            _ if is(option, "limit") => return [&words[..at], &words[at + 2..]].concat(),
+            _ if is_any(option, &["maxlen", "minid"]) => 2 + usize::from(is_any(next, &["=", "~"])),
+            _ if is_any(option, &["nomkstream", "keepref", "delref", "acked"]) => 1,
+            _ => break,
+        };
     }
+    words.to_vec()
 }
 
 #[cfg(test)]
@@ -256,7 +260,7 @@ mod tests {
             ("hpexpireat k 5 GT FIELDS 1 f", "hpexpireat k @5 GT FIELDS 1 f"),
             ("hsetex k NX FIELDS 1 px nx PXAT 5", "hsetex k FIELDS 1 px nx pxat @5"),
             ("xadd k MINID = 1-0 LIMIT 9 2-0 limit v", "xadd k MINID = 1-0 2-0 limit v"),
-            ("xadd k 2-0 limit v", "xadd k 2-0 limit v"),
+            ("xadd k 2 limit v f w", "xadd k 2 limit v f w"),
             ("xtrim k MAXLEN = 5 LIMIT 9", "xtrim k MAXLEN = 5"),
             ("xdelex k IDS 2 1-0 2-0 DELREF", "xdel k 1-0 2-0"),
             ("del foreign", ""),

@@ -1,20 +1,18 @@
 //! The private directory of an import, inside the one that `--state-dir` names.
 
-use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
-use std::os::linux::net::SocketAddrExt;
+use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+
 use super::error::{ImportError, Result, at_path};
-use crate::kv::hash;
 use crate::slots::SlotSet;
 
 pub(super) struct StateDir {
     path: PathBuf,
-    /// An abstract socket named after the path. The kernel releases it when the process ends.
-    _lock: UnixListener,
+    _lock: File,
 }
 
 impl StateDir {
@@ -23,11 +21,11 @@ impl StateDir {
         let path = parent.join("flaredb-import.spool");
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         let path = created.and_then(|()| path.canonicalize()).map_err(at_path(&path))?;
-        let name = format!("flaredb-import-{}", hash(0, path.as_os_str().as_encoded_bytes()));
-        match SocketAddr::from_abstract_name(name).and_then(|at| UnixListener::bind_addr(&at)) {
-            Ok(lock) => Ok(Self { path, _lock: lock }),
-            Err(error) if error.kind() == ErrorKind::AddrInUse => Err(ImportError::Locked(path)),
-            Err(error) => Err(at_path(&path)(error)),
+        let lock = File::open(&path).map_err(at_path(&path))?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => Ok(Self { path, _lock: lock }),
+            Err(Errno::WOULDBLOCK) => Err(ImportError::Locked(path)),
+            Err(error) => Err(at_path(&path)(error.into())),
         }
     }
 

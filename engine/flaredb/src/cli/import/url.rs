@@ -65,7 +65,8 @@ impl Url {
         let (scheme, rest) = text.split_once("://")?;
         let is_tls = ["redis", "rediss"].iter().position(|known| *known == scheme)? == 1;
         let (credentials, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        // As in redis-cli, a single word is the password.
+        let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
         let host = host.strip_suffix("/0").or(host.strip_suffix('/')).unwrap_or(host);
         let address = host.parse().or_else(|_| format!("{host}:6379").parse()).ok()?;
         let part = |text| unescape(text).map(|text| Some(text).filter(|text| !text.is_empty()));

@@ -51,7 +51,11 @@ fn observe(readiness: &mut Readiness, source: &Source) -> (Verdict, String) {
     let owners: &Vec<_> = &owning_groups(table).iter().map(|group| group.number()).collect();
     let (has_all_slots, is_replaying) = (slots.is_ok(), loading.is_some());
     let seen = Observation { node: view.node(), health, owners, has_all_slots, is_replaying };
-    let verdict = readiness.observe(&seen, Instant::now());
+    let mut verdict = readiness.observe(&seen, Instant::now());
+    if !source.server.users().is_confirmed() {
+        verdict.is_ready = false;
+        verdict.reasons += "this node has not confirmed the cluster's users since it started\n";
+    }
     let text = body(slots, loading, &verdict.reasons);
     (verdict, text)
 }
