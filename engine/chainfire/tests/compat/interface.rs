@@ -34,15 +34,17 @@ fn released_routes_and_metrics_are_served() {
     let client = runtime.block_on(Client::connect(address)).unwrap();
     let served = |route: &str| {
         if let Some(path) = route.strip_prefix("GRPC ") {
-            return runtime.block_on(client.is_implemented(path)).unwrap();
+            let found = runtime.block_on(client.is_implemented(path));
+            return found.unwrap_or_else(|error| panic!("{route}: {error:?}"));
         }
-        let response = http(address, route).unwrap();
+        let response = http(address, route).unwrap_or_else(|error| panic!("{route}: {error}"));
         if route.starts_with("POST ") {
             // A call may reject the empty request, even with 404, but it does so in JSON.
             response.is_json && response.status != 501
         } else {
-            // Health lags behind the election.
-            matches!((route, response.status), (_, 200) | ("GET /health" | "GET /readyz", 503))
+            // A probe also fails while a new leader waits for a slow disk.
+            let is_probe = matches!(route, "GET /health" | "GET /livez" | "GET /readyz");
+            response.status == 200 || is_probe && response.status == 503
         }
     };
     assert_supported("routes.txt", "GET /unknown", served);

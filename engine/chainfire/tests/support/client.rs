@@ -86,7 +86,9 @@ impl Client {
         let mut requests = self.requests.clone().ready().await.map_err(|_| Failure::Broken)?;
         let (response, mut wishes) =
             requests.send_request(request, false).map_err(|_| Failure::Broken)?;
-        wishes.send_data(framed(first), end).map_err(|_| Failure::Broken)?;
+        // A server that replies to the headers alone resets the stream, possibly before this line
+        // runs (RFC 9113, 8.1). The response is then still readable.
+        let _ = wishes.send_data(framed(first), end);
         Ok((response.await.map_err(|_| Failure::Broken)?, wishes))
     }
 
