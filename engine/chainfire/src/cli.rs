@@ -5,7 +5,6 @@ use std::io::{BufWriter, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use raft_core::GroupId;
@@ -175,16 +174,13 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
 }
 
 fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Result<(), Failure> {
-    let etcd_snapshot::Imported { snapshot, revision, had_authentication } = imported;
+    let etcd_snapshot::Imported { snapshot, revision, users } = imported;
     crate::node::bootstrap_from_snapshot(&config.node()?, &snapshot[..], |_| Ok(()))?;
-    if *had_authentication {
-        eprintln!(
-            "chainfire: warning: etcd had authentication enabled, but users and roles are not \
-             imported; set `client_tls.ca` to restrict access"
-        );
-    }
     let (node, cluster) = (config.node, &config.cluster);
     println!("restored node {node} of cluster {cluster} from etcd at revision {revision}");
+    if let Some(users) = users {
+        println!("{users}");
+    }
     println!("restore the same file on the other nodes, then start them all");
     Ok(())
 }
@@ -216,9 +212,8 @@ fn write_salvaged_backup(
     snapshot: &Path,
     to: &Path,
 ) -> Result<Salvaged, Failure> {
-    let machine = || Machine::new(Arc::default());
     let out = BufWriter::new(File::create(snapshot)?);
-    let saved = crate::node::salvage(dirs, GroupId(1), machine, out)?;
+    let saved = crate::node::salvage(dirs, GroupId(1), Machine::default, out)?;
     let (mut file, mut written) = (File::create(to)?, Ok(()));
     backup::save(snapshot, saved.cluster as u64, |part, _| {
         written = file.write_all(&part);

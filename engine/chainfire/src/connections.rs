@@ -20,6 +20,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+use x509_cert::der::oid::ObjectIdentifier;
 
 use crate::authority::AuthorityRewriter;
 use crate::grpc::Router;
@@ -96,7 +99,11 @@ pub(crate) async fn serve(
                 return serve_client(&builder, stream, router, activity, watcher).await;
             };
             match timeout(TLS_HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
-                Ok(Ok(stream)) => serve_client(&builder, stream, router, activity, watcher).await,
+                Ok(Ok(stream)) => {
+                    let chain = stream.get_ref().1.peer_certificates();
+                    let name = chain.and_then(|chain| common_name(chain.first()?));
+                    serve_client(&builder, stream, router.for_user(name), activity, watcher).await;
+                }
                 Ok(Err(error)) => tracing::debug!(%error, "client TLS handshake failed"),
                 Err(_) => tracing::debug!("client TLS handshake timed out"),
             }
@@ -104,6 +111,15 @@ pub(crate) async fn serve(
     }
     drop(listener);
     served.shutdown().await;
+}
+
+/// Returns the common name of a certificate that the handshake has verified.
+fn common_name(certificate: &[u8]) -> Option<String> {
+    const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+    let subject = Certificate::from_der(certificate).ok()?.tbs_certificate.subject;
+    let mut attributes = subject.0.iter().flat_map(|part| part.0.iter());
+    let name = attributes.rfind(|attribute| attribute.oid == COMMON_NAME)?;
+    String::from_utf8(name.value.value().to_vec()).ok().filter(|name| !name.is_empty())
 }
 
 /// Sets socket options. Failures are not fatal.

@@ -1,7 +1,7 @@
 //! Warns about etcd's environment variables, which ChainFire does not read.
 
 /// Variable name prefixes, after `ETCD_`, and the corresponding settings. The first match applies.
-const SETTINGS: [(&[&str], &str); 15] = [
+const SETTINGS: [(&[&str], &str); 17] = [
     (&["NAME"], "`node` or --node"),
     (&["DATA_DIR", "WAL_DIR"], "`data` or --data"),
     (&["CONFIG_FILE"], "--config"),
@@ -13,6 +13,8 @@ const SETTINGS: [(&[&str], &str); 15] = [
     (&["QUOTA_BACKEND_BYTES"], "`quota_bytes`"),
     (&["SNAPSHOT_COUNT"], "`snapshot_log_bytes`"),
     (&["AUTO_COMPACTION_"], "`auto_compaction_seconds` or `auto_compaction_revisions`"),
+    (&["AUTH_TOKEN_TTL"], "`auth_token_seconds`"),
+    (&["WATCH_PROGRESS_NOTIFY", "EXPERIMENTAL_WATCH_PROGRESS"], "`watch_progress_seconds`"),
     (&["LOG_LEVEL", "DEBUG"], "`log`"),
     (&["PEER_CERT", "PEER_KEY", "PEER_TRUSTED_CA", "PEER_CLIENT_CERT", "PEER_AUTO_TLS"], "[tls]"),
     (&["CERT_FILE", "KEY_FILE", "TRUSTED_CA", "CLIENT_CERT_AUTH", "AUTO_TLS"], "[client_tls]"),

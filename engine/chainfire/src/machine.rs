@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -11,8 +11,9 @@ use server_common::address::Address;
 
 use crate::lease_timers::LeaseTimers;
 use crate::node::{RestoreError, StateMachine};
-use crate::store::{Expiry, Reply, Store, StoreError};
-use crate::watches::Watches;
+use crate::store::auth::{AuthError, Caller};
+use crate::store::{Expiry, Rejection, Reply, Store, StoreError};
+use crate::watches::{WatchUpdate, Watches};
 
 /// Maximum changes examined per sweep of compacted history.
 const SWEEP_MAX: usize = 10_000;
@@ -36,12 +37,14 @@ pub(crate) struct Machine {
     compacted: i64,
     /// The store's size, shared with the quota check.
     bytes: Arc<AtomicUsize>,
+    /// Whether authentication is enabled, shared with the services.
+    auth_enabled: Arc<AtomicBool>,
 }
 
 impl Machine {
-    /// Creates an empty state machine that publishes its size in `bytes`.
-    pub(crate) fn new(bytes: Arc<AtomicUsize>) -> Self {
-        Self { bytes, ..Self::default() }
+    /// Creates an empty state machine that publishes its state in the arguments.
+    pub(crate) fn new(bytes: Arc<AtomicUsize>, auth_enabled: Arc<AtomicBool>) -> Self {
+        Self { bytes, auth_enabled, ..Self::default() }
     }
 
     /// Returns the revision before which history may be freed. It lags compaction by one call, so
@@ -92,6 +95,19 @@ impl Machine {
         expired.collect()
     }
 
+    /// Like [`Watches::take`], but fails if `caller` may no longer read one of the updates.
+    pub(crate) fn take_updates(
+        &mut self,
+        stream: u64,
+        caller: &Caller,
+    ) -> Result<(Vec<(i64, WatchUpdate)>, bool), AuthError> {
+        let (updates, more) = self.watches.take(&self.store, stream);
+        for (key, end) in updates.iter().filter_map(|(id, _)| self.watches.range((stream, *id))) {
+            self.store.auth().rights(caller)?.read(key, end)?;
+        }
+        Ok((updates, more))
+    }
+
     /// Returns the time until a lease expires, if it exists.
     pub(crate) fn time_left(&self, id: i64, now: Instant) -> Option<Duration> {
         self.lease_timers.remaining(id, now)
@@ -113,12 +129,12 @@ pub(crate) fn address_of(url: &str) -> Option<Address> {
 }
 
 impl StateMachine for Machine {
-    type Reply = Result<Reply, StoreError>;
+    type Reply = Result<Reply, Rejection>;
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Reply {
-        let reply = self.store.apply(at.index, command);
+        let reply = self.store.apply_entry(at.index, command);
         // Skipping the command would make this replica diverge.
-        let known = !matches!(reply, Err(StoreError::Unknown));
+        let known = !matches!(reply, Err(Rejection::Store(StoreError::Unknown)));
         assert!(known, "entry {at} contains a command from a newer version; upgrade this node");
         reply
     }
@@ -126,6 +142,7 @@ impl StateMachine for Machine {
     fn settled(&mut self) {
         self.watches.notify(&self.store);
         self.update_timers(Instant::now());
+        self.auth_enabled.store(self.store.auth().is_enabled(), Ordering::Relaxed);
         self.bytes.store(self.store.bytes(), Ordering::Relaxed);
     }
 

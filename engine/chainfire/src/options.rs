@@ -1,12 +1,15 @@
 //! Server settings beyond [`Config`], read from the same file.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use server_common::address::{NodeAddresses, optional_listen};
+use server_common::values::{optional_number, optional_size};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer, Error};
 use wal::scrub::ScrubConfig;
@@ -14,8 +17,21 @@ use wal::scrub::ScrubConfig;
 use crate::config::{Config, ConfigError};
 use crate::node::{NodeOptions, OnLogDamage};
 
+/// The keys of [`Config`].
+const CONFIG_KEYS: [&str; 10] = [
+    "node",
+    "cluster",
+    "data",
+    "nodes",
+    "join",
+    "quota_bytes",
+    "snapshot_log_bytes",
+    "log",
+    "tls",
+    "client_tls",
+];
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 7] = [
+const KEYS: [&str; 9] = [
     "listen_peer",
     "listen_client",
     "on_log_damage",
@@ -23,6 +39,8 @@ const KEYS: [&str; 7] = [
     "auto_compaction_revisions",
     "scrub_bytes_per_second",
     "scrub_interval_seconds",
+    "auth_token_seconds",
+    "watch_progress_seconds",
 ];
 
 /// Optional settings for [`Server::start_with`](crate::Server::start_with).
@@ -33,14 +51,25 @@ pub struct ServerOptions {
     /// The response to corruption found at startup. Default: [`OnLogDamage::Fail`].
     pub on_log_damage: OnLogDamage,
     /// Compacts history that is older than this many seconds. Default: off.
+    #[serde(deserialize_with = "optional_number")]
     pub auto_compaction_seconds: Option<NonZeroU64>,
     /// Compacts all but this many revisions. If both limits are set, history that either one covers
     /// is retained. Default: off.
+    #[serde(deserialize_with = "optional_number")]
     pub auto_compaction_revisions: Option<NonZeroU64>,
     /// Read rate of the scrub of the WAL and snapshots; 0 disables it. Default: 8 MiB.
+    #[serde(deserialize_with = "optional_size")]
     pub scrub_bytes_per_second: Option<u64>,
     /// Pause before each scrub pass. Default: six hours.
+    #[serde(deserialize_with = "optional_number")]
     pub scrub_interval_seconds: Option<NonZeroU64>,
+    /// How long an unused authentication token stays valid. Default: five minutes.
+    #[serde(deserialize_with = "optional_number")]
+    pub auth_token_seconds: Option<NonZeroU32>,
+    /// Interval between progress notifications, for watches that request them. Default: ten
+    /// minutes.
+    #[serde(deserialize_with = "optional_number")]
+    pub watch_progress_seconds: Option<NonZeroU32>,
     /// The address to bind for peers instead of this node's `peer`, which is then only advertised.
     #[serde(deserialize_with = "optional_listen")]
     pub listen_peer: Option<SocketAddr>,
@@ -63,6 +92,14 @@ impl ServerOptions {
         toml::from_str(&text).map_err(wrong)
     }
 
+    pub(crate) fn token_ttl(&self) -> Duration {
+        Duration::from_secs(self.auth_token_seconds.map_or(300, NonZeroU32::get).into())
+    }
+
+    pub(crate) fn progress_interval(&self) -> Duration {
+        Duration::from_secs(self.watch_progress_seconds.map_or(600, NonZeroU32::get).into())
+    }
+
     pub(crate) fn node(&self) -> NodeOptions {
         let default = ScrubConfig::default();
         let interval =
@@ -73,8 +110,26 @@ impl ServerOptions {
     }
 }
 
+/// A top-level key. The error for any other lists the keys of both structs.
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(try_from = "String")]
+struct KnownKey;
+
+impl TryFrom<String> for KnownKey {
+    type Error = String;
+
+    fn try_from(key: String) -> Result<Self, String> {
+        let known = [&CONFIG_KEYS[..], &KEYS].concat();
+        if known.contains(&key.as_str()) {
+            return Ok(Self);
+        }
+        Err(format!("unknown field `{key}`, expected one of `{}`", known.join("`, `")))
+    }
+}
+
 /// Parses a configuration file. The keys of [`ServerOptions`] are validated and left out.
 pub(crate) fn parse_config(text: &str) -> Result<Config, Error> {
+    toml::from_str::<BTreeMap<KnownKey, IgnoredAny>>(text)?;
     toml::from_str::<ServerOptions>(text)?;
     let table = DeTable::parse(text)?;
     let span = table.span();
@@ -101,5 +156,17 @@ mod tests {
             let error = parse_config(&text).unwrap_err().to_string();
             assert!(error.contains("line 2"), "{error}");
         }
+    }
+
+    #[test]
+    fn values_take_units_and_quotes_and_an_unknown_key_lists_all_others() {
+        let text = "scrub_bytes_per_second = '2MB'\nauto_compaction_revisions = '5'";
+        let options: ServerOptions = toml::from_str(text).unwrap();
+        assert_eq!(options.scrub_bytes_per_second, Some(2 << 20));
+        assert_eq!(options.auto_compaction_revisions, NonZeroU64::new(5));
+
+        let error = parse_config("unknown = 1").unwrap_err();
+        let of_config = toml::from_str::<Config>("unknown = 1").unwrap_err();
+        assert_eq!(error.message(), format!("{}, `{}`", of_config.message(), KEYS.join("`, `")));
     }
 }

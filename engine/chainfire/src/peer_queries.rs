@@ -1,4 +1,4 @@
-//! Compares node-local state with the peers: lease timers, and checksums of the keys.
+//! Compares node-local state with the peers: lease timers, and checksums of the keys and users.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use raft_core::NodeId;
+use ring::digest::{SHA256, digest};
 use tokio::time::sleep;
 
 use crate::machine::Machine;
 use crate::node::RaftNode;
+use crate::store::auth::Auth;
 use crate::store::{Expiry, Hashed};
 
 /// Interval between checks whether there is anything to compare.
@@ -36,6 +38,9 @@ struct Query {
     /// Requests the next step of a checksum.
     #[prost(message, optional, tag = "3")]
     hash: Option<HashStep>,
+    /// Requests a digest of the authentication state, if that has this index.
+    #[prost(uint64, optional, tag = "4")]
+    auth_index: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -45,6 +50,11 @@ struct Answer {
     /// Absent if the revision is not readable on this member.
     #[prost(message, optional, tag = "2")]
     hash: Option<HashStep>,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    auth_digest: Option<Vec<u8>>,
+    /// Absent if authentication is disabled here, but this member may be behind.
+    #[prost(bool, optional, tag = "4")]
+    auth_enabled: Option<bool>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -81,7 +91,16 @@ pub(crate) fn answer(machine: &mut Machine, query: &[u8]) -> Vec<u8> {
         let Hashed { hash, next } = store.hash_part(revision, Hashed { hash, next }, HASH_BYTES);
         HashStep { revision, hash, next }
     });
-    Answer { timers: timers.collect(), hash }.encode_to_vec()
+    let auth = store.auth();
+    let auth_digest = (query.auth_index == Some(auth.index())).then(|| digest_of(auth));
+    // The timers are synchronized after a linearizable read.
+    let is_known = auth.is_enabled() || machine.timers_synced.is_some();
+    let auth_enabled = is_known.then_some(auth.is_enabled());
+    Answer { timers: timers.collect(), hash, auth_digest, auth_enabled }.encode_to_vec()
+}
+
+fn digest_of(auth: &Auth) -> Vec<u8> {
+    digest(&SHA256, &auth.encode_to_vec()).as_ref().to_vec()
 }
 
 /// Queries any member, including this one.
@@ -105,9 +124,23 @@ pub(crate) async fn leader_time_left(
     node: &RaftNode<Machine>,
     renewal: Expiry,
 ) -> Option<Duration> {
-    let query = Query { first_lease: renewal.id, timers_max: 1, hash: None };
+    let query = Query { first_lease: renewal.id, timers_max: 1, ..Query::default() };
     let timer = ask(node, node.status().leader?, query).await?.timers.pop()?;
     (timer.renewal == renewal).then(|| Duration::from_millis(timer.millis_left))
+}
+
+/// Returns whether authentication is enabled on the leader, if that knows and answers.
+pub(crate) async fn leader_auth_enabled(node: &RaftNode<Machine>) -> Option<bool> {
+    ask(node, node.status().leader?, Query::default()).await?.auth_enabled
+}
+
+/// Returns whether a peer has other users, roles or tokens after the same commands.
+async fn auth_differs(node: &RaftNode<Machine>, peer: NodeId) -> Option<bool> {
+    let own =
+        |machine: &mut Machine| (machine.store.auth().index(), digest_of(machine.store.auth()));
+    let (index, own) = node.local(own).await.ok()?;
+    let query = Query { auth_index: Some(index), ..Query::default() };
+    Some(ask(node, peer, query).await?.auth_digest? != own)
 }
 
 /// Adopts the shortest lease timers of the voters after every restart, snapshot and election. No
@@ -131,7 +164,7 @@ pub(crate) async fn sync_lease_timers(node: RaftNode<Machine>) {
 async fn adopt_timers(node: &RaftNode<Machine>, peer: NodeId) -> Option<()> {
     let mut first_lease = i64::MIN;
     loop {
-        let query = Query { first_lease, timers_max: TIMERS_MAX, hash: None };
+        let query = Query { first_lease, timers_max: TIMERS_MAX, ..Query::default() };
         let timers = ask(node, peer, query).await?.timers;
         let last = timers.last()?.renewal.id;
         let adopt = move |machine: &mut Machine| {
@@ -166,8 +199,8 @@ async fn hash(node: &RaftNode<Machine>, member: NodeId, revision: i64) -> Option
     None
 }
 
-/// Compares this member's keys with the voters' at startup and then periodically, and stores the
-/// number that differ in `diverged`.
+/// Compares this member's keys and users with the voters' at startup and then periodically, and
+/// stores the number that differ in `diverged`.
 pub(crate) async fn compare_hashes(node: RaftNode<Machine>, diverged: Arc<AtomicUsize>) {
     while !node.status().stopped {
         let Ok(revision) = node.read(|machine| machine.store.revision()).await else {
@@ -180,12 +213,13 @@ pub(crate) async fn compare_hashes(node: RaftNode<Machine>, diverged: Arc<Atomic
             if peers.is_empty() { None } else { hash(&node, node.status().node, revision).await };
         if let Some(own) = own {
             for peer in &peers {
+                let users_differ = auth_differs(&node, *peer).await == Some(true);
                 match hash(&node, *peer, revision).await {
-                    Some(theirs) if theirs == own => equal += 1,
+                    Some(theirs) if theirs == own && !users_differ => equal += 1,
                     Some(theirs) => {
                         different += 1;
                         tracing::error!(
-                            %peer, revision, own, theirs,
+                            %peer, revision, own, theirs, users_differ,
                             "replicas have diverged; compare `etcdctl endpoint hashkv --cluster` \
                              and empty the data directory of the member that differs"
                         );

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Role};
@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use crate::addresses::Addresses;
 use crate::api::Member;
 use crate::config::Config;
-use crate::grpc::{Availability, Router, Shared};
+use crate::grpc::{Authenticator, Availability, Router, Shared};
 use crate::machine::Machine;
 use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError};
 use crate::options::ServerOptions;
@@ -64,8 +64,9 @@ impl Server {
         // Bind first, to detect a port conflict before anything starts.
         let listener = connections::listen(addresses.listen_client).map_err(bound)?;
         let bytes = Arc::new(AtomicUsize::new(0));
-        let shared_bytes = Arc::clone(&bytes);
-        let machine = move || Machine::new(Arc::clone(&shared_bytes));
+        let auth_enabled = Arc::new(AtomicBool::new(false));
+        let published = (Arc::clone(&bytes), Arc::clone(&auth_enabled));
+        let machine = move || Machine::new(Arc::clone(&published.0), Arc::clone(&published.1));
         let node = RaftNode::start_answering(
             config.node()?,
             NodeOptions {
@@ -92,9 +93,11 @@ impl Server {
             proposals_failed: AtomicU64::new(0),
             diverged: Arc::clone(&diverged),
             peers: addresses.peer_urls().collect(),
+            authenticator: Authenticator::new(auth_enabled, options.token_ttl()),
+            progress_interval: options.progress_interval(),
         };
         let (stop, stopped) = oneshot::channel();
-        let (router, stopped) = (Router(Arc::new(shared)), async move { drop(stopped.await) });
+        let (router, stopped) = (Router::new(shared), async move { drop(stopped.await) });
         let scheme = if tls.is_some() { "https" } else { "http" };
         let listener_task = tokio::spawn(connections::serve(listener, tls, router, stopped));
         let me = Member {

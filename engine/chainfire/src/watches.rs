@@ -133,6 +133,11 @@ impl Watches {
         }
     }
 
+    /// Returns a watch's key and range end.
+    pub(crate) fn range(&self, id: WatchId) -> Option<(&Bytes, &Bytes)> {
+        self.watches.get(&id).map(|watch| (&watch.key, &watch.end))
+    }
+
     fn wake(&mut self, (stream, watch): WatchId) {
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.due.insert(watch);

@@ -1,8 +1,12 @@
 //! Differential test: etcd and ChainFire must reply identically to the same requests.
+//!
+//! It runs the first `etcd` on `PATH`. That should be 3.6, which `interop/go` builds; the tests name
+//! the cases in which 3.4 differs.
 
 #![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+mod parity;
 mod support;
 
 use std::fmt::Debug;
@@ -370,115 +374,4 @@ async fn answers_are_those_of_etcd() {
         now = header.flatten().map_or(now, |header| header.revision.max(now));
     }
     assert!(now > 100, "hardly anything was done");
-}
-
-/// What is posted to etcd's gateway, one after the other. Keys and values are in Base64.
-const POSTED: [(&str, &str); 61] = [
-    ("kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
-    ("kv/put", r#"{"key":"YQ==","value":"Mg==","prev_kv":true,"later":[1]}"#),
-    ("kv/put", r#"{"key":"Yg==","value":null}"#),
-    ("kv/put", r#"{"key":"Y\nQ==\r\n","value":"MQ=="} and more"#),
-    ("kv/put", r#"{"value":"MQ=="}"#),
-    ("kv/put", r#"{"key":"YQ==","lease":"7"}"#),
-    ("kv/range", r#"{"key":"YQ=="}"#),
-    ("kv/range", r#"{"key":"YQ==","rangeEnd":"eg==","sort_order":"DESCEND","limit":"1"}"#),
-    ("kv/range", r#"{"key":"YQ==","range_end":"eg==","sort_target":4,"keys_only":true}"#),
-    ("kv/range", r#"{"key":"YQ==","revision":99}"#),
-    ("kv/range", ""),
-    (
-        "kv/txn",
-        r#"{"compare":[{"key":"YQ==","target":"CREATE","create_revision":"0"}],
-        "failure":[{"request_range":{"key":"YQ=="}},{"request_delete_range":{"key":"Yg=="}}]}"#,
-    ),
-    (
-        "kv/txn",
-        r#"{"compare":[{"key":"YQ==","target":"MOD","result":"GREATER","mod_revision":2}],
-        "success":[{"request_put":{"key":"Yw==","value":"MQ=="}}]}"#,
-    ),
-    ("kv/deleterange", r#"{"key":"Yw==","prev_kv":true}"#),
-    ("kv/compaction", r#"{"revision":3}"#),
-    ("kv/range", r#"{"key":"YQ==","revision":2}"#),
-    ("lease/grant", r#"{"ID":7,"TTL":"1000"}"#),
-    ("lease/grant", r#"{"ID":7,"TTL":"1000"}"#),
-    ("kv/put", r#"{"key":"YQ==","lease":"7"}"#),
-    ("lease/keepalive", r#"{"ID":"7"}"#),
-    ("lease/keepalive", r#"{"ID":8}"#),
-    ("lease/keepalive", r#"{"ID":7} {"ID":8}"#),
-    ("lease/keepalive", ""),
-    ("lease/leases", "{}"),
-    ("kv/lease/leases", "{}"),
-    ("lease/revoke", r#"{"ID":7}"#),
-    ("kv/lease/revoke", r#"{"ID":7}"#),
-    ("lease/timetolive", r#"{"ID":7}"#),
-    ("auth/authenticate", r#"{"name":"a","password":"b"}"#),
-    ("kv/put", r#"{"key":"YQ==","value":"+/+/"}"#),
-    ("kv/put", r#"{"key":"YR==","value":"MR=="}"#),
-    ("kv/range", r#"{"key":"YQ==","limit":" 1"}"#),
-    ("kv/range", r#"{"key":"YQ==","limit":1.0}"#),
-    ("kv/range", r#"{"key":"YQ==","limit":""}"#),
-    ("kv/range", r#"{"key":"YQ==","keys_only":"true"}"#),
-    ("kv/range", r#"{"key":"YQ==","sort_order":"2"}"#),
-    ("kv/range", r#"{"key":"YQ==","sort_order":9}"#),
-    ("kv/range", r#"{"key":"YQ==","sort_order":-1}"#),
-    ("kv/range", r#"{"KEY":"YQ=="}"#),
-    ("kv/range", r#"{"key":"YQ==","later":{"a":[{"b":null}]}}"#),
-    ("kv/range", "null"),
-    ("kv/txn", r#"{"success":[{"requestRange":{"key":"YQ=="}}]}"#),
-    ("kv/txn", r#"{"success":[{"request_range":null}]}"#),
-    ("cluster/member/add", "{}"),
-    ("cluster/member/add", r#"{"peerURLs":["nonsense"]}"#),
-    ("cluster/member/remove", r#"{"ID":"7"}"#),
-    ("cluster/member/update", "{}"),
-    ("cluster/member/update", r#"{"ID":7,"peerURLs":["http://127.0.0.1:1"]}"#),
-    ("cluster/member/promote", r#"{"ID":7}"#),
-    ("maintenance/alarm", "{}"),
-    ("maintenance/alarm", r#"{"action":"GET","memberID":7,"alarm":"NOSPACE"}"#),
-    ("maintenance/alarm", r#"{"action":"DEACTIVATE","alarm":1}"#),
-    ("maintenance/defragment", "{}"),
-    ("maintenance/hash", "{}"),
-    ("maintenance/transfer-leadership", r#"{"targetID":"7"}"#),
-    ("auth/disable", "{}"),
-    ("auth/user/list", "{}"),
-    ("auth/role/list", "{}"),
-    ("kv/range", "[]"),
-    ("kv/range", r#"{"key":"*"}"#),
-    ("kv/range", r#"{"key":"#),
-];
-
-/// Leaves out what differs between two clusters, and the words for what cannot be read.
-fn plain_json(value: &mut serde_json::Value) {
-    if value["code"] == 3 && !value["error"].to_string().contains("etcdserver:") {
-        *value = "unreadable".into();
-    }
-    if value["hash"].is_number() {
-        value["hash"] = "a number".into();
-    }
-    for place in ["/header", "/result/header"] {
-        if let Some(header) = value.pointer_mut(place).and_then(|header| header.as_object_mut()) {
-            header.retain(|name, _| name == "revision");
-        }
-    }
-    // etcd has none where no revision belongs.
-    if value["header"] == serde_json::json!({}) {
-        *value = serde_json::json!({});
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn json_is_answered_as_etcds_gateway_answers() {
-    let Some(pair) = pair().await else { return };
-    let mut other = Vec::new();
-    for (path, body) in POSTED {
-        let [theirs, ours] = pair.addresses.map(|address| {
-            let (code, text) = support::post(address, &format!("/v3/{path}"), body);
-            let answers = serde_json::Deserializer::from_str(&text).into_iter();
-            let mut answers: Vec<_> = answers.map(Result::unwrap).collect();
-            answers.iter_mut().for_each(plain_json);
-            (code, answers)
-        });
-        if ours != theirs {
-            other.push(format!("{path} {body}\nours   {ours:?}\ntheirs {theirs:?}"));
-        }
-    }
-    assert!(other.is_empty(), "{}", other.join("\n"));
 }

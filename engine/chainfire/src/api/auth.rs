@@ -1,12 +1,12 @@
-//! Messages of the `Auth` service. Authentication is always disabled.
+//! The messages of the `Auth` service that have no fields of their own.
 
 use super::kv::ResponseHeader;
 
-/// Any `Auth` request. Its fields are ignored.
+/// An `Auth` request without fields.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthRequest {}
 
-/// Any `Auth` response. Only the header is set.
+/// An `Auth` response that has only a header.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthResponse {
     #[prost(message, optional, tag = "1")]

@@ -1,10 +1,12 @@
 //! Converts a file saved by `etcdctl snapshot save` from etcd into a ChainFire snapshot.
 //!
 //! The file is a bbolt database followed by its SHA-256. The `key` bucket maps revisions to key
-//! versions, `lease` holds the leases and `meta` the compaction revision.
+//! versions, `lease` holds the leases, `meta` the compaction revision, and `auth`, `authUsers` and
+//! `authRoles` the authentication state.
 
 mod bolt;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::FileExt;
@@ -17,6 +19,7 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use wal::snapshot::FileWriter;
 
 use crate::api::KeyValue;
+use crate::store::auth::Auth;
 use crate::store::{LeaseTerms, Store};
 use bolt::Database;
 
@@ -44,8 +47,8 @@ pub(crate) struct Imported {
     /// The contents of a snapshot file.
     pub(crate) snapshot: Vec<u8>,
     pub(crate) revision: i64,
-    /// Users and roles are not imported.
-    pub(crate) had_authentication: bool,
+    /// A summary of the users and roles, if there are any.
+    pub(crate) users: Option<String>,
 }
 
 /// Validates and converts the file. Returns `None` if it is not a snapshot of etcd.
@@ -56,11 +59,12 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
     }
     let database = Database::open(&file, verify_digest(&file)?)?;
     let mut store = load(&database)?;
-    let mut had_authentication = false;
-    database.scan("auth", |key, value| {
-        had_authentication |= key == "authEnabled" && value[..] == [1];
-        Ok(())
-    })?;
+    let auth = store.auth();
+    let users = (!auth.is_empty()).then(|| {
+        let (users, roles) = (auth.users().len(), auth.roles().len());
+        let state = if auth.is_enabled() { "enabled" } else { "disabled" };
+        format!("imported users: {users}, roles: {roles}; authentication is {state}")
+    });
     let revision = store.revision();
     // Restoring replaces the membership.
     let last = LogId::new(Term(1), Index(revision as u64));
@@ -73,7 +77,7 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
         more = store.snapshot_piece(CHUNK_BYTES, &mut chunk);
         writer.piece(&chunk)?;
     }
-    Ok(Some(Imported { snapshot: writer.finish()?, revision, had_authentication }))
+    Ok(Some(Imported { snapshot: writer.finish()?, revision, users }))
 }
 
 /// Verifies the trailer and returns the size of the database before it.
@@ -108,6 +112,35 @@ fn parse_revision(bytes: &[u8]) -> Result<(i64, bool), ImportError> {
     }
 }
 
+/// Reads a bucket of users or roles.
+fn records<R: Message + Default>(
+    database: &Database<'_>,
+    bucket: &str,
+) -> Result<BTreeMap<String, R>, ImportError> {
+    let mut all = BTreeMap::new();
+    database.scan(bucket, |name, value| {
+        let record = String::from_utf8(name.into()).ok().zip(R::decode(value).ok());
+        all.extend([record.ok_or(ImportError::Corrupt("a user or role is invalid"))?]);
+        Ok(())
+    })?;
+    Ok(all)
+}
+
+fn load_auth(database: &Database<'_>) -> Result<Auth, ImportError> {
+    let (mut enabled, mut revision) = (false, 0);
+    database.scan("auth", |key, value| {
+        match &key[..] {
+            b"authEnabled" => enabled = value[..] == [1],
+            b"authRevision" => revision = value.first_chunk().map_or(0, |n| u64::from_be_bytes(*n)),
+            _ => {}
+        }
+        Ok(())
+    })?;
+    let (users, roles) = (records(database, "authUsers")?, records(database, "authRoles")?);
+    Auth::import(enabled, revision, users, roles)
+        .ok_or(ImportError::Corrupt("authentication is enabled, but there is no root user"))
+}
+
 fn load(database: &Database<'_>) -> Result<Store, ImportError> {
     let (mut store, mut compacted) = (Store::default(), 0);
     database.scan("meta", |key, value| {
@@ -139,5 +172,6 @@ fn load(database: &Database<'_>) -> Result<Store, ImportError> {
         return Err(ImportError::Corrupt("it has no `key` bucket"));
     }
     store.import_compaction(compacted);
+    store.import_auth(load_auth(database)?);
     Ok(store)
 }

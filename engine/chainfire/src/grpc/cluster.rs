@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use raft_core::{ConfState, NodeId};
 use tonic::Code;
 
+use super::Shared;
 use super::lease::random;
 use super::status::GrpcError;
-use super::{Shared, unexpected};
 use crate::api::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -17,7 +17,6 @@ use crate::api::{
 };
 use crate::machine::{Machine, address_of};
 use crate::node::{ChangeError, ChangeRefusal, NodeHealth};
-use crate::store::Reply;
 use crate::store::command::What;
 
 /// How long adding a voter waits for the present voters to report that they are healthy.
@@ -174,9 +173,7 @@ pub(super) async fn update(
     check_urls(&request.peer_urls)?;
     check_unused(&members(&shared).await?.1, request.id, &request.peer_urls)?;
     let member = Member { peer_urls: request.peer_urls, ..member };
-    let Reply::Done(..) = shared.command(What::Introduce(member)).await? else {
-        return Err(unexpected());
-    };
+    shared.done(What::Introduce(member)).await?;
     let (header, members) = members(&shared).await?;
     Ok(MemberUpdateResponse { header, members })
 }

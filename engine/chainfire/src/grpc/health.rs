@@ -4,17 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
+use tokio::sync::mpsc::Sender;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Response, StatusCode, Uri, header};
+use tonic::{Status, Streaming};
 
-use super::maintenance::VERSION;
+use super::maintenance::{CLUSTER_VERSION, VERSION};
 use super::status::GrpcError;
 use super::{Shared, metrics};
 use crate::node::Condition;
 
 /// How long a probe waits for a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between the checks of a `Health/Watch` stream.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A `grpc.health.v1` request. The service name is ignored.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -35,6 +39,8 @@ enum Check {
     SerializableRead,
     Replica,
     LinearizableRead,
+    /// Not part of `/readyz`, because a learner serves every request.
+    NonLearner,
 }
 
 const LIVE: &[Check] = &[Check::SerializableRead];
@@ -50,6 +56,7 @@ impl Check {
             Self::SerializableRead => "serializable_read",
             Self::Replica => "replica",
             Self::LinearizableRead => "linearizable_read",
+            Self::NonLearner => "non_learner",
         }
     }
 
@@ -77,6 +84,10 @@ impl Check {
                 let read = timeout(READ_TIMEOUT, shared.node.read(|_| ())).await;
                 (read != Ok(Ok(()))).then_some("the read timed out")
             }
+            Self::NonLearner => {
+                let status = shared.status.borrow();
+                status.members.learners.contains(&status.node).then_some("this member is a learner")
+            }
         };
         reason.map(str::to_owned)
     }
@@ -95,7 +106,30 @@ pub(super) async fn check(
     shared: Arc<Shared>,
     _: HealthRequest,
 ) -> Result<HealthResponse, GrpcError> {
-    Ok(HealthResponse { status: if first_failure(&shared, READY).await.is_none() { 1 } else { 2 } })
+    Ok(serving_status(&shared).await)
+}
+
+async fn serving_status(shared: &Shared) -> HealthResponse {
+    HealthResponse { status: if first_failure(shared, READY).await.is_none() { 1 } else { 2 } }
+}
+
+/// Sends the status, and again whenever it changes.
+pub(super) async fn watch(
+    shared: Arc<Shared>,
+    _: Streaming<HealthRequest>,
+    responses: Sender<Result<HealthResponse, Status>>,
+) {
+    let mut sent = None;
+    loop {
+        let (is_last, now) = (shared.node.status().stopped, serving_status(&shared).await);
+        if sent.replace(now.status) != Some(now.status) {
+            // The wait below notices a closed stream.
+            let _ = responses.send(Ok(now)).await;
+        }
+        if is_last || timeout(WATCH_INTERVAL, responses.closed()).await.is_ok() {
+            return;
+        }
+    }
 }
 
 /// Returns the values of a query parameter. One without `=` has an empty value.
@@ -143,6 +177,17 @@ async fn probe(shared: &Shared, uri: &Uri, checks: &[Check]) -> (StatusCode, Str
     }
 }
 
+/// Returns the check of a path such as `/readyz/linearizable_read`.
+fn single_check(path: &str) -> Option<Check> {
+    let (checks, name) = match path.rsplit_once('/')? {
+        ("/livez", name) => (LIVE, name),
+        ("/readyz", name) if name == Check::NonLearner.name() => return Some(Check::NonLearner),
+        ("/readyz", name) => (READY, name),
+        _ => return None,
+    };
+    checks.iter().copied().find(|check| check.name() == name)
+}
+
 /// Serves a plain HTTP request.
 pub(super) async fn page(shared: &Shared, uri: &Uri) -> Response<Body> {
     let (code, text) = match uri.path() {
@@ -150,14 +195,20 @@ pub(super) async fn page(shared: &Shared, uri: &Uri) -> Response<Body> {
         "/livez" => probe(shared, uri, LIVE).await,
         "/readyz" => probe(shared, uri, READY).await,
         "/version" => {
-            let text = format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{VERSION}"}}"#);
+            let (server, cluster) = (VERSION, CLUSTER_VERSION);
+            let text = format!(
+                r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","storage":"{cluster}"}}"#
+            );
             (StatusCode::OK, text)
         }
         "/metrics" => (StatusCode::OK, metrics::render(shared)),
-        _ => (
-            StatusCode::NOT_FOUND,
-            "not found; try /health, /livez, /readyz, /version or /metrics\n".to_owned(),
-        ),
+        path => match single_check(path) {
+            Some(check) => probe(shared, uri, &[check]).await,
+            None => (
+                StatusCode::NOT_FOUND,
+                "not found; try /health, /livez, /readyz, /version or /metrics\n".to_owned(),
+            ),
+        },
     };
     let mut response = Response::new(Body::new(text));
     *response.status_mut() = code;

@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use tonic::Code;
 
+use super::context::Context;
 use super::status::GrpcError;
 use super::{Shared, unexpected};
 use crate::api::request_op::Request;
 use crate::api::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    PutResponse, RangeRequest, RangeResponse, RequestOp, SortOrder, SortTarget, TxnRequest,
+    TxnResponse,
 };
 use crate::machine::Machine;
+use crate::store::auth::Rights;
 use crate::store::command::What;
-use crate::store::{RangeScan, Reply, Store, StoreError, validate_txn};
+use crate::store::{RangeScan, Rejection, Reply, Store, StoreError, validate_txn};
 
 /// Maximum transaction nesting, counting the outermost. The log decoder allows 100 nested messages,
 /// and each transaction takes two.
@@ -29,27 +32,26 @@ const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the scan that `begin` creates at a single revision, yielding to other work between steps.
 async fn read(
-    shared: &Shared,
+    context: &Context,
     serializable: bool,
-    begin: impl Fn(&Store) -> Result<RangeScan, StoreError> + Clone + Send + 'static,
+    begin: impl Fn(&Rights<'_>, &Store) -> Result<RangeScan, Rejection> + Clone + Send + 'static,
 ) -> Result<RangeScan, GrpcError> {
+    if serializable {
+        context.confirm_auth_state().await?;
+    }
     let mut is_retry = false;
     loop {
-        let begin = begin.clone();
+        let (begin, caller) = (begin.clone(), context.caller().clone());
         let first = move |machine: &Machine| {
-            let mut scan = begin(&machine.store)?;
+            let mut scan = begin(&machine.store.auth().rights(&caller)?, &machine.store)?;
             // Pin only on retry: overlapping readers would otherwise block sweeping forever.
             if is_retry {
                 machine.store.pin(&mut scan);
             }
             let more = machine.store.advance_scan(&mut scan, KEYS_AT_ONCE)?;
-            Ok::<_, StoreError>((scan, more))
+            Ok::<_, Rejection>((scan, more))
         };
-        let (mut scan, mut more) = if serializable {
-            shared.node.local(move |machine| first(machine)).await?
-        } else {
-            shared.node.read(first).await?
-        }?;
+        let (mut scan, mut more) = context.read(serializable, first).await??;
         loop {
             if !more {
                 return Ok(scan);
@@ -58,7 +60,7 @@ async fn read(
                 let more = machine.store.advance_scan(&mut scan, KEYS_AT_ONCE)?;
                 Ok::<_, StoreError>((scan, more))
             };
-            match shared.node.local(next).await? {
+            match context.node.local(next).await? {
                 Ok(went_on) => (scan, more) = went_on,
                 // The revision was swept during the scan. Start again.
                 Err(StoreError::Compacted) => break,
@@ -70,40 +72,40 @@ async fn read(
 }
 
 pub(super) async fn range(
-    shared: Arc<Shared>,
+    context: Context,
     request: RangeRequest,
 ) -> Result<RangeResponse, GrpcError> {
+    if has_invalid_sort(&request) {
+        return Err(invalid_sort());
+    }
     let serializable = request.serializable;
-    let begin = move |store: &Store| store.begin_range(&request);
-    let found = read(&shared, serializable, begin).await?.range();
-    Ok(RangeResponse { header: shared.header(found.header), ..found })
+    let begin = move |rights: &Rights<'_>, store: &Store| {
+        rights.read(&request.key, &request.range_end)?;
+        Ok(store.begin_range(&request)?)
+    };
+    let found = read(&context, serializable, begin).await?.range();
+    Ok(RangeResponse { header: context.header(found.header), ..found })
 }
 
-pub(super) async fn put(
-    shared: Arc<Shared>,
-    request: PutRequest,
-) -> Result<PutResponse, GrpcError> {
-    shared.check_quota()?;
-    let Reply::Put(done) = shared.command(What::Put(request)).await? else {
+pub(super) async fn put(context: Context, request: PutRequest) -> Result<PutResponse, GrpcError> {
+    context.check_quota()?;
+    let Reply::Put(done) = context.write(What::Put(request)).await? else {
         return Err(unexpected());
     };
-    Ok(PutResponse { header: shared.header(done.header), ..done })
+    Ok(PutResponse { header: context.header(done.header), ..done })
 }
 
 pub(super) async fn delete(
-    shared: Arc<Shared>,
+    context: Context,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, GrpcError> {
-    let Reply::Delete(done) = shared.command(What::Delete(request)).await? else {
+    let Reply::Delete(done) = context.write(What::Delete(request)).await? else {
         return Err(unexpected());
     };
-    Ok(DeleteRangeResponse { header: shared.header(done.header), ..done })
+    Ok(DeleteRangeResponse { header: context.header(done.header), ..done })
 }
 
-pub(super) async fn txn(
-    shared: Arc<Shared>,
-    request: TxnRequest,
-) -> Result<TxnResponse, GrpcError> {
+pub(super) async fn txn(context: Context, request: TxnRequest) -> Result<TxnResponse, GrpcError> {
     if is_deeper(&request, DEPTH_MAX) {
         let text = format!("etcdserver: transactions nested more than {DEPTH_MAX} levels deep");
         return Err(GrpcError(Code::InvalidArgument, text));
@@ -114,24 +116,30 @@ pub(super) async fn txn(
     }
     // Validate before queueing: a request can decode to a hundred times its size.
     validate_txn(&request)?;
+    if any(&request, &|op| matches!(op, Some(Request::Range(range)) if has_invalid_sort(range))) {
+        return Err(invalid_sort());
+    }
     if spans(&request) > SPANS_MAX {
         return Err(StoreError::TooManyOps.into());
     }
     if puts(&request) {
-        shared.check_quota()?;
+        context.check_quota()?;
     }
     if reads_only(&request) {
         // Read-only transactions bypass the log.
         let (serializable, request) = (is_serializable(&request), Arc::new(request));
         let asked = Arc::clone(&request);
-        let read = read(&shared, serializable, move |store| store.begin_txn(&asked)).await?;
-        let done = read.txn(&request);
-        return Ok(TxnResponse { header: shared.header(done.header), ..done });
+        let begin = move |rights: &Rights<'_>, store: &Store| {
+            rights.txn(store, &asked)?;
+            Ok(store.begin_txn(&asked)?)
+        };
+        let done = read(&context, serializable, begin).await?.txn(&request);
+        return Ok(TxnResponse { header: context.header(done.header), ..done });
     }
-    let Reply::Txn(done) = shared.command(What::Txn(request)).await? else {
+    let Reply::Txn(done) = context.write(What::Txn(request)).await? else {
         return Err(unexpected());
     };
-    Ok(TxnResponse { header: shared.header(done.header), ..done })
+    Ok(TxnResponse { header: context.header(done.header), ..done })
 }
 
 pub(super) async fn compact(
@@ -139,11 +147,20 @@ pub(super) async fn compact(
     request: CompactionRequest,
 ) -> Result<CompactionResponse, GrpcError> {
     let CompactionRequest { revision, physical } = request;
-    let (header, _) = shared.done(What::Compact(request)).await?;
+    let header = shared.done(What::Compact(request)).await?;
     while physical && !shared.node.local(move |machine| machine.is_swept(revision)).await? {
         tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
     }
     Ok(CompactionResponse { header })
+}
+
+/// The store accepts any value, and must keep doing so for the entries of earlier versions.
+fn has_invalid_sort(range: &RangeRequest) -> bool {
+    !SortOrder::is_valid(range.sort_order) || !SortTarget::is_valid(range.sort_target)
+}
+
+fn invalid_sort() -> GrpcError {
+    GrpcError::new(Code::InvalidArgument, "etcdserver: invalid sort option")
 }
 
 fn is_deeper(txn: &TxnRequest, depth: usize) -> bool {

@@ -2,13 +2,12 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher};
-use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::mpsc::Sender;
 use tonic::{Status, Streaming};
 
-use super::Shared;
+use super::context::Context;
 use super::status::GrpcError;
 use crate::api::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -16,6 +15,7 @@ use crate::api::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use crate::peer_queries::leader_time_left;
+use crate::store::auth::{AuthError, READ};
 use crate::store::command::What;
 use crate::store::{LeaseTerms, Reply, StoreError};
 
@@ -32,40 +32,42 @@ pub(super) fn random() -> i64 {
 }
 
 pub(super) async fn grant(
-    shared: Arc<Shared>,
+    context: Context,
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, GrpcError> {
-    shared.check_quota()?;
+    context.check_quota()?;
     let id = if request.id == 0 { random() } else { request.id };
     let ttl = request.ttl.max(TTL_MIN);
-    let (header, _) = shared.done(What::Grant(LeaseTerms { id, ttl })).await?;
+    let header = context.header_of(&context.write(What::Grant(LeaseTerms { id, ttl })).await?)?;
     Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
 }
 
 pub(super) async fn revoke(
-    shared: Arc<Shared>,
+    context: Context,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, GrpcError> {
-    let (header, _) = shared.done(What::Revoke(request.id)).await?;
+    let header = context.header_of(&context.write(What::Revoke(request.id)).await?)?;
     Ok(LeaseRevokeResponse { header })
 }
 
 pub(super) async fn time_to_live(
-    shared: Arc<Shared>,
+    context: Context,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, GrpcError> {
     let LeaseTimeToLiveRequest { id, keys } = request;
+    let caller = context.caller().clone();
     let read = move |machine: &crate::machine::Machine| {
         let left = machine.time_left(id, Instant::now());
         let lease = machine.store.leases().get(&id).cloned();
-        (machine.store.revision(), left.zip(lease))
+        machine.store.auth().rights(&caller)?.lease(READ, lease.as_ref().filter(|_| keys))?;
+        Ok::<_, AuthError>((machine.store.revision(), left.zip(lease)))
     };
-    let (revision, found) = shared.node.read(read).await?;
-    let header = shared.header_at(revision);
+    let (revision, found) = context.node.read(read).await??;
+    let header = context.header_at(revision);
     Ok(match found {
         Some((left, lease)) => {
             // The leader's timer decides when the lease expires.
-            let left = leader_time_left(&shared.node, lease.expiry(id)).await.unwrap_or(left);
+            let left = leader_time_left(&context.node, lease.expiry(id)).await.unwrap_or(left);
             let ttl = (left.as_secs() as i64 + i64::from(left.subsec_nanos() > 0)).min(lease.ttl);
             let keys = if keys { lease.keys.into_iter().collect() } else { Vec::new() };
             LeaseTimeToLiveResponse { header, id, ttl, granted_ttl: lease.ttl, keys }
@@ -75,23 +77,22 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn leases(
-    shared: Arc<Shared>,
+    context: Context,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, GrpcError> {
-    let (revision, ids) = shared
-        .read_if_possible(|machine| {
-            let ids: Vec<i64> = machine.store.leases().keys().copied().collect();
-            (machine.store.revision(), ids)
-        })
-        .await?;
+    let list = context.with_rights(|rights, store| {
+        store.leases().values().try_for_each(|lease| rights.lease(READ, Some(lease)))?;
+        Ok((store.revision(), Vec::from_iter(store.leases().keys().copied())))
+    });
+    let (revision, ids) = context.read_if_possible(list).await??;
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(LeaseLeasesResponse { header: shared.header_at(revision), leases })
+    Ok(LeaseLeasesResponse { header: context.header_at(revision), leases })
 }
 
 /// Serves a keepalive stream. Renewals run concurrently and share WAL writes, so that no lease
 /// expires while queued behind others. Responses keep the request order.
 pub(super) async fn keep_alive(
-    shared: Arc<Shared>,
+    context: Context,
     mut requests: Streaming<LeaseKeepAliveRequest>,
     responses: Sender<Result<LeaseKeepAliveResponse, Status>>,
 ) {
@@ -100,7 +101,7 @@ pub(super) async fn keep_alive(
         tokio::select! {
             next = requests.message(), if open && renewals.len() < RENEWALS_MAX => match next {
                 Ok(Some(LeaseKeepAliveRequest { id })) => {
-                    renewals.push_back(tokio::spawn(renew(Arc::clone(&shared), id)));
+                    renewals.push_back(tokio::spawn(renew(context.clone(), id)));
                 }
                 Ok(None) | Err(_) => open = false,
             },
@@ -116,16 +117,17 @@ pub(super) async fn keep_alive(
     }
 }
 
-async fn renew(shared: Arc<Shared>, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    let (revision, ttl) = match shared.command(What::Renew(id)).await {
+async fn renew(context: Context, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    context.touch_token();
+    let (revision, ttl) = match context.write(What::Renew(id)).await {
         Ok(Reply::Done(revision, ttl)) => (revision, ttl),
         // A TTL of 0 tells the client that the lease no longer exists.
         Err(GrpcError(_, text)) if text == StoreError::LeaseNotFound.to_string() => {
-            let revision = shared.node.local(|machine| machine.store.revision()).await;
+            let revision = context.node.local(|machine| machine.store.revision()).await;
             (revision.map_err(GrpcError::from)?, 0)
         }
         Ok(_) => return Err(super::unexpected().into()),
         Err(refused) => return Err(refused.into()),
     };
-    Ok(LeaseKeepAliveResponse { header: shared.header_at(revision), id, ttl })
+    Ok(LeaseKeepAliveResponse { header: context.header_at(revision), id, ttl })
 }

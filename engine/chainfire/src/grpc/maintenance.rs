@@ -10,29 +10,60 @@ use tokio::sync::mpsc::Sender;
 use tonic::{Code, Status, Streaming};
 
 use super::Shared;
+use super::context::Context;
 use super::status::GrpcError;
 use crate::api::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest,
     DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
-    StatusResponse,
+    MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
+    StatusRequest,
 };
 use crate::backup;
 use crate::node::Condition;
 use crate::store::{Hashed, StoreError};
 
-/// The etcd version reported to clients: the first 3.4 release whose progress notifications never
-/// overtake events. Kubernetes requires that to serve lists from its watch cache.
-pub(super) const VERSION: &str = "3.4.31";
+/// The etcd release that the parity tests compare with. Kubernetes selects features by it.
+pub(super) const VERSION: &str = "3.6.17";
+/// The cluster and storage version of that release.
+pub(super) const CLUSTER_VERSION: &str = "3.6.0";
 /// Bytes hashed per step.
 const HASH_BYTES: usize = 1 << 20;
 /// How long a client may pause a snapshot that is sent from memory, which delays all others.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) async fn status(
-    shared: Arc<Shared>,
-    _: StatusRequest,
-) -> Result<StatusResponse, GrpcError> {
+/// [`crate::api::StatusResponse`] with the fields that etcd 3.6 added.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct FullStatus {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(string, tag = "2")]
+    version: String,
+    #[prost(int64, tag = "3")]
+    db_size: i64,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+    #[prost(uint64, tag = "5")]
+    raft_index: u64,
+    #[prost(uint64, tag = "6")]
+    raft_term: u64,
+    #[prost(uint64, tag = "7")]
+    raft_applied_index: u64,
+    #[prost(string, repeated, tag = "8")]
+    errors: Vec<String>,
+    #[prost(int64, tag = "9")]
+    db_size_in_use: i64,
+    #[prost(bool, tag = "10")]
+    is_learner: bool,
+    #[prost(string, tag = "11")]
+    storage_version: String,
+    #[prost(int64, tag = "12")]
+    db_size_quota: i64,
+    /// Always empty: no downgrade is in progress.
+    #[prost(message, required, tag = "13")]
+    downgrade_info: (),
+}
+
+pub(super) async fn status(shared: Arc<Shared>, _: StatusRequest) -> Result<FullStatus, GrpcError> {
     let revision = shared.node.local(|machine| machine.store.revision()).await?;
     let status = shared.node.status();
     let db_size = shared.bytes.load(std::sync::atomic::Ordering::Relaxed) as i64;
@@ -45,7 +76,7 @@ pub(super) async fn status(
         (health.condition != Condition::Healthy, &problem),
     ];
     let errors = errors.into_iter().filter(|(is, _)| *is).map(|(_, text)| text.to_owned());
-    Ok(StatusResponse {
+    Ok(FullStatus {
         header: shared.header_at(revision),
         version: VERSION.to_owned(),
         db_size,
@@ -56,26 +87,33 @@ pub(super) async fn status(
         errors: errors.collect(),
         db_size_in_use: db_size,
         is_learner: status.members.learners.contains(&status.node),
+        storage_version: CLUSTER_VERSION.to_owned(),
+        db_size_quota: i64::try_from(shared.quota_bytes).unwrap_or(i64::MAX),
+        downgrade_info: (),
     })
 }
 
 /// Lists this member's alarms, which clear themselves when their cause is gone.
 pub(super) async fn alarm(
-    shared: Arc<Shared>,
+    context: Context,
     request: AlarmRequest,
 ) -> Result<AlarmResponse, GrpcError> {
+    if request.action != AlarmAction::Get as i32 {
+        context.require_root(true).await?;
+    }
     if request.action == AlarmAction::Activate as i32 {
         return Err(GrpcError::new(Code::Unimplemented, "alarms cannot be activated manually"));
     }
-    let condition = shared.node.health().condition;
+    let condition = context.node.health().condition;
     let alarms = [
-        (AlarmType::NoSpace, shared.is_full() || condition == Condition::DiskFull),
-        (AlarmType::Corrupt, shared.has_diverged() || condition == Condition::Corrupt),
+        (AlarmType::NoSpace, context.is_full() || condition == Condition::DiskFull),
+        (AlarmType::Corrupt, context.has_diverged() || condition == Condition::Corrupt),
     ];
     let raised = alarms.into_iter().filter(|(_, is_raised)| *is_raised);
-    let member_id = shared.member_id;
+    let member_id = context.member_id;
     let alarms = raised.map(|(alarm, _)| AlarmMember { member_id, alarm: alarm as i32 }).collect();
-    Ok(AlarmResponse { header: shared.header_at(0), alarms })
+    let revision = context.node.local(|machine| machine.store.revision()).await?;
+    Ok(AlarmResponse { header: context.header_at(revision), alarms })
 }
 
 pub(super) async fn defragment(

@@ -82,7 +82,7 @@ pub(super) fn render(shared: &Shared) -> String {
         ),
         (
             "chainfire_voters_diverged",
-            "Voters whose keys differed from this member's at the last comparison.",
+            "Voters whose keys or users differed from this member's at the last comparison.",
             shared.diverged.load(Ordering::Relaxed) as u64,
         ),
         (

@@ -3,7 +3,8 @@
 use tonic::{Code, Status};
 
 use crate::node::{ChangeError, ChangeRefusal, ReadError, TransferError, WriteError};
-use crate::store::StoreError;
+use crate::store::auth::AuthError;
+use crate::store::{Rejection, StoreError};
 
 /// A gRPC status code and message.
 #[derive(Debug)]
@@ -13,6 +14,17 @@ impl GrpcError {
     pub(crate) fn new(code: Code, text: &str) -> Self {
         Self(code, text.to_owned())
     }
+
+    pub(crate) fn unknown(text: &str) -> Self {
+        Self::new(Code::Unknown, text)
+    }
+}
+
+/// The error for a request that is too large to be read. Like etcd's, it states the limit of a
+/// write, 2 MiB.
+pub(super) fn too_large(bytes: usize) -> Status {
+    let text = format!("grpc: received message larger than max ({bytes} vs. {})", 2 << 20);
+    Status::resource_exhausted(text)
 }
 
 impl From<GrpcError> for Status {
@@ -39,6 +51,40 @@ impl From<StoreError> for GrpcError {
             StoreError::Unknown => Code::Unimplemented,
         };
         Self(code, error.to_string())
+    }
+}
+
+impl From<AuthError> for GrpcError {
+    fn from(error: AuthError) -> Self {
+        let code = match error {
+            AuthError::InvalidToken => Code::Unauthenticated,
+            AuthError::Denied => Code::PermissionDenied,
+            AuthError::NoPassword => Code::Unknown,
+            AuthError::Failed
+            | AuthError::UserEmpty
+            | AuthError::RoleEmpty
+            | AuthError::NoPermission
+            | AuthError::Invalid => Code::InvalidArgument,
+            AuthError::NotEnabled
+            | AuthError::NoRootUser
+            | AuthError::NoRootRole
+            | AuthError::UserExists
+            | AuthError::UserNotFound
+            | AuthError::RoleExists
+            | AuthError::RoleNotFound
+            | AuthError::RoleNotGranted
+            | AuthError::NotGranted => Code::FailedPrecondition,
+        };
+        Self(code, error.to_string())
+    }
+}
+
+impl From<Rejection> for GrpcError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Store(error) => error.into(),
+            Rejection::Auth(error) => error.into(),
+        }
     }
 }
 

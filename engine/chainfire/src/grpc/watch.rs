@@ -10,15 +10,16 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, Streaming};
 
-use super::{Availability, Shared};
+use super::Availability;
+use super::context::Context;
+use super::status::GrpcError;
 use crate::api::watch_request::RequestUnion;
 use crate::api::{Event, EventKind, FilterType, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::machine::Machine;
 use crate::store::StoreError;
+use crate::store::auth::AuthError;
 use crate::watches::WatchUpdate;
 
-/// Interval between progress notifications, for watches that request them.
-const PROGRESS: Duration = Duration::from_secs(600);
 /// Time without a leader after which streams that require one are closed.
 const LEADERLESS: Duration = Duration::from_secs(3);
 /// The watch ID of responses that address the whole stream.
@@ -46,7 +47,7 @@ impl Watch {
 }
 
 struct Stream {
-    shared: Arc<Shared>,
+    context: Context,
     /// The stream ID on this member.
     number: u64,
     watches: BTreeMap<i64, Watch>,
@@ -58,7 +59,10 @@ struct Stream {
 struct Closed;
 
 /// Returns an error message once the node stops or, if `leader` is set, stays leaderless.
-async fn ended(mut availability: watch::Receiver<Availability>, leader: bool) -> &'static str {
+pub(super) async fn ended(
+    mut availability: watch::Receiver<Availability>,
+    leader: bool,
+) -> &'static str {
     loop {
         let alone = |now: &Availability| leader && *now == Availability::NoLeader;
         let changed =
@@ -76,19 +80,20 @@ async fn ended(mut availability: watch::Receiver<Availability>, leader: bool) ->
 
 /// Serves a stream. If `leader` is set, the stream requires a leader.
 pub(super) async fn serve(
-    shared: Arc<Shared>,
+    context: Context,
     mut requests: Streaming<WatchRequest>,
     responses: Sender<Result<WatchResponse, Status>>,
     leader: bool,
 ) {
-    let ended = ended(shared.availability.clone(), leader);
+    let ended = ended(context.availability.clone(), leader);
     tokio::pin!(ended);
     let wake = Arc::new(Notify::new());
     let opened = Arc::clone(&wake);
-    let number = shared.node.local(|machine| machine.watches.open(opened)).await;
+    let number = context.node.local(|machine| machine.watches.open(opened)).await;
     let Ok(number) = number else { return };
-    let mut stream = Stream { shared, number, watches: BTreeMap::new(), next_id: 0, responses };
-    let (mut progress_at, mut open) = (Instant::now() + PROGRESS, true);
+    let interval = context.progress_interval;
+    let mut stream = Stream { context, number, watches: BTreeMap::new(), next_id: 0, responses };
+    let (mut progress_at, mut open) = (Instant::now() + interval, true);
     loop {
         let went_on = tokio::select! {
             request = requests.message(), if open => match request {
@@ -102,22 +107,18 @@ pub(super) async fn serve(
             },
             () = wake.notified() => stream.deliver().await.map(drop),
             () = sleep_until(progress_at) => {
-                progress_at += PROGRESS;
+                progress_at = Instant::now() + interval;
                 stream.progress().await
             }
             () = stream.responses.closed() => Err(Closed),
-            why = &mut ended => {
-                // On this status, clients resume on another member.
-                let _ = stream.responses.send(Err(Status::unavailable(why))).await;
-                Err(Closed)
-            }
+            why = &mut ended => stream.close(why.to_owned()).await,
         };
         if went_on.is_err() {
             break;
         }
     }
     // A stopped node has already dropped the watches.
-    let _ = stream.shared.node.local(move |machine| machine.watches.close(number)).await;
+    let _ = stream.context.node.local(move |machine| machine.watches.close(number)).await;
 }
 
 impl Stream {
@@ -126,12 +127,18 @@ impl Stream {
         &self,
         read: impl FnOnce(&mut Machine) -> R + Send + 'static,
     ) -> Result<R, Closed> {
-        self.shared.node.local(read).await.map_err(|_| Closed)
+        self.context.node.local(read).await.map_err(|_| Closed)
     }
 
     async fn respond(&self, revision: i64, response: WatchResponse) -> Result<(), Closed> {
-        let header = self.shared.header_at(revision);
+        let header = self.context.header_at(revision);
         self.responses.send(Ok(WatchResponse { header, ..response })).await.map_err(|_| Closed)
+    }
+
+    /// Ends the stream with the status on which clients open a new one, with a new token.
+    async fn close<R>(&self, why: String) -> Result<R, Closed> {
+        let _ = self.responses.send(Err(Status::unavailable(why))).await;
+        Err(Closed)
     }
 
     async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Closed> {
@@ -187,6 +194,9 @@ impl Stream {
         if start < 0 {
             return self.refuse(&StoreError::Compacted.to_string()).await;
         }
+        if let Err(GrpcError(_, why)) = self.context.confirm_auth_state().await {
+            return self.close(why).await;
+        }
         let mut watch_id = create.watch_id;
         if watch_id == 0 {
             while self.watches.contains_key(&self.next_id) {
@@ -199,14 +209,18 @@ impl Stream {
         if self.watches.contains_key(&watch_id) {
             return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
-        let id = (self.number, watch_id);
+        let (id, caller) = ((self.number, watch_id), self.context.caller().clone());
         let add = move |machine: &mut Machine| {
+            machine.store.auth().rights(&caller)?.read(&key, &end)?;
             let revision = machine.store.revision();
             let from = if start > 0 { start } else { revision + 1 };
             machine.watches.add(&machine.store, id, key, end, from);
-            revision
+            Ok::<_, AuthError>(revision)
         };
-        let revision = self.local(add).await?;
+        let revision = match self.local(add).await? {
+            Ok(revision) => revision,
+            Err(error) => return self.refuse(&cancel_reason(error.into())).await,
+        };
         let (prev_kv, filters) = (create.prev_kv, create.filters);
         let (progress, fragment) = (create.progress_notify, create.fragment);
         self.watches.insert(watch_id, Watch { start, prev_kv, filters, progress, fragment });
@@ -217,12 +231,14 @@ impl Stream {
     /// Sends all pending events and returns the revision up to which delivery is complete.
     async fn deliver(&mut self) -> Result<i64, Closed> {
         loop {
-            let number = self.number;
+            let (number, caller) = (self.number, self.context.caller().clone());
             let take = move |machine: &mut Machine| {
-                let taken = machine.watches.take(&machine.store, number);
-                (machine.store.revision(), taken)
+                machine.take_updates(number, &caller).map(|taken| (machine.store.revision(), taken))
             };
-            let (revision, (taken, more)) = self.local(take).await?;
+            let (revision, (taken, more)) = match self.local(take).await? {
+                Ok(taken) => taken,
+                Err(error) => return self.close(error.to_string()).await,
+            };
             for (watch_id, taken) in taken {
                 match taken {
                     WatchUpdate::Events(events) => self.events(revision, watch_id, events).await?,
@@ -284,6 +300,11 @@ impl Stream {
         }
         Ok(())
     }
+}
+
+/// Formats an error as Go's gRPC does, because clients compare the whole text.
+fn cancel_reason(GrpcError(code, text): GrpcError) -> String {
+    format!("rpc error: code = {code:?} desc = {text}")
 }
 
 /// Splits events into responses of about `bytes_max`, at revision boundaries unless `fragment` is

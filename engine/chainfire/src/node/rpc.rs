@@ -102,7 +102,7 @@ pub(crate) enum Rpc {
 }
 
 /// The newest RPC and command version that this build supports.
-pub(crate) const VERSION: u8 = 2;
+pub(crate) const VERSION: u8 = 3;
 /// The version that introduced greetings, reports and queries.
 pub(crate) const GREETING_VERSION: u8 = 2;
 /// Header size: length, kind and request ID.

@@ -1,5 +1,6 @@
 //! Builds a store from another database's history. Such a store is only fit to be snapshotted.
 
+use super::auth::Auth;
 use super::keys::Change;
 use super::{LeaseTerms, Store, StoreError};
 use crate::api::KeyValue;
@@ -7,6 +8,10 @@ use crate::api::KeyValue;
 impl Store {
     pub(crate) fn import_lease(&mut self, lease: &LeaseTerms) -> Result<(), StoreError> {
         self.leases.grant(lease.id, lease.ttl, 0)
+    }
+
+    pub(crate) fn import_auth(&mut self, auth: Auth) {
+        self.auth = auth;
     }
 
     /// Adds a version of a key, or its deletion. Call it in revision order.

@@ -1,6 +1,8 @@
-//! The metadata store: multi-version keys under one global revision, leases and member records. It
-//! is deterministic and uses no clock or I/O.
+//! The metadata store: multi-version keys under one global revision, leases, member records and
+//! users. It is deterministic and uses no clock or I/O.
 
+pub(crate) mod auth;
+mod entry;
 mod error;
 mod import;
 mod keys;
@@ -19,6 +21,8 @@ use bytes::Bytes;
 use prost::Message;
 use raft_core::Index;
 
+use auth::Auth;
+pub(crate) use entry::{AUTH_VERSION, Rejection};
 pub use error::StoreError;
 use keys::Keys;
 pub(crate) use keys::is_within;
@@ -131,6 +135,7 @@ pub struct Store {
     keys: Keys,
     leases: Leases,
     members: BTreeMap<u64, Member>,
+    auth: Auth,
     /// The snapshot in progress.
     cursor: Option<SnapshotCursor>,
     /// Cloned by range scans to block sweeping.
@@ -278,6 +283,10 @@ impl Store {
     #[must_use]
     pub const fn members(&self) -> &BTreeMap<u64, Member> {
         &self.members
+    }
+
+    pub(crate) const fn auth(&self) -> &Auth {
+        &self.auth
     }
 
     /// Returns a checksum of all keys at `revision`. It is the same on every member.

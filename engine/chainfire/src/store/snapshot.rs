@@ -7,17 +7,23 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::Store;
+use super::auth::Auth;
 use super::keys::{Change, Keys, weight};
 use super::lease::Lease;
 use crate::api::Member;
 use crate::node::RestoreError;
 
 const INVALID_CHUNK: &str = "invalid store snapshot chunk";
+/// Precedes the chunk of users and roles. No protobuf message starts with it, so versions without
+/// authentication reject the snapshot instead of serving its keys to everyone.
+const AUTH_MARKER: u8 = 0;
 
 /// The position of a snapshot in progress.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotCursor {
-    /// Revisions, leases and members as of the start, sent in the first chunk.
+    /// Users and roles as of the start, if there are any. They are sent first.
+    auth: Option<Auth>,
+    /// Revisions, leases and members as of the start, sent with the first keys.
     head: Option<Chunk>,
     revision: i64,
     /// The last key written, and how many of its changes were written.
@@ -93,7 +99,8 @@ impl Store {
             keys: Vec::new(),
             last: false,
         };
-        self.cursor = Some(SnapshotCursor { head: Some(head), revision, place: None });
+        let auth = (!self.auth.is_empty()).then(|| self.auth.clone());
+        self.cursor = Some(SnapshotCursor { auth, head: Some(head), revision, place: None });
     }
 
     /// Aborts the snapshot in progress.
@@ -104,6 +111,11 @@ impl Store {
     /// Appends a chunk of about `bytes_max` bytes. Returns whether more follow.
     pub(crate) fn snapshot_piece(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         let Some(cursor) = &mut self.cursor else { return false };
+        if let Some(auth) = cursor.auth.take() {
+            out.push(AUTH_MARKER);
+            out.extend_from_slice(&auth.encode_to_vec());
+            return true;
+        }
         let mut piece = cursor.head.take().unwrap_or_default();
         let place = cursor.place.take();
         let from = place.as_ref().map_or(Bound::Unbounded, |(key, _)| Bound::Included(key));
@@ -135,6 +147,10 @@ impl Store {
 
     /// Restores a chunk. Call it on an empty store with every chunk in order.
     pub(crate) fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        if let [AUTH_MARKER, auth @ ..] = piece {
+            self.auth = Auth::decode(auth).map_err(|_| RestoreError(INVALID_CHUNK))?;
+            return Ok(());
+        }
         let piece = Chunk::decode(piece).map_err(|_| RestoreError(INVALID_CHUNK))?;
         if piece.revision > 0 {
             (self.keys.revision, self.keys.compacted) = (piece.revision, piece.compacted);
@@ -160,6 +176,9 @@ impl Store {
 
 /// Removes the member records from a chunk.
 pub(crate) fn forget_members(piece: &mut Vec<u8>) -> Result<(), RestoreError> {
+    if piece.first() == Some(&AUTH_MARKER) {
+        return Ok(());
+    }
     let mut read = Chunk::decode(&piece[..]).map_err(|_| RestoreError(INVALID_CHUNK))?;
     if !read.members.is_empty() {
         read.members.clear();

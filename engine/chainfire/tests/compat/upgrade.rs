@@ -12,7 +12,7 @@ use chainfire::api::{MoveLeaderRequest, RangeRequest, RangeResponse};
 use crate::release;
 use crate::support::client::Client;
 use crate::support::process::{PROGRAM, Processes};
-use crate::support::until;
+use crate::support::{post, until};
 
 #[derive(Default)]
 struct Load {
@@ -84,7 +84,16 @@ async fn acknowledged_writes_are_applied_exactly_once() {
         load.wait_for_writes(0..3, 20).await;
         move_leader(&nodes, place).await;
         load.wait_for_writes(0..3, 20).await;
+        if place < 2 && old != Path::new(PROGRAM) {
+            let (_, reply) = post(nodes.clients[place], "/v3/auth/role/add", r#"{"name":"r"}"#);
+            assert!(reply.contains("not capable") || reply.contains("no leader"), "{reply}");
+        }
     }
+    until("the upgraded cluster accepts a role", async || {
+        let (code, reply) = post(nodes.clients[0], "/v3/auth/role/add", r#"{"name":"r"}"#);
+        code == 200 || reply.contains("already exists")
+    })
+    .await;
     load.stop.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await.unwrap();

@@ -242,10 +242,14 @@ impl Cluster {
         result
     }
 
-    fn post(&self, member: usize, head: &str, request: &Value) -> Result<Value, String> {
+    pub(crate) fn post(&self, member: usize, head: &str, request: &Value) -> Result<Value, String> {
         let (code, body) = self.http(member, head, &request.to_string());
         let response: Value = serde_json::from_str(&body).map_err(|_| body)?;
-        if code == 200 { Ok(response) } else { Err(response["error"].as_str().unwrap().to_owned()) }
+        if code == 200 {
+            Ok(response)
+        } else {
+            Err(response["message"].as_str().unwrap().to_owned())
+        }
     }
 
     pub(crate) fn try_put(&self, member: usize, key: &str, value: &str) -> Result<i128, String> {

@@ -3,7 +3,9 @@
 #![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+mod auth;
 mod cluster;
+mod concurrency;
 mod etcd_behaviour;
 mod etcd_import;
 mod health;

@@ -176,12 +176,28 @@ fn old_copy_of_a_directory_is_detected_and_does_not_vote() {
 
 #[test]
 fn diverged_member_is_reported() {
+    diverge(false);
+}
+
+#[test]
+fn member_with_other_roles_is_reported() {
+    diverge(true);
+}
+
+/// Changes a value or the name of a role on one member.
+fn diverge(in_role: bool) {
     let mut cluster = Cluster::start(ChainFire, 3, "");
-    write_everywhere(&cluster, "needle");
+    if in_role {
+        wait("the role exists", || {
+            let added = cluster.call(0, "auth/role/add", &json!({ "name": "needle" }));
+            added.is_err_and(|error| error.contains("already exists"))
+        });
+    }
+    write_everywhere(&cluster, if in_role { "value" } else { "needle" });
     let [leader, _, diverged] = cluster.roles();
     cluster.snapshot(diverged);
     cluster.kill(diverged);
-    // Change a value and keep the checksums valid.
+    // Keep the checksums of the file valid.
     let path = files(&cluster.data(diverged).join("snapshots")).pop().unwrap();
     let mut old = FileReader::new(File::open(&path).unwrap()).unwrap();
     let mut new = FileWriter::new(Vec::new(), old.group(), old.meta()).unwrap();
@@ -198,10 +214,8 @@ fn diverged_member_is_reported() {
     cluster.wait_log(diverged, "replicas have diverged");
     wait("both peers differ", || cluster.metric(diverged, "chainfire_voters_diverged") == Some(2));
     let call = |member, path| cluster.call(member, path, &json!({})).unwrap();
-    assert_ne!(
-        call(diverged, "maintenance/hashkv")["hash"],
-        call(leader, "maintenance/hashkv")["hash"]
-    );
+    let hashes = [diverged, leader].map(|member| call(member, "maintenance/hashkv")["hash"].take());
+    assert_eq!(hashes[0] == hashes[1], in_role);
     assert_eq!(call(diverged, "maintenance/alarm")["alarms"][0]["alarm"], "CORRUPT");
     assert_eq!([diverged, leader].map(|member| cluster.page(member, "/readyz").0), [503, 200]);
 }

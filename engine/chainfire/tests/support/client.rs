@@ -36,6 +36,8 @@ impl Failure {
 pub(crate) struct Client {
     address: SocketAddr,
     requests: SendRequest<Bytes>,
+    /// Sent with every request.
+    pub(crate) token: Option<String>,
 }
 
 /// Messages that a node sends.
@@ -67,7 +69,7 @@ impl Client {
         let (requests, connection) =
             h2::client::handshake(stream).await.map_err(|_| Failure::Broken)?;
         tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { address, requests })
+        Ok(Self { address, requests, token: None })
     }
 
     async fn send(
@@ -80,9 +82,12 @@ impl Client {
         let package = if path.starts_with('/') { "" } else { "/etcdserverpb." };
         let request = Request::post(format!("http://{}{package}{path}", self.address))
             .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(())
-            .unwrap();
+            .header("te", "trailers");
+        let request = match &self.token {
+            Some(token) => request.header("token", token),
+            None => request,
+        };
+        let request = request.body(()).unwrap();
         let mut requests = self.requests.clone().ready().await.map_err(|_| Failure::Broken)?;
         let (response, mut wishes) =
             requests.send_request(request, false).map_err(|_| Failure::Broken)?;
@@ -99,7 +104,13 @@ impl Client {
         Ok(status.is_none_or(|status| status.code() != tonic::Code::Unimplemented))
     }
 
-    async fn begin(&self, path: &str, first: &impl Message, end: bool) -> Result<Answers, Failure> {
+    /// Starts a call. With `end`, its first message is also its last.
+    pub(crate) async fn begin(
+        &self,
+        path: &str,
+        first: &impl Message,
+        end: bool,
+    ) -> Result<Answers, Failure> {
         let (response, wishes) = self.send(path, first, end).await?;
         if let Some(Err(refused)) = status(response.headers()) {
             return Err(refused);

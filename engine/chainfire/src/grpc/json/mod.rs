@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use http_body_util::{BodyExt, BodyStream, Full, Limited, StreamBody};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use serde::de::DeserializeSeed;
 use serde_json::{Deserializer, json};
 use tokio::time::timeout;
@@ -19,6 +19,8 @@ use tonic::codegen::http::{self, Method, Response, StatusCode};
 use tonic::codegen::tokio_stream::{self, StreamExt};
 use tonic::{Code, Status};
 
+use super::context::TOKEN_KEYS;
+use super::status::too_large;
 use super::{REQUEST_BYTES_MAX, REQUIRE_LEADER, Router};
 pub(super) use schema::Call;
 use transcode::{ToWire, from_wire};
@@ -45,15 +47,17 @@ async fn invoke(
     call: &'static Call,
     request: http::Request<Body>,
 ) -> Response<Body> {
-    // etcd's gateway passes on headers with this prefix as gRPC metadata.
-    let names = ["grpc-metadata-hasleader", REQUIRE_LEADER];
-    let leader = names.into_iter().find_map(|name| request.headers().get(name).cloned());
-    let mut request = match to_grpc(call, request.into_body()).await {
+    let (head, body) = request.into_parts();
+    let mut request = match to_grpc(call, body).await {
         Ok(request) => request,
         Err(status) => return error_response(&status),
     };
-    if let Some(leader) = leader {
-        request.headers_mut().insert(REQUIRE_LEADER, leader);
+    for key in TOKEN_KEYS.into_iter().chain([REQUIRE_LEADER]) {
+        // etcd's gateway passes on headers with this prefix as gRPC metadata.
+        let prefixed = head.headers.get(format!("grpc-metadata-{key}"));
+        if let Some(value) = prefixed.or_else(|| head.headers.get(key)) {
+            request.headers_mut().insert(key, value.clone());
+        }
     }
     let Ok(response) = router.call(request).await;
     if let Some(status) = failure(response.headers()) {
@@ -83,14 +87,28 @@ async fn invoke(
     }
 }
 
+/// Reads a body. One that is too long is discarded to its end, because closing the connection with
+/// unread input would reset it before the client has the error.
+async fn read_body(mut body: Body) -> Result<Vec<u8>, Status> {
+    let (mut text, mut bytes) = (Vec::new(), 0);
+    while let Some(frame) = body.frame().await {
+        let frame =
+            frame.map_err(|_| Status::invalid_argument("the request body is incomplete"))?;
+        let data = frame.into_data().unwrap_or_default();
+        bytes += data.len();
+        // The limit fits the largest command even in Base64.
+        if bytes <= REQUEST_BYTES_MAX {
+            text.extend_from_slice(&data);
+        }
+    }
+    if bytes > REQUEST_BYTES_MAX { Err(too_large(bytes)) } else { Ok(text) }
+}
+
 /// Transcodes a JSON body into a gRPC request.
 async fn to_grpc(call: &Call, body: Body) -> Result<http::Request<Body>, Status> {
-    // The limit fits the largest command even in Base64.
-    let text = timeout(BODY_TIMEOUT, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
-    let text = text.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
-    let text = text
-        .map_err(|_| Status::invalid_argument("request body is incomplete or exceeds 4 MiB"))?
-        .to_bytes();
+    let text = timeout(BODY_TIMEOUT, read_body(body)).await;
+    let text =
+        text.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))??;
     let mut texts = Deserializer::from_slice(&text);
     let mut messages = BytesMut::new();
     while texts.end().is_err() {
@@ -142,6 +160,7 @@ fn lines(call: &'static Call, body: Body) -> Body {
                 failure.map_or(String::new(), |status| {
                     let http = http_code(status.code());
                     let error = json!({
+                        "code": status.code() as i32,
                         "grpc_code": status.code() as i32,
                         "http_code": http.as_u16(),
                         "http_status": http.canonical_reason(),

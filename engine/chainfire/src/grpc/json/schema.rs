@@ -41,7 +41,7 @@ const fn stream(
     Call { path, rpc, request, response, streams: true }
 }
 
-static CALLS: [Call; 31] = [
+static CALLS: [Call; 50] = [
     call("kv/range", "/etcdserverpb.KV/Range", &RANGE, &RANGE_RESPONSE),
     call("kv/put", "/etcdserverpb.KV/Put", &PUT, &PUT_RESPONSE),
     call("kv/deleterange", "/etcdserverpb.KV/DeleteRange", &DELETE, &DELETE_RESPONSE),
@@ -65,7 +65,6 @@ static CALLS: [Call; 31] = [
     call("maintenance/status", "/etcdserverpb.Maintenance/Status", &[], &STATUS),
     call("maintenance/defragment", "/etcdserverpb.Maintenance/Defragment", &[], &DONE),
     call("maintenance/hash", "/etcdserverpb.Maintenance/Hash", &[], &HASH),
-    // The path used by later etcd versions; 3.4 has none for this call.
     call("maintenance/hashkv", "/etcdserverpb.Maintenance/HashKV", &HASH_AT, &HASH),
     stream("maintenance/snapshot", "/etcdserverpb.Maintenance/Snapshot", &[], &SNAPSHOT),
     call(
@@ -74,11 +73,30 @@ static CALLS: [Call; 31] = [
         &MOVE_LEADER,
         &DONE,
     ),
-    call("auth/authenticate", "/etcdserverpb.Auth/Authenticate", &AUTHENTICATE, &DONE),
-    call("auth/status", "/etcdserverpb.Auth/AuthStatus", &[], &DONE),
+    call("auth/authenticate", "/etcdserverpb.Auth/Authenticate", &PASSWORD, &TOKEN),
+    call("auth/enable", "/etcdserverpb.Auth/AuthEnable", &[], &DONE),
     call("auth/disable", "/etcdserverpb.Auth/AuthDisable", &[], &DONE),
-    call("auth/user/list", "/etcdserverpb.Auth/UserList", &[], &DONE),
-    call("auth/role/list", "/etcdserverpb.Auth/RoleList", &[], &DONE),
+    call("auth/status", "/etcdserverpb.Auth/AuthStatus", &[], &AUTH_STATUS),
+    call("auth/user/add", "/etcdserverpb.Auth/UserAdd", &USER_ADD, &DONE),
+    call("auth/user/get", "/etcdserverpb.Auth/UserGet", &[NAME], &ROLES),
+    call("auth/user/list", "/etcdserverpb.Auth/UserList", &[], &USERS),
+    call("auth/user/delete", "/etcdserverpb.Auth/UserDelete", &[NAME], &DONE),
+    call("auth/user/changepw", "/etcdserverpb.Auth/UserChangePassword", &PASSWORD, &DONE),
+    call("auth/user/grant", "/etcdserverpb.Auth/UserGrantRole", &USER_GRANT, &DONE),
+    call("auth/user/revoke", "/etcdserverpb.Auth/UserRevokeRole", &USER_REVOKE, &DONE),
+    call("auth/role/add", "/etcdserverpb.Auth/RoleAdd", &[NAME], &DONE),
+    call("auth/role/get", "/etcdserverpb.Auth/RoleGet", &[ROLE], &PERMISSIONS),
+    call("auth/role/list", "/etcdserverpb.Auth/RoleList", &[], &ROLES),
+    call("auth/role/delete", "/etcdserverpb.Auth/RoleDelete", &[ROLE], &DONE),
+    call("auth/role/grant", "/etcdserverpb.Auth/RoleGrantPermission", &ROLE_GRANT, &DONE),
+    call("auth/role/revoke", "/etcdserverpb.Auth/RoleRevokePermission", &ROLE_REVOKE, &DONE),
+    call("lock/lock", "/v3lockpb.Lock/Lock", &ACQUIRE, &LOCKED),
+    call("lock/unlock", "/v3lockpb.Lock/Unlock", &[one(1, "key", Bytes)], &DONE),
+    call("election/campaign", "/v3electionpb.Election/Campaign", &ACQUIRE, &ELECTED),
+    call("election/proclaim", "/v3electionpb.Election/Proclaim", &AS_LEADER, &DONE),
+    call("election/leader", "/v3electionpb.Election/Leader", &[QUEUE], &LEADER),
+    stream("election/observe", "/v3electionpb.Election/Observe", &[QUEUE], &LEADER),
+    call("election/resign", "/v3electionpb.Election/Resign", &AS_LEADER, &DONE),
 ];
 
 const fn one(tag: u32, name: &'static str, kind: Kind) -> Field {
@@ -250,7 +268,7 @@ static HASH: [Field; 4] = [
 ];
 static SNAPSHOT: [Field; 3] = [HEAD, one(2, "remaining_bytes", Unsigned), one(3, "blob", Bytes)];
 static MOVE_LEADER: [Field; 1] = [one(1, "targetID", Unsigned)];
-static STATUS: [Field; 10] = [
+static STATUS: [Field; 13] = [
     HEAD,
     one(2, "version", Text),
     one(3, "dbSize", Signed),
@@ -261,5 +279,40 @@ static STATUS: [Field; 10] = [
     many(8, "errors", Text),
     one(9, "dbSizeInUse", Signed),
     one(10, "isLearner", Flag),
+    one(11, "storageVersion", Text),
+    one(12, "dbSizeQuota", Signed),
+    one(13, "downgradeInfo", Inner(&[])),
 ];
-static AUTHENTICATE: [Field; 2] = [one(1, "name", Text), one(2, "password", Text)];
+
+const NAME: Field = one(1, "name", Text);
+const ROLE: Field = one(1, "role", Text);
+static PASSWORD: [Field; 3] = [NAME, one(2, "password", Text), one(3, "hashedPassword", Text)];
+static TOKEN: [Field; 2] = [HEAD, one(2, "token", Text)];
+static AUTH_STATUS: [Field; 3] = [HEAD, one(2, "enabled", Flag), one(3, "authRevision", Unsigned)];
+static USER_ADD: [Field; 4] = [
+    NAME,
+    one(2, "password", Text),
+    one(3, "options", Inner(&[one(1, "no_password", Flag)])),
+    one(4, "hashedPassword", Text),
+];
+static USER_GRANT: [Field; 2] = [one(1, "user", Text), one(2, "role", Text)];
+static USER_REVOKE: [Field; 2] = [NAME, one(2, "role", Text)];
+static USERS: [Field; 2] = [HEAD, many(2, "users", Text)];
+static ROLES: [Field; 2] = [HEAD, many(2, "roles", Text)];
+static PERMISSION: [Field; 3] = [
+    one(1, "permType", Name(&["READ", "WRITE", "READWRITE"])),
+    one(2, "key", Bytes),
+    one(3, "range_end", Bytes),
+];
+static PERMISSIONS: [Field; 2] = [HEAD, many(2, "perm", Inner(&PERMISSION))];
+static ROLE_GRANT: [Field; 2] = [NAME, one(2, "perm", Inner(&PERMISSION))];
+static ROLE_REVOKE: [Field; 3] = [ROLE, one(2, "key", Bytes), one(3, "range_end", Bytes)];
+
+const QUEUE: Field = one(1, "name", Bytes);
+static ACQUIRE: [Field; 3] = [QUEUE, one(2, "lease", Signed), one(3, "value", Bytes)];
+static LOCKED: [Field; 2] = [HEAD, one(2, "key", Bytes)];
+static LEADER_KEY: [Field; 4] =
+    [QUEUE, one(2, "key", Bytes), one(3, "rev", Signed), one(4, "lease", Signed)];
+static ELECTED: [Field; 2] = [HEAD, one(2, "leader", Inner(&LEADER_KEY))];
+static AS_LEADER: [Field; 2] = [one(1, "leader", Inner(&LEADER_KEY)), one(2, "value", Bytes)];
+static LEADER: [Field; 2] = [HEAD, one(2, "kv", Inner(&KEY_VALUE))];

@@ -165,6 +165,15 @@ impl<'de> Visitor<'de> for Put<'_> {
         self.number(is_signed.then_some(number as u64))
     }
 
+    fn visit_f64<E: Error>(self, number: f64) -> Result<(), E> {
+        match number as i64 {
+            // Larger numbers may have been rounded.
+            whole if whole as f64 != number || whole.unsigned_abs() > 1 << 53 => Err(self.wrong()),
+            whole @ 0.. => self.visit_u64(whole as u64),
+            whole => self.visit_i64(whole),
+        }
+    }
+
     fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
         match self.field.kind {
             Kind::Text => self.bytes(text.as_bytes()),
@@ -178,7 +187,8 @@ impl<'de> Visitor<'de> for Put<'_> {
             Kind::Unsigned => self.number(text.trim().parse().ok()),
             Kind::Small => self.number(text.trim().parse::<u32>().ok().map(u64::from)),
             Kind::Name(names) => {
-                self.number(names.iter().position(|name| *name == text).map(|place| place as u64))
+                let named = names.iter().position(|name| *name == text).map(|place| place as u64);
+                self.number(named.or_else(|| text.parse().ok()))
             }
             Kind::Flag | Kind::Inner(_) => Err(self.wrong()),
         }
