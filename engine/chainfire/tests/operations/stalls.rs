@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::sleep;
 use std::time::Duration;
 
-use chainfire::{Bytes, LogId, NodeConfig, RaftNode, StateMachine};
+use chainfire::{Bytes, Condition, LogId, NodeConfig, RaftNode, StateMachine};
 
 use crate::support::{config, leader, members, start, until};
 
@@ -59,6 +59,9 @@ async fn a_hung_leader_is_replaced() {
     for id in 1..=3 {
         nodes.push(start(config(id, &members, dir.path())).await);
     }
+    // A node that started after the first election votes only once it has caught up.
+    let may_vote = |node: &RaftNode<_>| node.health().condition == Condition::Healthy;
+    until("every node may vote", async || nodes.iter().all(may_vote)).await;
     let hung = nodes.remove(leader(&nodes).await);
     let (id, (release, released)) = (hung.status().node, mpsc::channel::<()>());
     let read = tokio::spawn(async move { hung.local(move |_| released.recv()).await });
