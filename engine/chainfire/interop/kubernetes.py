@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs a Kubernetes API server on three ChainFire nodes while killing them one at a time.
+"""Runs a Kubernetes API server on three ChainFire nodes while killing their leader repeatedly.
 
 Clients create objects, increment counters by compare-and-swap, and watch. No acknowledged write may
-be lost, the watch cache must match the store, and every counter and watch must be correct.
+be lost, the watch cache must match the store, and every counter and watch must be correct. While a
+node is down, the API server must accept a write and then serve a consistent list from its cache.
 
     cargo build --release -p chainfire
     engine/chainfire/interop/kubernetes.py [SECONDS]
@@ -16,6 +17,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import ssl
 import subprocess
@@ -23,18 +25,20 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.request
 
 TOP = pathlib.Path(__file__).resolve().parents[3]
 PROGRAM = os.environ.get("CHAINFIRE", str(TOP / "target/release/chainfire"))
 API_PORT, CLIENT_PORT, PEER_PORT = 21443, 21379, 21479
+ENDPOINTS = {i: f"https://127.0.0.1:{CLIENT_PORT + i}" for i in (1, 2, 3)}
 OBJECTS = "/api/v1/namespaces/default/configmaps"
 WRITERS = 12
 
 
 class Cluster:
-    """Three nodes that speak TLS with their clients, and the API server."""
+    """Three nodes that speak TLS with their clients, and optionally the API server."""
 
-    def __init__(self, folder):
+    def __init__(self, folder: pathlib.Path, with_api: bool = True) -> None:
         self.folder = folder
         self.certificates()
         nodes = "".join(
@@ -47,7 +51,7 @@ class Cluster:
         settings = f'cluster = "kubernetes"\ndata = "{folder}"\n{nodes}[client_tls]\n{tls}'
         (folder / "node.toml").write_text(settings)
         self.nodes = {i: self.node(i) for i in (1, 2, 3)}
-        self.api = self.run("api", "kube-apiserver", *self.api_arguments())
+        self.api = [self.run("api", "kube-apiserver", *self.api_arguments())] if with_api else []
 
     def certificates(self):
         def openssl(*arguments):
@@ -66,7 +70,7 @@ class Cluster:
 
     def api_arguments(self):
         (self.folder / "tokens").write_text("token,admin,admin,system:masters\n")
-        endpoints = ",".join(f"https://127.0.0.1:{CLIENT_PORT + i}" for i in (1, 2, 3))
+        endpoints = ",".join(ENDPOINTS.values())
         return [
             f"--etcd-servers={endpoints}", "--etcd-compaction-interval=10s",
             "--etcd-cafile=ca.pem",
@@ -88,23 +92,36 @@ class Cluster:
         return self.run(f"node-{i}", PROGRAM, "start", "--config", "node.toml", "--node", str(i),
                         "--data", f"node-{i}")
 
-    def kill_some(self, until):
-        """Kills one node after the other, and starts it again."""
+    def leader(self) -> int:
+        """Waits until every node answers and one leads, and returns its ID."""
+        context = ssl._create_unverified_context()
+        context.load_cert_chain(self.folder / "client.pem", self.folder / "client.key")
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}),
+                                             urllib.request.HTTPSHandler(context=context))
+        for _ in range(600):
+            try:
+                pages = {i: opener.open(f"{url}/metrics").read() for i, url in ENDPOINTS.items()}
+                return next(i for i, page in pages.items() if b"_is_leader 1\n" in page)
+            except (OSError, StopIteration):
+                time.sleep(0.1)
+        sys.exit(f"no leader was elected; see {self.folder}")
+
+    def kill_some(self, until: float) -> int:
+        """Repeatedly kills the leader and starts it again. Returns the number of kills."""
         kills = 0
         while time.time() < until - 5:
-            i = random.choice((1, 2, 3))
+            i = self.leader()
             self.nodes[i].kill()
             self.nodes[i].wait()
             kills += 1
-            time.sleep(random.uniform(0.2, 2.5))
+            check_serving(f"kill-{kills}")
             self.nodes[i] = self.node(i)
             time.sleep(random.uniform(2, 4))
         return kills
 
     def end(self):
-        for process in (self.api, *self.nodes.values()):
+        for process in (*self.api, *self.nodes.values()):
             process.terminate()
-        for process in (self.api, *self.nodes.values()):
             process.wait()
 
 
@@ -119,7 +136,29 @@ def call(method, path, body=None, connection=None):
     connection.request(method, path, None if body is None else json.dumps(body), headers)
     answer = connection.getresponse()
     text = answer.read()
-    return answer.status, json.loads(text) if text.startswith(b"{") else {}
+    return answer.status, json.loads(text) if text.startswith(b"{") else {"text": text.decode()}
+
+
+def check_serving(name: str) -> None:
+    """Writes an object, and then lists a resource that has no events.
+
+    The cache of that resource reaches the write's revision only through a progress notification."""
+    for attempt in range(20):
+        status, written = call("POST", OBJECTS, {"metadata": {"name": f"{name}-{attempt}"}})
+        listed_status, idle = call("GET", "/api/v1/namespaces/default/secrets")
+        if (status, listed_status) == (201, 200):
+            versions = [int(it["metadata"]["resourceVersion"]) for it in (written, idle)]
+            if versions[1] < versions[0]:
+                sys.exit(f"a list at version {versions[1]} followed a write at {versions[0]}")
+            return
+        time.sleep(0.5)
+    sys.exit("the API server does not serve while a node is down")
+
+
+def lists_from_cache() -> int:
+    """Returns how many consistent lists of secrets the watch cache has served."""
+    series = r'_consistent_read_total\{fallback="false".*"secrets".*"true"\} (\d+)'
+    return sum(map(int, re.findall(series, call("GET", "/metrics")[1]["text"])))
 
 
 class Writer(threading.Thread):
@@ -198,7 +237,8 @@ def listed(query):
     while True:
         _, page = call("GET", f"{OBJECTS}?{query}{rest}")
         for item in page["items"]:
-            found[item["metadata"]["name"]] = (item["metadata"]["resourceVersion"], item["data"])
+            about = item["metadata"]
+            found[about["name"]] = (about["resourceVersion"], item.get("data"))
         rest = page["metadata"].get("continue")
         if not rest:
             return found
@@ -237,17 +277,21 @@ def main():
     if wrong:
         sys.exit(f"FAILED: {'; '.join(wrong)}; logs and data are in {folder}")
     shutil.rmtree(folder)
+    print("passed")
 
 
 def judge(watcher, writers, kills):
     created = set().union(*(writer.created for writer in writers))
     answers = sum((writer.answers for writer in writers), collections.Counter())
     times = sorted(time for writer in writers for time in writer.times)
-    print(f"{kills} kills, {len(created)} objects created, replies {dict(answers)}")
+    print(f"{kills} leader kills, {len(created)} objects created, replies {dict(answers)}")
     middle, longest = times[len(times) // 2], times[-1]
     print(f"a round of three requests: median {middle:.3f} s, longest {longest:.2f} s")
     store, memory = listed("limit=500"), listed("resourceVersion=0")
     wrong = []
+    print(f"consistent lists from the watch cache: {(cached := lists_from_cache())}")
+    if not cached:
+        wrong.append("the watch cache served no consistent list")
     if lost := created - store.keys():
         wrong.append(f"lost {sorted(lost)[:5]}")
     if store != memory:

@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use chainfire::{Config, NodeEntry, Server};
 use etcd_client::{
-    AlarmAction, AlarmType, Client, Compare, CompareOp, EventType, GetOptions, MemberAddOptions,
-    PutOptions, Txn, TxnOp, WatchOptions,
+    AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, EventType, GetOptions,
+    LockOptions, MemberAddOptions, Permission, ProclaimOptions, PutOptions, ResignOptions, Txn,
+    TxnOp, WatchOptions,
 };
 
 /// Below those that systems give to outgoing connections.
 const PORT: u16 = 32_600;
 
-async fn cluster(folder: &tempfile::TempDir) -> (Vec<Server>, Client) {
+async fn cluster(folder: &tempfile::TempDir, port: u16) -> (Vec<Server>, Client) {
     let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let entry = |id: u64| {
-        let port = PORT + id as u16;
+        let port = port + id as u16;
         NodeEntry { id, peer: local(port + 100), client: local(port) }
     };
     let nodes: Vec<_> = (1..=3).map(entry).collect();
@@ -33,7 +34,7 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Server>, Client) {
 #[tokio::test]
 async fn the_crate_finds_what_it_expects() {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (servers, mut client) = cluster(&folder).await;
+    let (servers, mut client) = cluster(&folder, PORT).await;
 
     let put = client.put("a", "1", None).await.unwrap();
     let first = put.header().unwrap().revision();
@@ -113,4 +114,46 @@ async fn the_crate_finds_what_it_expects() {
         }
     };
     tokio::time::timeout(Duration::from_secs(30), again).await.unwrap();
+}
+
+#[tokio::test]
+async fn locks_and_elections_work_with_authentication() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (servers, mut anonymous) = cluster(&folder, PORT + 10).await;
+    while anonymous.get("a", None).await.is_err() {}
+    for name in ["root", "app"] {
+        anonymous.user_add(name, "password", None).await.unwrap();
+        anonymous.role_add(name).await.unwrap();
+        anonymous.user_grant_role(name, name).await.unwrap();
+    }
+    let prefix = Permission::read_write("app/").with_prefix();
+    anonymous.role_grant_permission("app", prefix).await.unwrap();
+    anonymous.auth_enable().await.unwrap();
+    assert!(anonymous.get("app/a", None).await.is_err());
+
+    let endpoints: Vec<_> = servers.iter().map(|it| it.client_address().to_string()).collect();
+    let options = ConnectOptions::new().with_user("app", "password");
+    let mut client = Client::connect(endpoints, Some(options)).await.unwrap();
+    assert_eq!(client.role_get("app").await.unwrap().permissions().len(), 1);
+    assert!(client.put("other", "1", None).await.is_err());
+    let first = client.lease_grant(600, None).await.unwrap().id();
+    let second = client.lease_grant(600, None).await.unwrap().id();
+
+    let with = |lease| Some(LockOptions::new().with_lease(lease));
+    let held = client.lock("app/lock", with(first)).await.unwrap();
+    let mut other = client.clone();
+    let waiter = tokio::spawn(async move { other.lock("app/lock", with(second)).await });
+    let queue = Some(GetOptions::new().with_prefix());
+    while client.get("app/lock/", queue.clone()).await.unwrap().count() < 2 {}
+    assert!(!waiter.is_finished());
+    client.unlock(held.key()).await.unwrap();
+    assert_eq!(waiter.await.unwrap().unwrap().key(), format!("app/lock/{second:x}").as_bytes());
+
+    let leader = client.campaign("app/vote", "1", first).await.unwrap().take_leader().unwrap();
+    let mut observed = client.observe("app/vote").await.unwrap();
+    assert_eq!(observed.message().await.unwrap().unwrap().kv().unwrap().value(), b"1");
+    client.proclaim("2", Some(ProclaimOptions::new().with_leader(leader.clone()))).await.unwrap();
+    assert_eq!(observed.message().await.unwrap().unwrap().kv().unwrap().value(), b"2");
+    client.resign(Some(ResignOptions::new().with_leader(leader))).await.unwrap();
+    assert!(client.leader("app/vote").await.is_err());
 }
