@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use raft_core::NodeId;
 use server_common::address::{Address, NodeAddresses, UNRESOLVED, duplicate_name};
+use server_common::ports::open_peer_port_warning;
 
 use crate::config::{Config, NodeEntry};
 use crate::node::StartError;
@@ -46,7 +47,8 @@ impl Addresses {
         let routed = others.iter().filter(|_| own.peer.is_wildcard());
         let peers: Vec<_> = routed.flat_map(|node| node.peer.resolve()).collect();
         let (peer, client) = own.advertised(listen, &peers);
-        for warning in own.warnings(given, listen, (peer, client)) {
+        let open_port = open_peer_port_warning(listen_peer).filter(|_| config.tls.is_none());
+        for warning in own.warnings(given, listen, (peer, client)).into_iter().chain(open_port) {
             tracing::warn!("{warning}");
         }
         own.peer = own.peer.or_host_of(&Address::Ip(peer));

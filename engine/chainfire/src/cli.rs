@@ -8,13 +8,13 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use raft_core::GroupId;
-use server_common::{data_dir, files};
+use server_common::{data_dir, files, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, NodeEntry};
 use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
-use crate::node::{Salvaged, check_data_directory};
+use crate::node::{Salvaged, StartError, check_data_directory};
 use crate::options::ServerOptions;
 use crate::server::Server;
 use crate::store::forget_members;
@@ -117,8 +117,14 @@ struct DevOptions {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// A failure of `start` that a restart does not fix.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Misconfigured(Failure);
+
 /// Runs the command given by the process arguments. Returns exit code 0 on success and 1 on
-/// failure; a usage error exits the process with code 2.
+/// failure, or 78 for a configuration error under systemd; a usage error exits the process with
+/// code 2.
 #[must_use]
 pub fn run() -> ExitCode {
     let cli = Cli::parse();
@@ -128,8 +134,8 @@ pub fn run() -> ExitCode {
         Command::Generate(artifact) => Ok(artifact.print(Cli::command())?),
         Command::Dev(options) => runtime.block_on(dev(&options)),
         Command::Start(node) => runtime.block_on(async {
-            let options = ServerOptions::read(&node.config)?;
-            start(&node.read()?, &options).await
+            let options = ServerOptions::read(&node.config).map_err(|e| Misconfigured(e.into()))?;
+            start(&node.read().map_err(Misconfigured)?, &options).await
         }),
         Command::Restore { node, from } => restore(node, &from),
         Command::Salvage { file, dirs } => salvage(&file, &dirs),
@@ -138,9 +144,15 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("chainfire: {error}");
-            ExitCode::FAILURE
+            ExitCode::from(if is_misconfigured(&error) { systemd::config_error_code() } else { 1 })
         }
     }
+}
+
+fn is_misconfigured(error: &Failure) -> bool {
+    use StartError::{ClientTls, Config, Foreign, Tls};
+    error.is::<Misconfigured>()
+        || matches!(error.downcast_ref(), Some(Config(_) | Tls(_) | ClientTls(_) | Foreign { .. }))
 }
 
 async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> {
@@ -258,6 +270,9 @@ async fn dev(options: &DevOptions) -> Result<(), Failure> {
 async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    if let Err(error) = systemd::notify_ready() {
+        tracing::warn!(%error, "failed to notify the service manager");
+    }
     let failed = async {
         let (stopped_tx, mut stopped_rx) = tokio::sync::mpsc::channel::<()>(1);
         let watch = |server: &Server| {

@@ -10,6 +10,7 @@ mod support;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
@@ -200,4 +201,27 @@ fn systemd_accepts_the_unit_for_any_path() {
     check_unit(PROGRAM, Site::new().dir.path());
     let script = Command::new(PROGRAM).args(["generate", "completions", "bash"]).output().unwrap();
     assert!(String::from_utf8_lossy(&script.stdout).contains("salvage"));
+}
+
+#[test]
+fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
+    let (mut site, sockets) = (Site::new(), tempfile::tempdir().unwrap());
+    let manager = UnixDatagram::bind(sockets.path().join("notify")).unwrap();
+    manager.set_read_timeout(Some(PATIENCE)).unwrap();
+    let managed = || {
+        let mut command = Command::new(PROGRAM);
+        command.env("NOTIFY_SOCKET", sockets.path().join("notify"));
+        command
+    };
+    site.spawn(managed(), "data = 'data'");
+    let mut message = [0; 7];
+    manager.recv(&mut message).unwrap();
+    assert_eq!(&message, b"READY=1");
+    TcpStream::connect(site.client).unwrap();
+    assert!(!site.log().contains("does not require TLS"));
+
+    for settings in ["unknown = 1", "data = 'data'\nclient_tls = { cert = 'no', key = 'no' }"] {
+        site.spawn(managed(), settings);
+        assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(78), "{settings}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Differential test: etcd and ChainFire must reply identically to the same requests.
 //!
-//! It runs the first `etcd` on `PATH`. That should be 3.6, which `interop/go` builds; the tests name
-//! the cases in which 3.4 differs.
+//! It runs the first `etcd` on `PATH`. That should be 3.6, which `interop/go` builds; the tests
+//! name the cases in which 3.4 differs.
 
 #![cfg(feature = "server")]
 #![expect(clippy::unwrap_used, reason = "test code")]

@@ -205,8 +205,12 @@ async fn change(context: &Context, change: AuthChange) -> Done {
 }
 
 pub(super) async fn enable(context: Context, _: AuthRequest) -> Done {
-    let done = change(&context, AuthChange::Enable(true)).await;
-    done.inspect(|_| tracing::info!("authentication is enabled"))
+    let done = change(&context, AuthChange::Enable(true)).await?;
+    tracing::info!("authentication is enabled");
+    // Members store the commit index with the next entry, and need it to apply this one after a
+    // restart without a quorum. The store rejects this entry.
+    let _ = context.propose(Caller::Anonymous.change_entry(AuthChange::Enable(true))).await;
+    Ok(done)
 }
 
 pub(super) async fn disable(context: Context, _: AuthRequest) -> Done {

@@ -148,7 +148,8 @@ impl Shared {
     pub(super) async fn confirm_auth_state(&self) -> Result<(), GrpcError> {
         let Authenticator { is_confirmed, started, .. } = &self.authenticator;
         let condition = || self.node.inspect_health(|health| health.condition);
-        let is_behind = matches!(condition(), Condition::CatchingUp | Condition::Lagging);
+        let is_behind =
+            matches!(condition(), Condition::CatchingUp | Condition::Lagging | Condition::DiskFull);
         if self.authenticator.is_enabled() || is_confirmed.load(Ordering::Relaxed) && !is_behind {
             return Ok(());
         }

@@ -107,7 +107,9 @@ pub(super) async fn proclaim(context: Context, request: LeaderRequest) -> Result
 }
 
 pub(super) async fn resign(context: Context, request: LeaderRequest) -> Result<Done, GrpcError> {
-    Ok(Done { header: required(request.leader)?.leave(&context).await.map_err(opaque)?.header })
+    Ok(Done {
+        header: required(request.leader)?.leave(&context, None).await.map_err(opaque)?.header,
+    })
 }
 
 pub(super) async fn leader(

@@ -57,8 +57,8 @@ impl From<Context> for Arc<Shared> {
 }
 
 impl Context {
-    /// Identifies the caller by its token, or else as the connection's, and checks `access`.
-    pub(super) async fn admit(
+    /// Identifies the caller by its token, or else as the connection's.
+    pub(super) async fn identify(
         shared: Arc<Shared>,
         mut caller: Caller,
         headers: &HeaderMap,
@@ -72,14 +72,16 @@ impl Context {
         if let Some(digest) = &token {
             caller = shared.token_owner(digest).await?;
         }
-        let context = Self { shared, caller, token };
+        Ok(Self { shared, caller, token })
+    }
+
+    pub(super) async fn check(&self, access: Access) -> Result<(), GrpcError> {
         match access {
-            Access::Public | Access::PerRequest => {}
-            Access::User => context.read_as_caller(true, |_, _| Ok(())).await?,
-            Access::Root => context.require_root(true).await?,
-            Access::RootWithQuorum => context.require_root(false).await?,
+            Access::Public | Access::PerRequest => Ok(()),
+            Access::User => self.read_as_caller(true, |_, _| Ok(())).await,
+            Access::Root => self.require_root(true).await,
+            Access::RootWithQuorum => self.require_root(false).await,
         }
-        Ok(context)
     }
 
     pub(super) const fn caller(&self) -> &Caller {

@@ -80,6 +80,7 @@ pub(super) async fn leases(
     context: Context,
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, GrpcError> {
+    context.confirm_auth_state().await?;
     let list = context.with_rights(|rights, store| {
         store.leases().values().try_for_each(|lease| rights.lease(READ, Some(lease)))?;
         Ok((store.revision(), Vec::from_iter(store.leases().keys().copied())))

@@ -59,23 +59,31 @@ fn found(done: &TxnResponse) -> Option<&KeyValue> {
     }
 }
 
+fn created_at(key: &Bytes, revision: i64) -> Compare {
+    let (target, key) = (CompareTarget::Create as i32, key.clone());
+    let target_union = Some(TargetUnion::CreateRevision(revision));
+    Compare { target, key, target_union, ..Compare::default() }
+}
+
+fn modified_at(key: &Bytes, revision: i64) -> Compare {
+    let target_union = Some(TargetUnion::ModRevision(revision));
+    Compare { target: CompareTarget::Mod as i32, target_union, ..created_at(key, revision) }
+}
+
 impl Ticket {
     pub(super) fn into_key(self) -> Bytes {
         self.key
     }
 
-    /// Runs `success` if the key has this ticket's create revision, and otherwise reads the key.
+    /// Runs `success` if the key has this ticket's create revision and `guard` holds, and otherwise
+    /// reads the key.
     async fn if_current(
         &self,
         context: &Context,
+        guard: Option<Compare>,
         success: Vec<Request>,
     ) -> Result<TxnResponse, GrpcError> {
-        let compare = vec![Compare {
-            target: CompareTarget::Create as i32,
-            key: self.key.clone(),
-            target_union: Some(TargetUnion::CreateRevision(self.created)),
-            ..Compare::default()
-        }];
+        let compare = [created_at(&self.key, self.created)].into_iter().chain(guard).collect();
         let get = Request::Range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
         let op = |request| RequestOp { request: Some(request) };
         let (success, failure) = (success.into_iter().map(op).collect(), vec![op(get)]);
@@ -93,14 +101,18 @@ impl Ticket {
         context: &Context,
         value: Bytes,
     ) -> Result<Option<ResponseHeader>, GrpcError> {
-        let done = self.if_current(context, vec![self.put(value)]).await?;
+        let done = self.if_current(context, None, vec![self.put(value)]).await?;
         done.succeeded.then_some(done.header).ok_or(GrpcError::unknown("election: not leader"))
     }
 
-    /// Deletes the key, unless it has been created again.
-    pub(super) async fn leave(&self, context: &Context) -> Result<TxnResponse, GrpcError> {
+    /// Deletes the key, unless it has been created again or `guard` fails.
+    pub(super) async fn leave(
+        &self,
+        context: &Context,
+        guard: Option<Compare>,
+    ) -> Result<TxnResponse, GrpcError> {
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
-        self.if_current(context, vec![Request::DeleteRange(delete)]).await
+        self.if_current(context, guard, vec![Request::DeleteRange(delete)]).await
     }
 
     /// Joins the queue, or resumes this lease's place in it. Returns whether the key is new.
@@ -108,16 +120,15 @@ impl Ticket {
         // The range makes the request fail at once if the caller may not read the queue.
         let check = Request::Range(RangeRequest { count_only: true, ..owner(&self.name) });
         let put = self.put(value.clone().unwrap_or_default());
-        let done = self.if_current(context, vec![put, check]).await?;
+        let done = self.if_current(context, None, vec![put, check]).await?;
         if done.succeeded {
             self.created = done.header.ok_or_else(unexpected)?.revision;
             return Ok(true);
         }
         let existing = found(&done).ok_or_else(unexpected)?;
         self.created = existing.create_revision;
-        if let Some(value) = value.filter(|value| *value != existing.value) {
-            self.set_value(context, value).await?;
-        }
+        // The put keeps the request that created the key from deleting it.
+        self.set_value(context, value.unwrap_or_else(|| existing.value.clone())).await?;
         Ok(false)
     }
 
@@ -125,21 +136,22 @@ impl Ticket {
     async fn predecessor(
         &self,
         context: &Context,
-    ) -> Result<(ResponseHeader, Option<Bytes>), GrpcError> {
+    ) -> Result<(ResponseHeader, Option<KeyValue>), GrpcError> {
         let (sort_order, max_create_revision) = (SortOrder::Descend as i32, self.created - 1);
         let ahead = RangeRequest { sort_order, max_create_revision, ..owner(&self.name) };
-        let done = self.if_current(context, vec![Request::Range(ahead)]).await?;
+        let done = self.if_current(context, None, vec![Request::Range(ahead)]).await?;
         if !done.succeeded {
             return Err(GrpcError::unknown("mutex: session is expired"));
         }
-        let key = found(&done).map(|kv| kv.key.clone());
+        let key = found(&done).cloned();
         Ok((done.header.unwrap_or_default(), key))
     }
 }
 
 /// Waits until `lease` owns the queue. A candidate in an election has a `value`.
 ///
-/// If the wait fails or the future is dropped, the key is deleted.
+/// If the wait fails or the future is dropped, the key is deleted, but only if no request can have
+/// been granted with it. A retry on another member may be using the same key.
 pub(super) async fn acquire(
     context: Context,
     name: Bytes,
@@ -156,15 +168,18 @@ pub(super) async fn acquire(
     let (mut reply_tx, reply_rx) = oneshot::channel();
     // A task outlives a cancelled request, and deletes the key only after the put has completed.
     tokio::spawn(async move {
-        // A lock that this lease already held is not released.
-        let mut must_leave = false;
+        // Holds while no other request has resumed the key, or else while the key still waits.
+        let mut is_unused = None;
         let result = async {
-            must_leave = ticket.join(&context, value).await?;
+            let is_new = ticket.join(&context, value).await?;
+            is_unused = is_new.then(|| modified_at(&ticket.key, ticket.created));
             loop {
                 let (header, ahead) = ticket.predecessor(&context).await?;
                 let Some(ahead) = ahead else { return Ok((Some(header), ticket.clone())) };
-                must_leave = true;
-                let keys = [ahead, ticket.key.clone()].map(|key| (key, Bytes::new()));
+                if !is_new {
+                    is_unused = Some(created_at(&ahead.key, ahead.create_revision));
+                }
+                let keys = [ahead.key, ticket.key.clone()].map(|key| (key, Bytes::new()));
                 let watch = LocalWatch::open(&context, keys.into(), header.revision + 1).await?;
                 tokio::select! {
                     changed = watch.next() => drop(changed?),
@@ -173,12 +188,12 @@ pub(super) async fn acquire(
             }
         };
         let result = result.await;
-        if result.is_err() && must_leave {
+        if result.is_err() && is_unused.is_some() {
             // If this fails, the key remains until its lease ends.
-            let _ = ticket.leave(&context).await;
+            let _ = ticket.leave(&context, is_unused.take()).await;
         }
-        if matches!(reply_tx.send(result), Err(Ok(_))) && must_leave {
-            let _ = ticket.leave(&context).await;
+        if matches!(reply_tx.send(result), Err(Ok(_))) && is_unused.is_some() {
+            let _ = ticket.leave(&context, is_unused).await;
         }
     });
     reply_rx.await.map_err(|_| unexpected())?

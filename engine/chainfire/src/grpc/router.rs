@@ -91,9 +91,9 @@ fn oversized(response: &http::Response<Body>) -> Option<usize> {
 struct Call(Router, http::Request<Body>);
 
 impl Call {
-    async fn admit(self, access: Access) -> Result<(Context, http::Request<Body>), Status> {
+    async fn identify(self, access: Access) -> Result<(Context, http::Request<Body>), Status> {
         let (Router { shared, caller }, (head, body)) = (self.0, self.1.into_parts());
-        let context = Context::admit(shared, caller, &head.headers, access).await?;
+        let context = Context::identify(shared, caller, &head.headers, access).await?;
         Ok((context, http::Request::from_parts(head, body)))
     }
 
@@ -102,14 +102,17 @@ impl Call {
         S: From<Context> + Clone + Send + 'static,
         Q: Message + Default + Send + Sync + 'static,
         R: Message + Send + Sync + 'static,
-        F: Fn(S, Q) -> A + Send + 'static,
+        F: Fn(S, Q) -> A + Copy + Send + 'static,
         A: Future<Output = Result<R, GrpcError>> + Send + 'static,
     {
+        // The check follows the body, which a client can delay until it has lost its rights.
+        let checked = move |context: Context, request| async move {
+            context.check(access).await?;
+            handler(context.into(), request).await
+        };
         Box::pin(async move {
-            let response = match self.admit(access).await {
-                Ok((context, request)) => {
-                    codec().unary(Unary(context.into(), handler), request).await
-                }
+            let response = match self.identify(access).await {
+                Ok((context, request)) => codec().unary(Unary(context, checked), request).await,
                 Err(status) => status.into_http(),
             };
             Ok(oversized(&response).map_or(response, |bytes| too_large(bytes).into_http()))
@@ -125,7 +128,12 @@ impl Call {
         A: Future<Output = ()> + Send + 'static,
     {
         Box::pin(async move {
-            Ok(match self.admit(access).await {
+            let admitted = async {
+                let (context, request) = self.identify(access).await?;
+                context.check(access).await?;
+                Ok::<_, Status>((context, request))
+            };
+            Ok(match admitted.await {
                 Ok((context, request)) => {
                     codec().streaming(Stream(context.into(), handler, PhantomData), request).await
                 }

@@ -69,6 +69,27 @@ fn lock_passes_over_cancelled_and_expired_waiters() {
 }
 
 #[test]
+fn a_cancelled_request_leaves_the_key_that_its_retry_uses() {
+    let cluster = Cluster::start(ChainFire, 1, "");
+    let mut waiters = enqueue(&cluster, "lock/lock", 4);
+    let lock = |lease| json!({ "name": base64("q"), "lease": lease });
+    let version = |key| {
+        let found = cluster.call(0, "kv/range", &json!({ "key": base64(key) })).unwrap();
+        number(&found["kvs"][0]["version"])
+    };
+    let mut retry = Pending::start(&cluster, "lock/lock", &lock(2));
+    let abandoned = Pending::start(&cluster, "lock/lock", &lock(4));
+    wait("the retries have arrived", || version("q/2") == 2 && version("q/4") == 2);
+    drop(waiters.remove(1));
+    // A retry that is cancelled while it waits gives up the place.
+    drop(abandoned);
+    wait_for_length(&cluster, 3);
+    cluster.call(0, "lock/unlock", &json!({ "key": base64("q/1") })).unwrap();
+    assert_eq!(retry.next()["key"], base64("q/2"));
+    assert_eq!(cluster.call(0, "lock/lock", &lock(2)).unwrap()["key"], base64("q/2"));
+}
+
+#[test]
 fn observer_sees_each_leader_and_proclamation() {
     on_both(|kind| {
         let cluster = Cluster::start(kind, 1, "");
