@@ -11,6 +11,9 @@ use crate::resp::number::{parse_i64, parse_u64};
 use crate::slots::{SlotSet, slot_of};
 use crate::spec::WRITE;
 
+/// The version and the checksum that end every serialized payload.
+const EMPTY_DUMP_BYTES: usize = 10;
+
 /// The effect of a command on the target.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -65,6 +68,13 @@ impl<'a> Rewriter<'a> {
             b"ping" | b"replconf" | b"select" | b"multi" | b"exec" | b"publish" | b"spublish"
             | b"script" | b"cluster" | b"flushdb" | b"swapdb" => Ok(()),
             b"function" if sub("flush") || sub("delete") => Ok(()),
+            // Redis 8 sends its functions with migrating slots, even if it has none.
+            b"function"
+                if sub("restore")
+                    && words.get(2).is_some_and(|it| it.len() == EMPTY_DUMP_BYTES) =>
+            {
+                Ok(())
+            }
             b"function" => Err("functions are not supported".to_owned()),
             _ if written_db != ours && self.filter.database().is_none() => {
                 Err(format!("it writes to database {written_db}; select one with --database"))
@@ -264,6 +274,7 @@ mod tests {
             ("xtrim k MAXLEN = 5 LIMIT 9", "xtrim k MAXLEN = 5"),
             ("xdelex k IDS 2 1-0 2-0 DELREF", "xdel k 1-0 2-0"),
             ("del foreign", ""),
+            ("function RESTORE vvcccccccc REPLACE", ""),
             ("publish channel text", ""),
             ("setbit k 1 1", "Unsupported(\"SETBIT `k`: the command is not supported\")"),
         ] {
