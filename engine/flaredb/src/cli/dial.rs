@@ -134,7 +134,10 @@ impl Dialer {
         if self.tls.is_none() {
             // Where TLS is spoken this fails: the password is not for everybody on the way.
             match dialed.ask(&[b"PING"])? {
-                Reply::Error(text) if !text.starts_with(b"NOAUTH") => return Err(refused(&text)),
+                // The default user may lack a password, and the permission to ping.
+                Reply::Error(text)
+                    if text.starts_with(b"NOAUTH") || text.starts_with(b"NOPERM") => {}
+                Reply::Error(text) => return Err(refused(&text)),
                 _ => {}
             }
         }
@@ -290,6 +293,7 @@ mod tests {
     #[test]
     fn the_password_is_told_to_who_asks_for_it_and_speaks_plainly() {
         assert_eq!(dial(&[b"-NOAUTH Log in\r\n", b"+OK\r\n"]), (true, "well".into()));
+        assert_eq!(dial(&[b"-NOPERM No PING\r\n", b"+OK\r\n"]), (true, "well".into()));
         assert_eq!(dial(&[b"-DENIED Go away\r\n"]), (false, "DENIED Go away".into()));
         let (told, error) = dial(&[&[TLS_ALERT, 3, 3, 0, 2, 2, 10]]);
         assert!(!told && error.contains("requires TLS") && error.contains("--cacert"), "{error}");
