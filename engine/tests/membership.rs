@@ -290,6 +290,8 @@ fn typed_steps_agree_with_the_state_of_the_cluster() {
     for client in &clients {
         let is_listed = || step(client, group, AdminStep::nodes()).unwrap().contains(&record);
         eventually("the node table lists the learner", || is_listed().then_some(()));
+        // Changes are checked against the view, which follows the table.
+        eventually("the view lists the learner", || client.view().node_spec(learner.id));
     }
     let on_leader = |epoch| {
         let change = ConfChange::new([ConfStep::AddLearner(learner.id)]);

@@ -9,10 +9,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use chainfire::{
-    Bytes, ChangeError, ChangeRefusal, LogId, NodeConfig, NodeId, RaftNode, ReadError, StartError,
-    StateMachine, Tls, TransferError, WriteError,
+    Bytes, ChangeError, ChangeRefusal, Condition, LogId, NodeConfig, NodeId, RaftNode, ReadError,
+    StartError, StateMachine, Tls, TransferError, WriteError,
 };
 use support::authority::Authority;
 use support::{List, config, items, leader, members, start, until};
@@ -387,17 +388,39 @@ async fn who_has_lost_its_disk_gets_everything_again() {
     .await;
 }
 
-/// The first leader may end before anybody could note that it has everything.
-#[tokio::test]
-async fn a_new_group_outlives_its_first_leader() {
+/// Starts a group whose nodes cannot update their identity files. Returns `None` if one started too
+/// late for the first election, because it then rightly may not vote.
+async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<RaftNode<List>>)> {
     let (folder, members) = (folder(), members(3));
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(start(config(id, &members, folder.path())).await);
-        // In its way no note can be changed.
+        let config =
+            NodeConfig { election_timeout_ticks: 100, ..config(id, &members, folder.path()) };
+        nodes.push(start(config).await);
         fs::create_dir(folder.path().join(format!("node-{id}")).join("NODE.new")).unwrap();
     }
     until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
+    let has_voted = |node: &RaftNode<List>| node.health().condition != Condition::CatchingUp;
+    let all_voted = until("every node has voted", || async { nodes.iter().all(has_voted) });
+    if tokio::time::timeout(Duration::from_secs(2), all_voted).await.is_ok() {
+        return Some((folder, nodes));
+    }
+    for node in nodes {
+        node.shutdown().await;
+    }
+    None
+}
+
+/// The first leader may stop before any node has recorded that it has caught up.
+#[tokio::test]
+async fn a_new_group_outlives_its_first_leader() {
+    let mut attempts = 0..20;
+    let (_folder, mut nodes) = loop {
+        assert!(attempts.next().is_some(), "a node never counts as an initial member");
+        if let Some(group) = start_without_identity_updates().await {
+            break group;
+        }
+    };
     let led = leader(&nodes).await;
     nodes[led].shutdown().await;
     nodes.remove(led);

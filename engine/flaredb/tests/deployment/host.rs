@@ -164,7 +164,8 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
 fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
     // In a mount namespace, files stand in for those of both cgroup versions.
     let script = "mount -t tmpfs tmpfs /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && \
-                  echo 1048576 | tee memory.max > memory/memory.limit_in_bytes && exec \"$0\" \"$@\"";
+                  echo 1048576 | tee memory.max > memory/memory.limit_in_bytes && \
+                  exec \"$0\" \"$@\"";
     let limited = |program| {
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", script, program]);

@@ -19,7 +19,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// A group cannot proceed without operator action.
-    #[error("group {}: {why}. Completed steps are kept; repeat the command to resume", name(*group))]
+    #[error(
+        "group {}: {why}. Completed steps are kept; repeat the command to resume",
+        name(*group)
+    )]
     Blocked {
         /// The first affected group.
         group: GroupId,
