@@ -86,7 +86,7 @@ fn scripts_refuse_only_flagged_and_keyspace_commands() {
     // The commands that Redis 8 flags `noscript`, FlareDB's own, and those over the keyspace.
     assert_eq!(
         refused.join(" "),
-        "auth client config dbsize discard eval eval_ro evalsha evalsha_ro exec flare.admin \
+        "acl auth client config dbsize discard eval eval_ro evalsha evalsha_ro exec flare.admin \
          flare.session flushall flushdb hello latency module multi psubscribe punsubscribe \
          quit randomkey reset role script ssubscribe subscribe sunsubscribe unsubscribe \
          unwatch watch"
