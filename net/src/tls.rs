@@ -59,9 +59,6 @@ pub enum TlsError {
 /// The TLS versions for peers, and by default for clients.
 static TLS13_ONLY: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 
-/// The first byte of every TLS connection: the type of a handshake record.
-const HANDSHAKE_RECORD: u8 = 0x16;
-
 /// The configurations for dialing and for accepting.
 type PeerConfigs = (Arc<ClientConfig>, Arc<ServerConfig>);
 
@@ -330,6 +327,9 @@ pub struct Secure {
 }
 
 impl Secure {
+    /// The first byte of every TLS connection: the type of a handshake record.
+    pub const FIRST_BYTE: u8 = 0x16;
+
     fn new(mut connection: Connection, domain: Arc<str>) -> Self {
         // Callers limit how much they write.
         connection.set_buffer_limit(None);
@@ -339,7 +339,7 @@ impl Secure {
     /// Returns whether the connection goes on without TLS. Only its first `bytes` decide that.
     pub(crate) fn falls_back_on(&mut self, bytes: &[u8]) -> bool {
         let Some(first) = bytes.first() else { return false };
-        std::mem::take(&mut self.may_be_plaintext) && *first != HANDSHAKE_RECORD
+        std::mem::take(&mut self.may_be_plaintext) && *first != Self::FIRST_BYTE
     }
 
     /// Decrypts received `bytes` and appends any available plaintext to `plain`.

@@ -41,6 +41,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "slots",
             "spec",
             "resp",
+            "files",
             "sync",
             "plant",
         ],

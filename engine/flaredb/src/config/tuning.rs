@@ -99,11 +99,17 @@ impl Tuning {
         PARAMETERS.iter().map(|parameter| (parameter.name, self.get(parameter.tunable).to_string()))
     }
 
+    /// Whether the parameter with this name is a number of bytes, which may have a unit.
+    pub(super) fn is_size(name: &str) -> bool {
+        let sizes = [Tunable::MemoryBytes, Tunable::ScrubBytes];
+        sizes.iter().any(|size| name.eq_ignore_ascii_case(PARAMETERS[*size as usize].name))
+    }
+
     /// The setting of this name and the value that a word means for it; none if it is no setting
     /// that can be changed.
     pub(crate) fn read(name: &[u8], word: &[u8]) -> Option<Result<(Tunable, i64), ValueError>> {
         let parameter = PARAMETERS.iter().find(|r| name.eq_ignore_ascii_case(r.name.as_bytes()))?;
-        let memory = matches!(parameter.tunable, Tunable::MemoryBytes | Tunable::ScrubBytes);
+        let memory = Self::is_size(parameter.name);
         let text = String::from_utf8_lossy(word);
         let value = if memory { bytes(&text) } else { parse_i64(word) };
         Some(match value {

@@ -34,7 +34,7 @@ pub(super) fn tuning<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<BTreeMap<String, i64>>, D::Error> {
     let parse = |(name, value): (String, toml::Value)| {
-        let number = match name.contains("bytes") {
+        let number = match super::tuning::Tuning::is_size(&name) {
             true => server_common::values::size(value),
             false => server_common::values::number(value),
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::serve::Listener;
-use engine::ClientTls;
+use engine::{ClientTls, Secure};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
@@ -20,8 +20,6 @@ use tokio_rustls::TlsAcceptor;
 const IDLE_GRACE: Duration = Duration::from_millis(100);
 /// Delay before a connection is tried again while all others have a request in flight.
 const ADMIT_BACKOFF: Duration = Duration::from_millis(10);
-/// The first byte of a TLS connection.
-const TLS_HANDSHAKE: u8 = 0x16;
 
 /// What the port serves without TLS, and with it.
 #[derive(Clone)]
@@ -54,7 +52,9 @@ pub(super) async fn serve(mut listener: TcpListener, routes: Routes) {
 async fn serve_client(stream: TcpStream, routes: Routes, activity: Arc<Activity>) {
     let mut first = [0];
     match routes.secure {
-        Some((tls, all)) if stream.peek(&mut first).await.is_ok() && first == [TLS_HANDSHAKE] => {
+        Some((tls, all))
+            if stream.peek(&mut first).await.is_ok() && first == [Secure::FIRST_BYTE] =>
+        {
             match TlsAcceptor::from(tls.config()).accept(stream).await {
                 Ok(stream) => serve_requests(stream, all, activity).await,
                 Err(error) => tracing::debug!(%error, "TLS handshake on the HTTP port failed"),

@@ -2,13 +2,11 @@
 //!
 //! The file has the byte 1, a [`Stored`] in postcard's format, and a hash of both (8 bytes).
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, UNIX_EPOCH};
+use std::{fs, io};
 
 use engine::{Client, GroupId, NodeId, Pending, RequestError};
 
@@ -16,6 +14,7 @@ use super::periodic::Thread;
 use crate::acl::replication::{Cluster, Effects, Outcome, Replicator, Report, Stored};
 use crate::acl::{PasswordHash, Standing, Users};
 use crate::config::Config;
+use crate::files;
 use crate::kv::users::{Table, Update};
 use crate::kv::{Answer, USERS_VERSION, hash};
 use crate::register::home;
@@ -64,14 +63,7 @@ impl UserFile {
     fn store(&self, stored: &Stored) -> io::Result<()> {
         let mut bytes = postcard::to_extend(stored, vec![FORMAT]).map_err(io::Error::other)?;
         bytes.extend(self.checksum(&bytes));
-        let (path, mut options) = (self.directory.join(FILE), OpenOptions::new());
-        let temporary = path.with_extension("new");
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        File::open(&self.directory)?.sync_all()
+        files::replace(&self.directory.join(FILE), 0o600, &bytes)
     }
 }
 

@@ -26,8 +26,6 @@ pub(crate) use validate::{Contents, Filter};
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs::{self, File};
-use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -41,6 +39,7 @@ use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
 use crate::cli::dial::{DialOptions, Dialer};
 use crate::cli::load::duration;
+use crate::files;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
@@ -286,27 +285,7 @@ fn write_atomically(
         out.flush()?;
         return Ok(saved);
     }
-    let mut partial = path.as_os_str().to_owned();
-    partial.push(".partial");
-    let mut file = File::create(&partial).map_err(at_path(Path::new(&partial)))?;
-    let named = write(&mut file).and_then(|saved| {
-        file.sync_all()?;
-        fs::rename(&partial, path).map_err(at_path(path))?;
-        // The new name must be durable before an older backup is deleted. A directory may be
-        // unreadable, and some network file systems cannot sync one.
-        match File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()) {
-            Err(error)
-                if !matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) =>
-            {
-                Err(error.into())
-            }
-            _ => Ok(saved),
-        }
-    });
-    if named.is_err() {
-        let _ = fs::remove_file(&partial);
-    }
-    named
+    files::replace_with(path, 0o666, |path, error| at_path(path)(error), |file| write(file))
 }
 
 /// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.

@@ -1,9 +1,7 @@
 //! `flaredb generate certs`: a CA for the cluster, and a certificate for each node.
 
 use std::error::Error;
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,6 +18,7 @@ use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, crypto};
 
 use crate::config::Sources;
+use crate::files;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The CA outlives several generations of node certificates.
@@ -167,14 +166,6 @@ fn open_key(path: &Path) -> Result<KeyPair> {
 
 /// Writes a file atomically, because a running node may be watching it.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let partial = path.with_extension("partial");
-    let write = || {
-        // A leftover file would keep its mode.
-        let _ = fs::remove_file(&partial);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&partial)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&partial, path)
-    };
-    write().map_err(|error| format!("cannot write {}: {error}", path.display()).into())
+    files::replace(path, mode, text.as_bytes())
+        .map_err(|error| format!("cannot write {}: {error}", path.display()).into())
 }

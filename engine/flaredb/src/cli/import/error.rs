@@ -9,7 +9,7 @@ use crate::rdb::RdbError;
 
 pub(super) type Result<T, E = ImportError> = std::result::Result<T, E>;
 
-/// Why an import has stopped. It can be resumed after any of these.
+/// Why an import has stopped. It can be resumed after any of these but `Unverified`.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) enum ImportError {
     #[error("invalid source: {0}")]

@@ -41,17 +41,12 @@ pub enum LoadError {
 /// Parses a duration such as `500ms`, `10s` or `2m`. A bare number means seconds.
 ///
 /// # Errors
-/// Fails unless the text is an integer with an optional unit `ms`, `s` or `m`.
+/// Fails unless the text is an integer with an optional unit.
 pub fn duration(text: &str) -> Result<Duration, &'static str> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(split);
-    let number: u64 = digits.parse().map_err(|_| "expected a duration such as 500ms, 10s or 2m")?;
-    match unit {
-        "ms" => Ok(Duration::from_millis(number)),
-        "" | "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number.saturating_mul(60))),
-        _ => Err("expected a duration such as 500ms, 10s or 2m"),
-    }
+    let seconds = text.parse().map(Duration::from_secs);
+    seconds
+        .or_else(|_| humantime::parse_duration(text))
+        .map_err(|_| "expected a duration such as 500ms, 10s or 2m")
 }
 
 /// Counters shared by all connections.
@@ -240,6 +235,7 @@ mod tests {
         assert_eq!(duration("10s"), Ok(Duration::from_secs(10)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
         assert_eq!(duration("7"), Ok(Duration::from_secs(7)));
-        assert!(duration("soon").is_err() && duration("3h").is_err());
+        assert_eq!(duration("3h"), Ok(Duration::from_secs(3 * 3600)));
+        assert!(duration("soon").is_err() && duration("3x").is_err());
     }
 }

@@ -6,19 +6,19 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::ClientTls;
-use ring::digest::{Digest, SHA256, digest};
+
+use crate::acl::PasswordHash;
 
 /// What a request needs, unless it is a probe.
 #[derive(Clone)]
 pub(crate) struct Access {
-    /// Digests are compared, so that the time of a comparison reveals nothing of the password.
-    password: Option<Digest>,
+    password: Option<PasswordHash>,
     tls: Option<ClientTls>,
 }
 
 impl Access {
     pub(crate) fn new(password: Option<&str>, tls: Option<ClientTls>) -> Self {
-        Self { password: password.map(|text| digest(&SHA256, text.as_bytes())), tls }
+        Self { password: password.map(|text| PasswordHash::of(text.as_bytes())), tls }
     }
 
     pub(super) fn tls(&self) -> Option<&ClientTls> {
@@ -32,8 +32,7 @@ impl Access {
 
     fn admits(&self, headers: &HeaderMap) -> bool {
         self.password.is_none_or(|expected| {
-            let given = presented_password(headers).map(|given| digest(&SHA256, &given));
-            given.is_some_and(|given| given.as_ref() == expected.as_ref())
+            presented_password(headers).is_some_and(|given| PasswordHash::of(&given) == expected)
         })
     }
 }
