@@ -387,6 +387,57 @@ fn contending_scripts_take_turns_oldest_first() {
     assert_eq!(session.eval(TAKE, "a b"), "'job4'");
 }
 
+/// Locks `a` and `b` with a transaction whose mail is not delivered.
+fn lock_keys(session: &mut Session) {
+    let mut other = session.host.connect();
+    let begun = crate::begin(&mut session.host, &mut other, "MSETNX a 1 b 1");
+    let from = begun.group.0;
+    assert!(session.host.deliver(from, 3 - from));
+}
+
+#[test]
+fn a_script_keeps_its_turn_while_commits_are_slow() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 10);
+    lock_keys(&mut session);
+    session.begin(TAKE, "a b", 1);
+    session.host.unix_ms += 2000;
+    // It reads many times while the keys are locked.
+    for _ in 0..400 {
+        session.step();
+        session.host.unix_ms += 1;
+    }
+    assert_eq!(session.writes, 0);
+    while session.host.deliver_mail() {}
+    while !matches!(session.client.requests[0].1, Op::Write(_)) {
+        session.step();
+    }
+    // A younger script waits for its slow commit.
+    let older = std::mem::replace(&mut session.client, session.host.connect_standalone());
+    session.host.unix_ms += 1000;
+    session.begin(TAKE, "a b", 1);
+    session.run_until_write();
+    assert!(session.is_tick(session.client.requests[0].0));
+    let younger = std::mem::replace(&mut session.client, older);
+    assert_eq!(session.finish(), "'job0'");
+    session.client = younger;
+    assert_eq!(session.finish(), "'job1'");
+}
+
+#[test]
+fn a_script_whose_keys_stay_locked_queues_for_the_locks() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 10);
+    lock_keys(&mut session);
+    session.begin(TAKE, "a b", 1);
+    while !matches!(session.client.requests[0].1, Op::Write(_)) {
+        assert!(session.queries < 1000, "it only reads");
+        session.step();
+        session.host.unix_ms += 10;
+    }
+    assert_eq!((&*session.finish(), session.writes), ("'job0'", 2));
+}
+
 #[test]
 fn commands_in_one_group_copy_no_values() {
     let mut session = Session::new(1);

@@ -15,8 +15,8 @@ use crate::kv::codec::Operand::Fixed;
 use crate::kv::codec::{Reader, encode};
 use crate::kv::{List, hash, query};
 
-/// A reservation ends this long after its last read, in case its script never releases it.
-const LEASE_MS: u64 = 500;
+/// A reservation lasts at least this long after its last read.
+const LEASE_MS_MIN: u64 = 500;
 
 const RESERVED: &str = "ERR the key is reserved";
 
@@ -31,6 +31,12 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
+    /// How long a reservation made at this time lasts, in case the request never releases it. It
+    /// must cover the commit, and the request's age is a measure of how slow commits are.
+    fn lease_ms(self, read_ms: u64) -> u64 {
+        LEASE_MS_MIN.max(read_ms.saturating_sub(self.since_ms) / 2)
+    }
+
     /// Encodes the query that ends the request's reservations in a group.
     pub(crate) fn release(self) -> Bytes {
         encode(query::RELEASE, 0, &[Fixed(self.id as i64)])
@@ -51,7 +57,7 @@ impl Reservations {
     pub(in crate::kv) fn admit(&mut self, queries: List<'_>, now: u64, out: &mut Vec<u8>) -> bool {
         let mut excerpts = queries.iter().filter_map(ExcerptQuery::decode).peekable();
         let Some(claim) = excerpts.peek().map(ExcerptQuery::claim) else { return true };
-        self.0.retain(|_, (_, at)| at.abs_diff(now) < LEASE_MS);
+        self.0.retain(|_, (holder, at)| at.abs_diff(now) < holder.lease_ms(*at));
         let mut is_free = true;
         for key in excerpts.map(|query| hash(0, query.key())) {
             if self.0.get(&key).is_some_and(|(other, _)| other.id != claim.id && *other < claim) {

@@ -7,8 +7,9 @@
 //! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
 //! Only a result that is not committed needs the second round.
 //!
-//! After a conflict a request reserves its keys, so that contending scripts take turns. If it keeps
-//! losing to other commands, it pauses at random, and once it is old it reads under locks.
+//! After a conflict a request reserves its keys, so that contending scripts take turns. It keeps
+//! its turn while the keys are locked, however long a commit takes. If it keeps losing to other
+//! commands, it gives up its turn and pauses at random, and once it is old it reads under locks.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::attempt::Attempt;
 use super::listing::ListingJob;
-use super::{Cluster, KeyedJob, Next};
+use super::{Cluster, EAGER_MS, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
@@ -35,7 +36,7 @@ use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
-/// The age, in milliseconds, from which a request may read under locks.
+/// A request reads under locks once it has lost or found locked keys for this many milliseconds.
 const PRIORITY_MS: u64 = 500;
 /// For this many conflicts of its turn, a request keeps its reservations and does not pause.
 const EAGER_CONFLICTS: u64 = 32;
@@ -78,6 +79,15 @@ struct Read {
     unconfirmed: Option<(Bytes, Evaluated)>,
 }
 
+/// Why an attempt has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Setback {
+    /// Another request has changed its keys, or has its turn.
+    Conflict,
+    /// A read without locks has found a locked key.
+    Locked,
+}
+
 #[derive(Debug)]
 enum Phase {
     /// Pauses for this many more ticks, then begins an attempt.
@@ -114,8 +124,10 @@ pub(crate) struct ScriptJob {
     conflicts: u64,
     /// The groups in which it may have reservations.
     reserved: BTreeSet<GroupId>,
-    /// The last attempt has ended in a conflict.
-    has_lost: bool,
+    /// That of the last attempt.
+    setback: Option<Setback>,
+    /// When it first found a locked key in its turn, in Unix milliseconds.
+    locked_since_ms: Option<u64>,
     /// The runs since the last conflict, which have all lacked something.
     incomplete_runs: u64,
     /// The time that the last run has seen, in Unix milliseconds.
@@ -157,7 +169,8 @@ impl ScriptJob {
             phase: Phase::Backoff(0),
             conflicts: 0,
             reserved: BTreeSet::new(),
-            has_lost: false,
+            setback: None,
+            locked_since_ms: None,
             incomplete_runs: 0,
             clock_ms: unix_ms,
             since_ms: unix_ms,
@@ -220,9 +233,14 @@ impl ScriptJob {
         // A logged read cannot try commands, so it would find missing pages one at a time.
         let has_dumps = !server.may_read_excerpts(view);
         let may_log = has_dumps || server.command_version(view) >= EXCERPT_VERSION;
-        let (has_lost, is_eager) = (std::mem::take(&mut self.has_lost), self.is_eager(cluster));
-        let takes_locks = has_lost && !is_eager && may_log && self.has_priority(cluster);
-        let claim = self.claim(is_eager && (has_lost || !self.reserved.is_empty()));
+        let (setback, is_eager) = (self.setback.take(), self.is_eager(cluster));
+        let takes_locks = may_log
+            && match setback {
+                Some(Setback::Locked) => self.locked_ms(cluster) >= PRIORITY_MS,
+                Some(Setback::Conflict) => !is_eager && self.has_priority(cluster),
+                None => false,
+            };
+        let claim = self.claim(is_eager && (setback.is_some() || !self.reserved.is_empty()));
         let op = Op::Write(match has_dumps {
             true => Scratch::read_dumps(&self.keys, unix_ms),
             false => Scratch::read(&self.keys, &self.needs, claim, takes_locks, unix_ms),
@@ -274,8 +292,16 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
-            (Next::Finish(Ok(reply)), _) if Answer::decode(&reply) == Some(Answer::Changed) => {
-                (self.conflicts, self.has_lost) = (self.conflicts + 1, true);
+            // Reads are much faster than a commit, so counting these would soon end its turn.
+            (Next::Finish(Ok(reply)), Phase::Read(Read { unconfirmed: None, .. }))
+                if is_changed(&reply) && self.is_eager(cluster) =>
+            {
+                self.setback = Some(Setback::Locked);
+                self.locked_since_ms.get_or_insert(cluster.unix_ms);
+                self.back_off(u64::from(self.locked_ms(cluster) > EAGER_MS), cluster)
+            }
+            (Next::Finish(Ok(reply)), _) if is_changed(&reply) => {
+                (self.conflicts, self.setback) = (self.conflicts + 1, Some(Setback::Conflict));
                 self.incomplete_runs = 0;
                 let random = hash(self.id, &self.conflicts.to_le_bytes());
                 let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
@@ -283,7 +309,8 @@ impl ScriptJob {
                 self.back_off(if pauses { ticks } else { 0 }, cluster)
             }
             (Next::Finish(Ok(reply)), Phase::Read(_)) if is_reserved(&reply) => {
-                (self.conflicts, self.has_lost, self.incomplete_runs) = (0, true, 0);
+                (self.conflicts, self.incomplete_runs, self.locked_since_ms) = (0, 0, None);
+                self.setback = Some(Setback::Conflict);
                 self.back_off(1, cluster)
             }
             (Next::Finish(Ok(_)), Phase::List(job)) => {
@@ -307,6 +334,10 @@ impl ScriptJob {
 
     fn has_priority(&self, cluster: Cluster<'_>) -> bool {
         cluster.unix_ms.abs_diff(self.since_ms) >= PRIORITY_MS
+    }
+
+    fn locked_ms(&self, cluster: Cluster<'_>) -> u64 {
+        self.locked_since_ms.map_or(0, |since| cluster.unix_ms.abs_diff(since))
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
@@ -436,7 +467,7 @@ impl ScriptJob {
         let Some(unstable) = self.incomplete_runs.checked_sub(UNSTABLE_RUNS + 1) else { return };
         self.conflicts += 1;
         // A read under locks would not help it.
-        self.has_lost = self.conflicts <= EAGER_CONFLICTS;
+        self.setback = (self.conflicts <= EAGER_CONFLICTS).then_some(Setback::Conflict);
         if unstable % WIDENING_RUNS == WIDENING_RUNS - 1 {
             self.needs.widen();
         }
@@ -467,6 +498,10 @@ impl ScriptJob {
             }
         }
     }
+}
+
+fn is_changed(reply: &[u8]) -> bool {
+    Answer::decode(reply) == Some(Answer::Changed)
 }
 
 fn distinct<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> Vec<Vec<u8>> {
