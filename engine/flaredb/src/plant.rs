@@ -98,6 +98,10 @@ pub enum CollectionPlant {
     CommitWakesNobody,
     /// A blocking pop is repeated after an unknown outcome.
     UncertainPopRetried,
+    /// XREADGROUP across slots delivers from its other streams although one fails.
+    FailedProbeIgnored,
+    /// A new entry wakes no consumer of a group.
+    ConsumersNotWoken,
 }
 
 /// A deliberate bug that the simulator's script workload must detect.

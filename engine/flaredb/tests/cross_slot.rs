@@ -9,6 +9,8 @@ mod blocking;
 #[path = "cross_slot/collections.rs"]
 mod collections;
 mod common;
+#[path = "cross_slot/groups.rs"]
+mod groups;
 #[path = "cross_slot/limits.rs"]
 mod limits;
 #[path = "cross_slot/resend.rs"]

@@ -124,7 +124,7 @@ fn collections_of_many_versions_are_read() {
             Some(Vec::from_iter(BTreeSet::from_iter(pairs)))
         }
         Object::Stream(stream) => {
-            assert!(stream.omitted().unwrap().starts_with("consumer groups"));
+            assert_eq!(Vec::from_iter(stream.groups().iter().map(|it| it.name())), [b"readers"]);
             // Redis 8.8 has a third entry, with a generated ID.
             let entries = stream.entries().take(2).flat_map(|(id, fields)| {
                 fields.map(move |(name, value)| format!("{id}:{}={}", text(name), text(value)))

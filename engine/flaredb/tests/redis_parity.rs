@@ -387,8 +387,8 @@ fn commands_are_described_as_redis_describes_them() {
     hints_of(&Reply::parse(&client.raw(&mut host, &[b"COMMAND"])).unwrap().unwrap().0, &mut ours);
     hints_of(&Reply::parse(&redis.ask(&[b"COMMAND"])).unwrap().unwrap().0, &mut theirs);
     theirs.retain(|name, _| ours.contains_key(name));
-    // Redis describes the key of XINFO on each subcommand, and FlareDB on the command.
-    theirs.remove("'xinfo'");
+    // Users belong to the cluster, so clients need not change them on every node.
+    theirs.retain(|name, _| !["'acl|setuser'", "'acl|deluser'", "'acl|save'"].contains(&&**name));
     if !redis.is_newer {
         theirs.retain(|name, _| !TIPS_SINCE_8.contains(&name.trim_matches('\'')));
     }

@@ -10,6 +10,8 @@ mod batches;
 mod clients;
 #[path = "standalone/failover.rs"]
 mod failover;
+#[path = "standalone/groups.rs"]
+mod groups;
 #[path = "standalone/keyspace.rs"]
 mod keyspace;
 #[path = "standalone/routing.rs"]

@@ -108,6 +108,8 @@ fn collection_bugs_are_found() {
         (CollectionPlant::ProbedKeyNotLocked, "No Duplicates"),
         (CollectionPlant::CommitWakesNobody, "Prompt Wake-up"),
         (CollectionPlant::UncertainPopRetried, "No Loss"),
+        (CollectionPlant::FailedProbeIgnored, "No Loss"),
+        (CollectionPlant::ConsumersNotWoken, "Prompt Wake-up"),
     ] {
         let mut scenario = Scenario::default();
         scenario.collection_plant = Some(plant);

@@ -3,11 +3,41 @@
 use engine::Op;
 
 use super::{Action, Call, Category, CommandError, CommandResult, Spec};
-use crate::kv::Answer;
-use crate::kv::BULK_VERSION;
 use crate::kv::types::{CommandId, Kind, Operation};
+use crate::kv::{Answer, BULK_VERSION, GROUPS_VERSION};
 use crate::resp::Version;
-use crate::spec::BULK;
+use crate::spec::{BULK, Meta, tip};
+
+const XINFO: &[Spec] = &[
+    Meta::sub("stream", -3).docs("key [FULL [COUNT count]]", "Describes a stream.").run(run),
+    Meta::sub("groups", 3).docs("key", "Lists the consumer groups of a stream.").run(run),
+    Meta::sub("consumers", 4)
+        .docs("key group", "Lists the consumers of a group.")
+        .tips(&[tip::VARIES])
+        .run(run),
+];
+
+const XGROUP: &[Spec] = &[
+    Meta::sub("create", -5)
+        .docs("key group id [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a consumer group.")
+        .key_use(&["RW insert"])
+        .run(run),
+    Meta::sub("setid", -5)
+        .docs("key group id [ENTRIESREAD entries-read]", "Sets the last delivered ID of a group.")
+        .run(run),
+    Meta::sub("destroy", 4)
+        .docs("key group", "Removes a group and its pending entries.")
+        .key_use(&["RW delete"])
+        .run(run),
+    Meta::sub("createconsumer", 5)
+        .docs("key group consumer", "Adds a consumer to a group.")
+        .key_use(&["RW insert"])
+        .run(run),
+    Meta::sub("delconsumer", 5)
+        .docs("key group consumer", "Removes a consumer and its pending entries.")
+        .key_use(&["RW delete"])
+        .run(run),
+];
 
 /// Returns a collection command's category, and its row with the handler that encodes it.
 pub(super) const fn row(id: CommandId) -> (Category, Spec) {
@@ -17,7 +47,12 @@ pub(super) const fn row(id: CommandId) -> (Category, Spec) {
         Kind::SortedSet => Category::SortedSet,
         Kind::Stream => Category::Stream,
     };
-    let mut spec = id.command().meta().run(run);
+    let meta = id.command().meta();
+    let mut spec = match meta.name.as_bytes() {
+        b"xinfo" => meta.with_subcommands(XINFO),
+        b"xgroup" => meta.with_subcommands(XGROUP),
+        _ => meta.run(run),
+    };
     spec.collection = Some(id);
     (category, spec)
 }
@@ -31,6 +66,16 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     if call.spec.has(BULK) && call.server().command_version(call.view) >= BULK_VERSION {
         data = Operation::with_bulk_limits(data);
     }
+    if id.command().since() == GROUPS_VERSION {
+        check_group_versions(call)?;
+    } else if Operation::may_see_groups(id, &data) {
+        match call.server().node_without_groups(call.view) {
+            None => data = Operation::seeing_groups(data),
+            // No group can have been created.
+            Some((_, true)) => {}
+            Some((_, false)) => check_group_versions(call)?,
+        }
+    }
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));
     }
@@ -39,10 +84,15 @@ fn run(call: &mut Call<'_>) -> CommandResult {
 
 /// Handoffs and transactions can take a collection or query to any node, so all must support them.
 pub(super) fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    match call.server().node_without_collections(call.view) {
-        Some((node, is_known)) => Err(CommandError::no_collections(node, is_known)),
-        None => Ok(()),
-    }
+    let outdated = call.server().node_without_collections(call.view);
+    let feature = "lists, sets, sorted sets and streams";
+    outdated.map_or(Ok(()), |outdated| Err(CommandError::unsupported_by(outdated, feature)))
+}
+
+/// Like [`check_versions`], for consumer groups.
+pub(super) fn check_group_versions(call: &Call<'_>) -> Result<(), CommandError> {
+    let outdated = call.server().node_without_groups(call.view);
+    outdated.map_or(Ok(()), |it| Err(CommandError::unsupported_by(it, "consumer groups")))
 }
 
 /// The error for a command that cannot be routed, in the words of its implementation.

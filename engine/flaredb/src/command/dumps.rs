@@ -90,6 +90,9 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
         Object::Basic(Value::Other(kind)) => return Err(CommandError::other_type(kind)),
         collection => {
             collections::check_versions(call)?;
+            if matches!(&collection, Object::Stream(stream) if !stream.groups().is_empty()) {
+                collections::check_group_versions(call)?;
+            }
             add_collection(&mut steps, key, &collection, now)?;
         }
     }

@@ -236,15 +236,12 @@ impl CommandError {
         ))
     }
 
-    /// A collection would be created before every node supports them.
-    pub(crate) fn no_collections(node: NodeId, is_version_known: bool) -> Self {
+    /// A feature would be used before every node supports it.
+    pub(crate) fn unsupported_by((node, is_version_known): (NodeId, bool), feature: &str) -> Self {
         let why = version_problem(is_version_known);
         // A node that has just started has not heard from its peers yet, so clients should retry.
         let code = if is_version_known { "ERR" } else { "CLUSTERDOWN" };
-        Self::formatted(format!(
-            "{code} all nodes must support lists, sets, sorted sets and streams, but node {node} \
-             {why}"
-        ))
+        Self::formatted(format!("{code} all nodes must support {feature}, but node {node} {why}"))
     }
 
     /// The reply to an EXEC that is refused with this error.

@@ -7,7 +7,7 @@ use crate::spec::Keys;
 
 /// Returns the flags of the key with this index, in a command with these words.
 pub(super) fn use_of(spec: &Spec, args: &Args<'_>, index: usize) -> &'static str {
-    let uses = spec.key_flags();
+    let uses = spec.key_flags(spec.sub_named(args.at(1)).map(Spec::meta));
     spec.key_use_by.map_or(uses[index.min(uses.len() - 1)], |key_use| key_use(args))
 }
 
@@ -15,7 +15,7 @@ pub(super) fn use_of(spec: &Spec, args: &Args<'_>, index: usize) -> &'static str
 pub(super) fn describe(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
     writer.set(row.tips.len());
     row.tips.iter().for_each(|tip| writer.bulk(tip.as_bytes()));
-    let uses = spec.key_flags();
+    let uses = spec.key_flags(Some(row));
     if spec.keys.are_movable() {
         return describe_movable(spec.keys, uses, writer);
     }
@@ -56,7 +56,7 @@ fn describe_movable(keys: Keys, uses: &[&str], writer: &mut Writer<'_>) {
     } else {
         begin_search_spec(writer, "keyword", 2);
         ["keyword", "STREAMS", "startfrom"].iter().for_each(|word| writer.bulk(word.as_bytes()));
-        writer.integer(1);
+        writer.integer(if keys == (Keys::Streams { has_group: true }) { 4 } else { 1 });
         writer.bulk(b"find_keys");
         found_by(writer, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
     }

@@ -184,7 +184,7 @@ impl Spec {
     }
 
     /// The subcommand of this name, in any case.
-    pub(super) fn sub_named(&self, name: &[u8]) -> Option<&'static Self> {
+    pub(crate) fn sub_named(&self, name: &[u8]) -> Option<&'static Self> {
         self.rows().flatten().find(|sub| name.eq_ignore_ascii_case(sub.name.as_bytes()))
     }
 

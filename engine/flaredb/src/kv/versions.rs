@@ -14,7 +14,7 @@ use super::script::{ExcerptQuery, is_check, is_verdict};
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 11;
+pub const COMMAND_VERSION: u8 = 12;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -47,6 +47,9 @@ pub(super) const COMBINED_VERSION: u8 = 10;
 /// The command version that introduced the [user table](super::users).
 pub(crate) const USERS_VERSION: u8 = 11;
 
+/// The command version that introduced the consumer groups of streams.
+pub(crate) const GROUPS_VERSION: u8 = 12;
+
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
@@ -64,6 +67,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::BULK_MAIL, query::EXCERPT),
     (entry::COMBINED_MAIL, query::EXCERPT),
     (entry::USERS, query::EXCERPT),
+    (entry::GROUPS_MAIL, query::EXCERPT),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Field, Object, Stream, Strings, Value};
+use super::{ConsumerGroup, Field, Object, Stream, Strings, Value};
 
 /// The most elements in one command, which bounds the time that it takes to apply.
 const ELEMENTS_MAX: usize = 512;
@@ -117,5 +117,32 @@ fn add_entries<E>(
     let (last, deleted) = (metadata.last_id.to_string(), metadata.max_deleted_id.to_string());
     let added = metadata.entries_added.to_string();
     let [last, added, deleted] = [&last, &added, &deleted].map(String::as_bytes);
-    emit("xsetid", &[key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
+    emit("xsetid", &[key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])?;
+    stream.groups().iter().try_for_each(|group| add_group(key, group, emit))
+}
+
+fn add_group<E>(
+    key: &[u8],
+    ConsumerGroup { name, last_id, entries_read, consumers }: &ConsumerGroup,
+    emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
+) -> Result<(), E> {
+    let optional = |number: Option<u64>| number.map_or("-1".to_owned(), |it| it.to_string());
+    let (last_id, read) = (last_id.to_string(), optional(*entries_read));
+    emit("xgroup", &[b"CREATE", key, name, last_id.as_bytes(), b"ENTRIESREAD", read.as_bytes()])?;
+    for consumer in consumers {
+        let times = [consumer.seen_ms.to_string(), optional(consumer.active_ms)];
+        let none = consumer.pending.is_empty().then_some(&[][..]);
+        for part in consumer.pending.chunks(ELEMENTS_MAX).chain(none) {
+            let texts = part.iter().flat_map(|it| {
+                [it.id.to_string(), it.delivered_ms.to_string(), it.deliveries.to_string()]
+            });
+            let texts = Vec::from_iter(times.iter().cloned().chain(texts));
+            let words = [key, name, &consumer.name].into_iter();
+            emit(
+                "flare.xconsumer",
+                &Vec::from_iter(words.chain(texts.iter().map(String::as_bytes))),
+            )?;
+        }
+    }
+    Ok(())
 }

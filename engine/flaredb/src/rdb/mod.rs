@@ -9,8 +9,9 @@
 //! ```
 //!
 //! [`Writer`] uses the plain encodings, which all versions read, and the stream encoding of Redis
-//! 7.0. [`Reader`] reads files from Redis up to 8.8 and Valkey up to 9.1. It reports values of
-//! unsupported types as [`Value::Other`] instead of dropping them silently.
+//! 7.0, or 7.2 for a stream with consumers. [`Reader`] reads files from Redis up to 8.8 and Valkey
+//! up to 9.1. It reports values of unsupported types as [`Value::Other`] instead of dropping them
+//! silently.
 //!
 //! [`Entry`] and [`Value`] cover strings and hashes. [`ObjectEntry`] and [`Object`] also cover
 //! lists, sets, sorted sets and streams.
@@ -25,6 +26,7 @@ mod collections;
 mod commands;
 mod error;
 mod extensions;
+mod groups;
 mod hashes;
 mod input;
 mod listpack;
@@ -42,6 +44,8 @@ mod writer;
 
 pub use error::RdbError;
 pub(crate) use extensions::Extensions;
+pub use groups::ConsumerGroup;
+pub(crate) use groups::{Consumer, PendingEntry};
 pub use object::{Object, ObjectEntry, Strings};
 pub(crate) use payload::{Counted, PartialPayload, parse_object_within};
 pub use payload::{parse_object, parse_payload, payload};

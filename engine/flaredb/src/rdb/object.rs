@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::ops::Range;
 
 use super::packed::Item;
-use super::{Stream, Value};
+use super::{ConsumerGroup, Stream, Value};
 
 /// A key with a value of any supported type.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,7 +43,10 @@ impl Object {
         let strings = match self {
             Self::Basic(value) => return value.longest(),
             Self::List(strings) | Self::Set(strings) | Self::SortedSet(strings, _) => strings,
-            Self::Stream(stream) => stream.strings(),
+            Self::Stream(stream) => {
+                let names = stream.groups().iter().flat_map(ConsumerGroup::names);
+                return stream.strings().iter().chain(names).map(<[u8]>::len).max().unwrap_or(0);
+            }
         };
         strings.iter().map(<[u8]>::len).max().unwrap_or(0)
     }

@@ -14,6 +14,8 @@ const END_BYTES: usize = 10;
 const VERSION: u16 = 9;
 /// The first version with the stream type that is written.
 const STREAM_VERSION: u16 = 10;
+/// The first one with the type of a stream that has consumers.
+const CONSUMER_VERSION: u16 = 11;
 /// The first one that knows deadlines of fields.
 const FADING_VERSION: u16 = 12;
 /// The first version of Valkey's own.
@@ -35,6 +37,7 @@ pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io
     let version = match payload[0] {
         opcode::FADING_HASH => FADING_VERSION,
         opcode::STREAM_2 => STREAM_VERSION,
+        opcode::STREAM_3 => CONSUMER_VERSION,
         _ => VERSION,
     };
     payload.extend_from_slice(&version.to_le_bytes());

@@ -16,7 +16,7 @@ use std::io::Read;
 use super::input::Input;
 use super::listpack::Listpack;
 use super::packed::{self, Items};
-use super::{RdbError, Strings, opcode, skip};
+use super::{ConsumerGroup, RdbError, Strings, groups, opcode, skip};
 
 /// Entries per written node: the default `stream-node-max-entries` of Redis.
 pub(super) const NODE_ENTRIES: u64 = 100;
@@ -27,7 +27,7 @@ const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
 /// The ID of a stream entry: a Unix time in milliseconds and a sequence number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(u128);
 
 impl StreamId {
@@ -62,6 +62,10 @@ impl StreamId {
         self.0.checked_sub(1).map(Self)
     }
 
+    pub(super) const fn from_be_bytes(bytes: [u8; 16]) -> Self {
+        Self(u128::from_be_bytes(bytes))
+    }
+
     pub(super) const fn to_be_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
@@ -91,6 +95,7 @@ pub struct Stream {
     strings: Strings,
     entries: Vec<Entry>,
     metadata: StreamMetadata,
+    groups: Vec<ConsumerGroup>,
     omitted: Option<&'static str>,
 }
 
@@ -121,7 +126,13 @@ impl Stream {
         self.metadata
     }
 
-    /// Names the unsupported state that was skipped, such as `consumer groups`, if there was any.
+    /// Returns the consumer groups.
+    #[must_use]
+    pub fn groups(&self) -> &[ConsumerGroup] {
+        &self.groups
+    }
+
+    /// Names the unsupported state that was skipped, such as `IDMP records`, if there was any.
     #[must_use]
     pub fn omitted(&self) -> Option<&'static str> {
         self.omitted
@@ -137,7 +148,7 @@ impl Stream {
 
     /// Appends the live entries of a node. Returns `None` if it is malformed or out of order.
     fn add_node(&mut self, key: &[u8], data: &[u8]) -> Option<()> {
-        let base = StreamId(u128::from_be_bytes(key.try_into().ok()?));
+        let base = StreamId::from_be_bytes(key.try_into().ok()?);
         let items = &mut packed::listpack(data)?;
         let (live, deleted, shared_fields) = (count(items)?, count(items)?, count(items)?);
         let shared_names = self.add_strings(items.by_ref(), shared_fields)?;
@@ -189,7 +200,7 @@ fn count(items: &mut Items<'_>) -> Option<usize> {
     integer(items)?.try_into().ok()
 }
 
-fn read_id<R: Read>(input: &mut Input<R>) -> Result<StreamId, RdbError> {
+pub(super) fn read_id<R: Read>(input: &mut Input<R>) -> Result<StreamId, RdbError> {
     Ok(StreamId::new(input.length()?, input.length()?))
 }
 
@@ -213,7 +224,24 @@ pub(super) fn read<R: Read>(input: &mut Input<R>, code: u8) -> Result<Stream, Rd
         stream.metadata.max_deleted_id = read_id(input)?.min(last_id);
         stream.metadata.entries_added = input.length()?.clamp(len, i64::MAX as u64);
     }
-    stream.omitted = skip::skip_stream_state(input, code)?;
+    let has_unowned;
+    (stream.groups, has_unowned) = groups::read(input, code)?;
+    // The oldest type does not count the entries read. As in Redis, they are known at either end.
+    if code < opcode::STREAM_2 {
+        let first_id = stream.entries.first().map_or(last_id, |entry| entry.id);
+        for group in &mut stream.groups {
+            let at_start =
+                (group.last_id <= first_id).then_some(u64::from(group.last_id == first_id));
+            group.entries_read =
+                (group.last_id == last_id).then_some(len).or(at_start.map(|n| n.min(len)));
+        }
+    }
+    stream.omitted = match (has_unowned, code >= opcode::STREAM_4 && skip::skip_producers(input)?) {
+        (false, false) => None,
+        (true, false) => Some("XNACK records"),
+        (false, true) => Some("IDMP records"),
+        (true, true) => Some("XNACK and IDMP records"),
+    };
     Ok(stream)
 }
 

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind, Write};
 
 use super::checksum::{self, Checksum};
-use super::{StreamId, StreamMetadata, opcode, stream};
+use super::{ConsumerGroup, StreamId, StreamMetadata, opcode, stream};
 use crate::rdb::REDIS_VERSION;
 
 /// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
@@ -36,7 +36,7 @@ pub struct Writer<W> {
     checksum: Option<Checksum>,
     field_ttl: FieldTtl,
     hashes_with_field_ttls: u64,
-    streams: u64,
+    newest_stream_type: u8,
 }
 
 impl<W: Write> Writer<W> {
@@ -44,7 +44,7 @@ impl<W: Write> Writer<W> {
     pub(super) fn bare(out: W) -> Self {
         let (buffer, checksum) = (Vec::new(), None);
         let field_ttl = FieldTtl::Redis;
-        Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, streams: 0 }
+        Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, newest_stream_type: 0 }
     }
 
     /// Returns the underlying writer, without writing the end marker or a checksum.
@@ -175,8 +175,22 @@ impl<W: Write> Writer<W> {
         metadata: StreamMetadata,
         deadline: Option<u64>,
     ) -> io::Result<()> {
-        self.streams += 1;
-        self.put_key(opcode::STREAM_2, key, deadline)?;
+        self.stream_with_groups(key, len, entries, (metadata, &[]), deadline)
+    }
+
+    /// Like [`Writer::stream`]. If a group has a consumer, the file needs Redis 7.2 or later.
+    pub(crate) fn stream_with_groups<'a, F: IntoIterator<Item = (&'a [u8], &'a [u8])>>(
+        &mut self,
+        key: &[u8],
+        len: u64,
+        entries: impl IntoIterator<Item = (StreamId, F)>,
+        (metadata, groups): (StreamMetadata, &[ConsumerGroup]),
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        let has_consumers = groups.iter().any(|group| !group.consumers.is_empty());
+        let code = if has_consumers { opcode::STREAM_3 } else { opcode::STREAM_2 };
+        self.newest_stream_type = self.newest_stream_type.max(code);
+        self.put_key(code, key, deadline)?;
         self.put_length(len.div_ceil(stream::NODE_ENTRIES))?;
         let (mut entries, mut left) = (entries.into_iter().peekable(), len);
         let first_id = entries.peek().map_or(StreamId::MIN, |(id, _)| *id);
@@ -196,8 +210,7 @@ impl<W: Write> Writer<W> {
             self.put_length(id.sequence())?;
         }
         self.put_length(metadata.entries_added)?;
-        // The number of consumer groups.
-        self.put_length(0)
+        self.put_groups(groups)
     }
 
     /// Writes a hash whose fields are (name, value, expiry in Unix milliseconds). If any field has
@@ -243,9 +256,13 @@ impl<W: Write> Writer<W> {
         self.hashes_with_field_ttls
     }
 
-    /// Returns the number of streams so far.
-    pub(crate) fn streams(&self) -> u64 {
-        self.streams
+    /// Returns the oldest version of Redis that loads the values so far, apart from field TTLs.
+    pub(crate) fn oldest_redis(&self) -> &'static str {
+        match self.newest_stream_type {
+            opcode::STREAM_3 => "7.2",
+            opcode::STREAM_2 => "7",
+            _ => "5",
+        }
     }
 
     /// Writes the end marker and checksum, and returns the underlying writer.

@@ -70,6 +70,8 @@ impl Maintenance {
                 server.end_startup();
             }
         }
+        // Notes the support of consumer groups before a node is added, even if none is in use here.
+        server.node_without_groups(view);
         let mut wanted = Vec::new();
         if let Some(group) = self.next_gossip(server, view, now_ms) {
             wanted.push((Purpose::Gossip, group, Op::Read(Inspect::SlotTable.encode())));

@@ -211,7 +211,10 @@ impl Host<'_, '_> {
     fn dispatch(&mut self, kept: &KeptArgs, out: &mut Vec<u8>) -> Result<(), CommandError> {
         let (args, view, now) = (kept.args(), self.view, self.store.unix_ms());
         let spec = command::find(args.at(0)).ok_or(UNKNOWN_COMMAND)?;
-        if !spec.allows(args.len()) {
+        let has_bad_sub = spec.sub(&args).is_err();
+        if has_bad_sub && spec.sub_named(args.at(1)).is_none() {
+            return Err(UNKNOWN_COMMAND);
+        } else if has_bad_sub || !spec.allows(args.len()) {
             return Err(WRONG_ARITY);
         }
         if !spec.is_allowed_in_script(&args) {

@@ -33,6 +33,8 @@ pub(crate) const KEYSPACE: Flags = 1 << 16;
 pub(crate) const COLLECTIONS: Flags = 1 << 17;
 /// Combines, stores or removes members without naming them. Command version 9 raised its limits.
 pub(crate) const BULK: Flags = 1 << 18;
+/// Uses consumer groups, so it waits until all nodes are known to support them.
+pub(crate) const GROUPS: Flags = 1 << 20;
 
 /// The flags that COMMAND shows, in the order Redis shows them.
 pub(crate) const FLAG_NAMES: [(Flags, &str); 12] = [

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use crate::resp::number::parse_i64;
 
 /// Which words of a command are keys. The name is at position 0.
@@ -21,7 +23,9 @@ pub(crate) enum Keys {
         count_at: usize,
     },
     /// The first half of the words after `STREAMS`.
-    Streams,
+    Streams {
+        has_group: bool,
+    },
 }
 
 impl Keys {
@@ -40,7 +44,7 @@ impl Keys {
 
     /// Whether the positions depend on the contents of the words.
     pub(crate) const fn are_movable(self) -> bool {
-        matches!(self, Self::Counted { .. } | Self::Streams)
+        matches!(self, Self::Counted { .. } | Self::Streams { .. })
     }
 
     /// The first, last and step of the keys at fixed positions, as COMMAND reports them.
@@ -49,7 +53,7 @@ impl Keys {
             Self::Range { first, last } => Some((first, last, 1)),
             Self::Pairs => Some((1, -1, 2)),
             Self::Counted { destination: true, .. } => Some((1, 1, 1)),
-            Self::None | Self::Counted { .. } | Self::Streams => None,
+            Self::None | Self::Counted { .. } | Self::Streams { .. } => None,
         }
     }
 
@@ -85,12 +89,31 @@ impl Keys {
                 let count = (count_at < len).then(|| parse_i64(word(count_at)))??;
                 Some(count_at + 1..(count_at + 1).checked_add(usize::try_from(count).ok()?)?)
             }
-            Self::Streams => {
-                // Every option before STREAMS has one value.
-                let mut options = (1..len).step_by(2);
-                let first = options.find(|at| word(*at).eq_ignore_ascii_case(b"streams"))? + 1;
+            Self::Streams { has_group } => {
+                let last = stream_options(has_group, len, word).pop();
+                let first = last.filter(|at| word(*at).eq_ignore_ascii_case(b"streams"))? + 1;
                 ((len - first) % 2 == 0).then(|| first..first + (len - first) / 2)
             }
         }
     }
+}
+
+/// Returns the positions of the options of XREAD or XREADGROUP, up to and including `STREAMS`.
+pub(crate) fn stream_options<'a>(
+    has_group: bool,
+    len: usize,
+    word: &dyn Fn(usize) -> &'a [u8],
+) -> SmallVec<[usize; 8]> {
+    let (mut all, mut at) = (SmallVec::new(), 1);
+    while at < len {
+        all.push(at);
+        let is = |name: &[u8]| word(at).eq_ignore_ascii_case(name);
+        at += match has_group {
+            _ if is(b"streams") => break,
+            true if is(b"group") => 3,
+            true if is(b"noack") => 1,
+            _ => 2,
+        };
+    }
+    all
 }

@@ -8,7 +8,7 @@ mod keys;
 pub(crate) mod tip;
 
 pub(crate) use flags::*;
-pub(crate) use keys::Keys;
+pub(crate) use keys::{Keys, stream_options};
 
 /// Everything about a command or subcommand but its implementation.
 #[derive(Clone, Copy, Debug)]
@@ -73,9 +73,9 @@ impl Meta {
         if self.arity < 0 { words >= stated } else { words == stated }
     }
 
-    /// Returns the value of [`Meta::key_use`], or its default.
-    pub(crate) fn key_flags(&self) -> &'static [&'static str] {
-        match self.key_use {
+    /// Returns the [`Meta::key_use`] of the subcommand or the command, or its default.
+    pub(crate) fn key_flags(&self, sub: Option<&Self>) -> &'static [&'static str] {
+        match sub.filter(|sub| !sub.key_use.is_empty()).unwrap_or(self).key_use {
             [] if self.has(READ) => &["RO access"],
             [] => &["RW access update"],
             stated => stated,

@@ -37,8 +37,8 @@ use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{
-    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, Kv, KvGauges,
-    TRANSACTION_VERSION, WORK_VERSION,
+    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, GROUPS_VERSION, Kv,
+    KvGauges, TRANSACTION_VERSION, WORK_VERSION,
 };
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
@@ -138,6 +138,8 @@ pub struct Server {
     sessions: AtomicU64,
     /// The local replicas may not have replayed their handoffs yet.
     is_starting: AtomicBool,
+    /// Every node has been known to support consumer groups at some time.
+    had_group_support: AtomicBool,
     /// An engine will connect the peers to the messenger.
     expects_peers: AtomicBool,
     /// When a command first waited for the peers to connect, in Unix milliseconds.
@@ -179,6 +181,7 @@ impl Server {
             announced_full_ms: Mutex::default(),
             sessions: AtomicU64::new(0),
             is_starting: AtomicBool::new(true),
+            had_group_support: AtomicBool::new(false),
             expects_peers: AtomicBool::new(false),
             peers_awaited_ms: OnceLock::new(),
             settings,
@@ -247,6 +250,17 @@ impl Server {
         } else {
             node_below(view, COLLECTION_VERSION, None)
         }
+    }
+
+    /// Like [`Server::node_without_transactions`], for consumer groups. Once all nodes have
+    /// supported them, one that was added and has not started yet does not count.
+    pub(crate) fn node_without_groups(&self, view: &NodeView) -> Option<(NodeId, bool)> {
+        let had_support = self.had_group_support.load(Ordering::Relaxed);
+        let outdated = node_below(view, GROUPS_VERSION, had_support.then_some(GROUPS_VERSION));
+        if !had_support && outdated.is_none() {
+            self.had_group_support.store(true, Ordering::Relaxed);
+        }
+        outdated
     }
 
     /// Whether no node is known to lack the excerpt query. The version of a node that answers a

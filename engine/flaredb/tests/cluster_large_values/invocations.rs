@@ -57,7 +57,9 @@ impl Values<'_> {
             ("oneof", _) => inner.iter().flat_map(|choice| self.forms(choice, filling)).collect(),
             ("block", _) => self.sequence(inner, filling),
             (_, "key") if has("multiple") => vec![format!(" {} {}", self.keys[0], self.keys[1])],
-            (_, "id") if has("multiple") => vec![" 0-1 0-1".to_owned()],
+            (_, "id") if has("multiple") => {
+                vec![" 0-1 0-1".into(), " > >".into(), " 1-1 2-1".into()]
+            }
             (_, name) => vec![format!(" {}", self.value(name, filling))],
         };
         let token = text("token").map_or(String::new(), |token| format!(" {token}"));
@@ -82,17 +84,19 @@ impl Values<'_> {
             "element" | "pivot" | "comparison" => ["missing"; FILLINGS],
             "member" | "field" => ["m0000001"; FILLINGS],
             "pattern" => ["*", "*m*0*x", "*", "*"],
-            "numkeys" => ["2"; FILLINGS],
-            "cursor" | "database" | "local" | "replicas" => ["0"; FILLINGS],
-            "id" => ["*"; FILLINGS],
+            "numkeys" | "numids" => ["2"; FILLINGS],
+            "cursor" | "entries-read" | "database" | "local" | "replicas" => ["0"; FILLINGS],
+            "id" => ["*", "*", "0", "1-1"],
             "last-id" | "max-deleted-id" | "entries-added" => ["99999999999999"; FILLINGS],
             "seconds" | "milliseconds" | "ttl" => ["100000000"; FILLINGS],
             "unix-time" => ["4102444800", "4102444800000", "4102444800", "4102444800"],
-            "subcommand" => return format!("STREAM {}", self.keys[0]),
-            "argument" => ["FULL COUNT 0"; FILLINGS],
+            "group" => ["group", "group", "group", "other"],
+            "consumer" => ["other", "consumer", "consumer", "consumer"],
+            "min-idle-time" => ["0", "0", "100000000", "100000000"],
             "type" => ["hash"; FILLINGS],
             "value" | "score" | "weight" | "float" | "increment" | "decrement" | "numfields"
-            | "rank" | "timeout" | "frequency" | "serialized-value" => ["1"; FILLINGS],
+            | "rank" | "timeout" | "frequency" | "serialized-value" | "seen-time"
+            | "active-time" | "delivery-time" | "deliveries" => ["1"; FILLINGS],
             _ => panic!("add a costly value for arguments named {name}"),
         };
         all[filling].to_owned()

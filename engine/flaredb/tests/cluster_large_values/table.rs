@@ -35,6 +35,8 @@ struct Run {
     servers: Servers,
     watcher: Connection,
     elements: usize,
+    /// The current command is one of streams, so they have a consumer group.
+    has_groups: bool,
     served: usize,
     refused: usize,
 }
@@ -55,7 +57,25 @@ impl Run {
                 self.servers.call(&format!("DEL {key}"));
                 self.servers.fill(key, first..first + self.elements);
             }
+            if self.has_groups {
+                self.restore_group(key);
+            }
         }
+    }
+
+    /// Makes at least nine tenths of a stream pending for one consumer, and leaves some unread.
+    fn restore_group(&mut self, key: &str) {
+        self.servers.call(&format!("XGROUP DESTROY {key} other"));
+        let pending = self.servers.call(&format!("XPENDING {key} group"));
+        let count = if let Reply::List(summary) = pending { summary[0].integer() } else { 0 };
+        if count as usize >= self.elements * 9 / 10 {
+            return;
+        }
+        self.servers.call(&format!("XGROUP DESTROY {key} group"));
+        self.servers.call(&format!("XGROUP CREATE {key} group 0"));
+        let count = self.elements / 100;
+        let read = format!("XREADGROUP GROUP group consumer COUNT {count} STREAMS {key} >");
+        (0..95).for_each(|_| assert_eq!(self.servers.call(&read).list().len(), 1));
     }
 
     /// Sends commands, each of which must be served or refused. If all are refused, no key may have
@@ -107,7 +127,7 @@ fn every_command_is_served_or_refused_without_an_election() {
     let elements = crate::elements();
     let mut servers = Servers::start("command-table", (256 << 20) + 512 * elements as u64);
     let (docs, watcher) = (servers.call("COMMAND DOCS"), servers.connect(2));
-    let mut run = Run { servers, watcher, elements, served: 0, refused: 0 };
+    let mut run = Run { servers, watcher, elements, has_groups: false, served: 0, refused: 0 };
     let collections = TYPES.map(|(group, name, _)| (group, name));
     let types =
         Vec::from_iter(collections.into_iter().chain([("string", "text"), ("string", "number")]));
@@ -121,6 +141,7 @@ fn every_command_is_served_or_refused_without_an_election() {
             continue;
         }
         let mut is_served = false;
+        run.has_groups = group == "stream";
         for (_, kind) in types.iter().filter(|(of, _)| *of == group || group == "generic") {
             // Commands such as DEL would make the test fill both values again and again.
             let names = ["a", if group == "generic" { "a" } else { "b" }];

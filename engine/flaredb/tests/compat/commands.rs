@@ -24,6 +24,11 @@ const CHANGED: &[&str] = &[
     "COMMAND INFO waitaof",
     // The subcommands concern every node.
     "COMMAND DOCS script",
+    // XINFO describes its subcommands, and the trimming options concern consumer groups.
+    "COMMAND INFO xinfo",
+    "COMMAND DOCS xinfo",
+    "COMMAND DOCS xadd",
+    "COMMAND DOCS xtrim",
 ];
 
 /// Converts a reply as the generator does.

@@ -5,17 +5,17 @@ use engine::{LogId, Op, Protocol, ProtocolContext, RequestError};
 use super::common::{Client, Host, NODE};
 use super::two_groups;
 
-fn entries(host: &Host) -> usize {
+pub(super) fn entries(host: &Host) -> usize {
     host.logs.iter().map(Vec::len).sum()
 }
 
-fn start() -> (Host, Client) {
+pub(super) fn start() -> (Host, Client) {
     let (host, client) = two_groups();
     host.server.messenger().connect(NODE);
     (host, client)
 }
 
-fn block(host: &mut Host, command: &str) -> Client {
+pub(super) fn block(host: &mut Host, command: &str) -> Client {
     let mut client = host.connect();
     host.unix_ms += 1;
     assert_eq!(client.send(host, format!("{command}\r\n").as_bytes()), b"", "{command}");

@@ -439,6 +439,27 @@ fn a_script_whose_keys_stay_locked_queues_for_the_locks() {
 }
 
 #[test]
+fn a_script_claims_the_entries_that_were_idle_when_it_ran() {
+    let mut session = Session::new(2);
+    session.call("XGROUP CREATE a g $ MKSTREAM");
+    (1..=1000).for_each(|id| _ = session.call(&format!("XADD a {id} field value")));
+    for count in [1, 999] {
+        session.call(&format!("XREADGROUP GROUP g old COUNT {count} STREAMS a >"));
+        session.host.unix_ms += 100;
+    }
+    let script =
+        "local ids = redis.call('xautoclaim', 'a', 'g', 'new', 150, 0, 'count', 2, 'justid')
+        return redis.call('rpush', 'b', unpack(ids[2]))";
+    session.begin(script, "a b", 1);
+    session.run_until_write();
+    assert!(session.read_bytes < 40_000, "{}", session.read_bytes);
+    session.host.unix_ms += 100;
+    session.call("SET {a}clock 1");
+    assert_eq!(session.finish(), ":1");
+    assert_eq!(session.call("XPENDING a g - + 9 new"), "[['1-0' 'new' :100 :1]]");
+}
+
+#[test]
 fn commands_in_one_group_copy_no_values() {
     let mut session = Session::new(1);
     let fill = "for i = 1, 3 do redis.call('sadd', KEYS[1], ('x'):rep(999):rep(1000) .. i) end";

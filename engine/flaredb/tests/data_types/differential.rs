@@ -79,8 +79,11 @@ impl Run {
     fn sometimes_mutated(&mut self, pattern: &str) -> Command {
         let mut command = self.grammar.command(pattern);
         // Redis 8 accepts an index of LSET that is too large for 32 bits. In Redis 7.0, the rank
-        // commands have another arity.
-        let is_exempt = command[0] == "LSET" || !self.is_newer && command[0].ends_with("RANK");
+        // commands have another arity. A short idle time would make a reply depend on the clock.
+        let is_exempt = command[0] == "LSET"
+            || !self.is_newer && command[0].ends_with("RANK")
+            || command[0].ends_with("CLAIM")
+            || command.iter().any(|word| word == "IDLE");
         if self.grammar.below(6) == 0 && !is_exempt {
             self.grammar.mutate(&mut command);
         }
@@ -102,7 +105,7 @@ impl Run {
     }
 
     fn fill_stream(&mut self) {
-        let key = self.grammar.command("<X>").remove(0);
+        let key = self.grammar.command("(<X>|<G>)").remove(0);
         let count = self.grammar.command("<n>")[0].parse::<usize>().unwrap() / 4;
         let add = |_| {
             let mut command = self.grammar.command("XADD <now>-* <fields>");
@@ -221,7 +224,9 @@ impl Run {
             command.insert(1, key.to_owned());
             command
         };
-        let reads: Vec<_> = ["TYPE", "EXPIRETIME"].into_iter().chain(reads).map(read).collect();
+        let mut reads: Vec<_> = ["TYPE", "EXPIRETIME"].into_iter().chain(reads).map(read).collect();
+        let groups = ["XINFO", "STREAM", key, "FULL", "COUNT", "0"].map(str::to_owned);
+        reads.extend(self.is_newer.then(|| groups.to_vec()));
         let (ours, theirs) = self.send(&reads);
         self.check_each(context, &reads, &ours, &theirs);
     }

@@ -133,10 +133,10 @@ fn unsafe_imports_stop_with_a_remedy() {
     let Some(source) = Source::start(&format!("{tls} --tls-auth-clients no")) else { return };
     let mut target = Target::start("import-errors", &source);
     source.run("ACL SETUSER importer on >s3cret@ +psync +replconf +ping +info");
-    source.run("SET a 1 EX 9000,XGROUP CREATE jobs workers $ MKSTREAM");
-    target.expect("", 1, "consumer groups of 1 streams (first: `jobs`)");
+    source.run("SET a 1 EX 9000,COPY a jobs DB 1");
+    target.expect("", 1, "1 keys in database 1");
     assert_eq!(target.ask("DBSIZE"), Reply::Integer(0));
-    source.run("DEL jobs");
+    source.run("SELECT 1,DEL jobs,SELECT 0");
     target.ask("SET old 1");
     target.expect("", 1, "not empty (1 keys); pass --flush-target");
 

@@ -104,6 +104,18 @@ fn fill(server: &mut Connection) {
         }
         commands.push(format!("RPUSH list:long {}", &longer[..len]));
     }
+    commands.push("XGROUP CREATE stream:empty idle $".to_owned());
+    commands.push("XGROUP CREATE stream:nodes readers 0".to_owned());
+    // Redis 7.0 cannot load the consumers in a backup.
+    if !call::<String>(server, "INFO server").contains("redis_version:7.0") {
+        for (name, count) in [("ann", 600), ("bob", 30), ("ann", 5)] {
+            commands.push(format!(
+                "XREADGROUP GROUP readers {name} COUNT {count} STREAMS stream:nodes >"
+            ));
+        }
+        commands.push("XREADGROUP GROUP readers bob COUNT 9 STREAMS stream:nodes 0".to_owned());
+        commands.push("XGROUP CREATECONSUMER stream:nodes readers new".to_owned());
+    }
     commands.push("XDEL stream:nodes 50000-1 1000000-0".to_owned());
     commands.push("XTRIM stream:nodes MAXLEN 690".to_owned());
     for key in ["list", "list:nodes", "set:table", "zset", "stream:nodes", "stream:empty"] {
@@ -132,9 +144,17 @@ fn value_of(server: &mut Connection, key: &str) -> String {
             let info: BTreeMap<String, Value> = call(server, &format!("XINFO STREAM {key}"));
             let state = ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"];
             let entries: Value = call(server, &format!("XRANGE {key} - +"));
-            format!("{:?} {entries:?}", state.map(|name| &info[name]))
+            format!("{:?} {entries:?} {}", state.map(|name| &info[name]), groups_of(server, key))
         }
     }
+}
+
+fn groups_of(server: &mut Connection, key: &str) -> String {
+    type Map = BTreeMap<String, Value>;
+    let mut info: Map = call(server, &format!("XINFO STREAM {key} FULL COUNT 0"));
+    let groups: Vec<Map> = redis::from_redis_value(info.remove("groups").unwrap()).unwrap();
+    let state = ["name", "last-delivered-id", "entries-read", "pending", "consumers"];
+    format!("{:?}", Vec::from_iter(groups.iter().map(|group| state.map(|name| &group[name]))))
 }
 
 /// Returns the expiry and the value of every key.
@@ -174,7 +194,8 @@ fn all_types_move_between_flaredb_and_other_servers() {
         fs::remove_file(&file).unwrap();
         let backup = Command::new(PROGRAM).args(["backup", "--at", &at, &file]).output().unwrap();
         let printed = tools::text(&backup);
-        assert!(printed.contains("loads in FlareDB, Redis 7 or later, and Valkey"), "{printed}");
+        let version = if expected["stream:nodes"].1.contains("bob") { "7.2" } else { "7" };
+        assert!(printed.contains(&format!("Redis {version} or later, and Valkey")), "{printed}");
         let (_target, mut theirs) = start_server(&program, dir.path());
         assert_contents(&mut theirs, &expected);
         assert_eq!(call::<String>(&mut theirs, "DEBUG DIGEST"), digest);
@@ -197,10 +218,18 @@ fn all_types_move_between_flaredb_and_other_servers() {
         let name = banner.split(" sha=").next().unwrap();
         println!("{name}: {} keys are equal after restore, backup and DUMP", expected.len());
 
-        call::<()>(&mut theirs, "XGROUP CREATE stream readers 0");
-        let with_group: Vec<u8> = call(&mut theirs, "DUMP stream");
-        let error = restore_payload(&mut ours, "copy", &with_group).unwrap_err().to_string();
-        assert!(error.contains("consumer groups"), "{error}");
+        for server in [&mut theirs, &mut ours] {
+            call::<Value>(server, "XREADGROUP GROUP readers last COUNT 2 STREAMS stream:nodes >");
+            call::<Value>(server, "XTRIM stream:nodes MAXLEN 0");
+            let (count, ..): (u64, Value, Value, Value) =
+                call(server, "XPENDING stream:nodes readers");
+            let dumped: Vec<u8> = call(server, "DUMP stream:nodes");
+            let mut target = connect(cluster.standalone_addr(1));
+            restore_payload(&mut target, "copy", &dumped).unwrap();
+            let restored: Vec<Value> = call(&mut target, "XPENDING copy readers - + 999");
+            call::<()>(&mut target, "DEL copy");
+            assert!(count >= 2 && restored.len() as u64 == count, "deleted entries stay pending");
+        }
         let duplicates = payload(|w| w.set(b"", 3, ["a", "b", "a"], None)).unwrap();
         restore_payload(&mut ours, "copy", &duplicates).unwrap();
         assert_eq!(call::<u64>(&mut ours, "SCARD copy"), 2);

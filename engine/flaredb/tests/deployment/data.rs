@@ -30,7 +30,7 @@ fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
         let (code, output) = restore(&site, "dump.rdb", MIXED, flags);
         assert_eq!(code, 1, "{output}");
         shows(&output, "1 keys of unsupported type array (first: `array`)");
-        shows(&output, "the consumer groups and IDMP records of 1 streams (first: `stream`)");
+        shows(&output, "the XNACK and IDMP records of 1 streams (first: `stream`)");
         shows(&output, "module types vectorset");
         shows(&output, "function libraries: library");
         shows(&output, "1 keys in database 3");
@@ -43,7 +43,8 @@ fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
     let (code, output) = restore(&site, "-", MIXED, &["--skip-unsupported"]);
     shows(&output, "skipping function libraries: library");
     assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(22)));
-    shows(&output, "skipping the consumer groups");
+    shows(&output, "skipping the XNACK");
+    assert_eq!(site.call("XPENDING stream readers").list()[..2], [Reply::Integer(1), text("1-3")]);
     assert_eq!(site.call("XLEN stream"), Reply::Integer(3));
     assert_eq!(site.call("GET text"), text("hello"));
     let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);

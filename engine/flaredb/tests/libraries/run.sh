@@ -24,7 +24,7 @@ port=${PORT:-26400}
 servers=${SERVERS:-redis flaredb}
 
 python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
-    dramatiq==2.2.1)
+    dramatiq==2.2.1 taskiq==0.13.0 taskiq-redis==1.2.2 faststream==0.7.8)
 node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
 go_package=github.com/redis/go-redis/v9@v9.24.1
@@ -32,11 +32,12 @@ java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
     org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36)
 python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery)
 node_scenarios=(redlock rate-limiter-flexible bullmq socket.io socket.io-sharded)
+uses_streams='taskiq|faststream'
 uses_go=go-redis
 uses_java='jedis|lettuce|redisson'
 scenarios=("$@")
 if [ $# -eq 0 ]; then
-    scenarios=("${python_scenarios[@]}" "${node_scenarios[@]}")
+    scenarios=("${python_scenarios[@]}" taskiq faststream "${node_scenarios[@]}")
     scenarios+=({go-redis,jedis,lettuce,redisson}{,-cluster})
 elif [ "$*" = backlog ]; then
     scenarios=({bullmq,dramatiq,rq,celery,sidekiq}-backlog)
@@ -153,6 +154,8 @@ run_scenario() {
         timeout 1800 node "$here/soak.js" "$flaredb" "$work/run" "${@:2}"
     elif [[ $scenario == *-backlog ]]; then
         "$python" "$here/backlog/backlog.py" "$flaredb" "$work/run" "$@"
+    elif [[ $scenario =~ $uses_streams ]]; then
+        timeout 300 "$python" "$here/streams.py" "$@"
     elif [[ $scenario =~ $uses_go ]]; then
         timeout 300 "$work/go/go_redis" "$@"
     elif [[ $scenario =~ $uses_java ]]; then

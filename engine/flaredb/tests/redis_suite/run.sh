@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Runs Redis's own tests against one FlareDB node that leads all slots: `run.sh [UNIT...]`, by
-# default the units of what FlareDB has. The tests left out, each with its reason, are in
-# excluded.txt. Needs Debian 12, tclsh, redis-cli and FLAREDB=path or target/release/flaredb.
-# The tests use the cluster port and one group; STANDALONE=1 selects the standalone port and six.
+# Runs Redis's own tests against FlareDB: `run.sh [UNIT...]`, by default the units of what FlareDB
+# has. The tests left out, each with its reason, are in excluded.txt.
+# Needs Debian 12, tclsh, redis-cli and FLAREDB=path or target/release/flaredb.
+# The tests use the cluster port of one node with one group. STANDALONE=1 selects the standalone
+# port, three nodes and six groups.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 top=$(cd "$here/../../../.." && pwd)
@@ -13,8 +14,8 @@ units=("$@")
 if [ ${#units[@]} -eq 0 ]; then
     units=(unit/type/string unit/type/incr unit/type/hash unit/keyspace unit/expire unit/scan
         unit/multi unit/dump unit/type/list unit/type/list-2 unit/type/list-3 unit/type/set
-        unit/type/zset unit/type/stream unit/scripting unit/pubsub unit/pubsubshard
-        unit/acl unit/acl-v2 unit/auth)
+        unit/type/zset unit/type/stream unit/type/stream-cgroups unit/scripting unit/pubsub
+        unit/pubsubshard unit/acl unit/acl-v2 unit/auth)
 fi
 
 version=7.0.15
@@ -57,9 +58,10 @@ sed -i -E "$chains"' s/r rpush .*/&; $rd1 read; $rd2 read/' tests/unit/type/list
 # A stream has no radix tree; twenty of its nodes would hold 2,000 entries.
 sed -i 's/\[dict get \[r xinfo stream somestream\] radix-tree-keys\] > 20/$x > 2000/' \
     tests/unit/type/stream.tcl
-# This test of blocking commands in MULTI also has one on a consumer group.
-in_multi='/test \{Blocking commands ignores/,/^    \} /'
-sed -i -E "$in_multi"' { /r x(read)?group /d; s/ \{\}\}\}$/}}/ }' tests/unit/multi.tcl
+# As in Redis 8, a blocked consumer whose stream is gone gets the error of a new XREADGROUP.
+# INFO commandstats does not count failed calls.
+sed -i -E 's/assert_error "\*no longer exists\*"/assert_error "*key*"/
+    /failed_calls=1\} \[cmdrstat/d' tests/unit/type/stream-cgroups.tcl
 # The scripting unit runs twice, the first time with functions.
 sed -i 's/^foreach is_eval {0 1}/foreach is_eval {1}/' tests/unit/scripting.tcl
 # The first part of this unit needs no server of its own.
@@ -83,33 +85,36 @@ sed -i 's/"abcd" 1000000/"abcd" 700000/' tests/unit/type/string.tcl
 sed -E '/^#/d; /^$/d' "$here/excluded.txt" > excluded
 
 groups=1
+nodes=(1)
 tested_port=$port
 if [ -n "${STANDALONE:-}" ]; then
     groups=6
+    nodes=(1 2 3)
     tested_port=$((port + 2))
 fi
-cat > "$work/node.toml" << END
-node = 1
-cluster = "suite"
-data = "$work/data"
-cores = 1
-groups = $groups
-replicas = 1
-value_bytes_max = 3145728
-standalone = "127.0.0.1:$((port + 2))"
+# Each node has a client, a peer and a standalone port.
+for node in "${nodes[@]}"; do
+    {
+        printf 'node = %d\ncluster = "suite"\ndata = "%s"\n' "$node" "$work/data/$node"
+        printf 'cores = 1\npin = false\ngroups = %d\nreplicas = %d\n' "$groups" ${#nodes[@]}
+        printf 'value_bytes_max = 3145728\nstandalone = "127.0.0.1:%d"\n' $((port + 3 * node - 1))
+        for peer in "${nodes[@]}"; do
+            printf '\n[[nodes]]\nid = %d\n' "$peer"
+            printf 'client = "127.0.0.1:%d"\n' $((port + 3 * peer - 3))
+            printf 'peer = "127.0.0.1:%d"\n' $((port + 3 * peer - 2))
+        done
+    } > "$work/node-$node.toml"
+done
 
-[[nodes]]
-id = 1
-peer = "127.0.0.1:$((port + 1))"
-client = "127.0.0.1:$port"
-END
-
-# Runs one unit against a new node, so that a failure in one does not spread to the next.
+# Runs one unit against new nodes, so that a failure in one does not spread to the next.
 run_unit() (
     rm -rf "$work/data"
-    "$flaredb" start --config "$work/node.toml" > "$work/node-${1##*/}.log" 2>&1 &
-    node=$!
-    trap 'kill $node 2> /dev/null; wait $node 2> /dev/null' EXIT
+    pids=()
+    for node in "${nodes[@]}"; do
+        "$flaredb" start --config "$work/node-$node.toml" > "$work/node-$node-${1##*/}.log" 2>&1 &
+        pids+=($!)
+    done
+    trap 'kill "${pids[@]}" 2> /dev/null; wait "${pids[@]}" 2> /dev/null' EXIT
     for _ in $(seq 600); do
         if [[ $(redis-cli -p "$port" cluster info 2>&1) == *cluster_state:ok* ]]; then break; fi
         sleep 0.1

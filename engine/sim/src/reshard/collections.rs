@@ -29,7 +29,8 @@ use crate::rng::Rng;
 pub const COLLECTION_PLANT_SEEDS: u64 = 100;
 
 /// The types of the objects in use at a time.
-const ACTIVE: [Kind; 5] = [Kind::List, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+const ACTIVE: [Kind; 6] =
+    [Kind::List, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream, Kind::Group];
 /// An object is replaced after this many requests, so that few have an unknown outcome.
 const REQUESTS_PER_OBJECT: usize = 24;
 
@@ -41,6 +42,7 @@ counts! {
         Sets "set requests",
         SortedSets "sorted set requests",
         Streams "stream requests",
+        Groups "consumer group requests",
         MovesAcrossSlots "moves across slots",
         PopsAcrossSlots "pops across slots",
     }

@@ -19,7 +19,7 @@ enum Encoding {
     Redis,
     /// Loads in Valkey 9 or later
     Valkey,
-    /// Keep the fields without their TTLs; loads in Redis 5 or later (7 with streams) and in Valkey
+    /// Keep the fields without their TTLs; loads in Redis 5 or later (7.2 with streams) and Valkey
     Drop,
 }
 
@@ -34,7 +34,8 @@ pub(super) struct Header {
 pub(super) struct Saved {
     pub(super) keys: u64,
     pub(super) hashes_with_field_ttls: u64,
-    pub(super) streams: u64,
+    /// The oldest version of Redis that loads it, if it has no field TTLs.
+    pub(super) oldest_redis: &'static str,
 }
 
 impl FormatOptions {
@@ -51,7 +52,7 @@ impl FormatOptions {
 
     /// Says which servers load the file.
     pub(super) fn compatibility(self, saved: Saved) -> String {
-        let redis = if saved.streams > 0 { 7 } else { 5 };
+        let redis = saved.oldest_redis;
         let everywhere = format!("the file loads in FlareDB, Redis {redis} or later, and Valkey");
         match (self.field_ttl, saved.hashes_with_field_ttls) {
             (Encoding::Valkey, _) => "the file loads in FlareDB and Valkey 9 or later".to_owned(),

@@ -112,7 +112,7 @@ pub struct RestoreOptions {
     #[arg(long, value_name = "N")]
     database: Option<u64>,
     /// Restore what is supported instead of failing on other types, oversized values, other
-    /// databases, consumer groups, functions or module data
+    /// databases, functions or module data
     #[arg(long)]
     skip_unsupported: bool,
     /// Do not restore the users in the file

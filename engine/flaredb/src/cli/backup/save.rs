@@ -93,9 +93,9 @@ impl<'o> SlotWriter<'o> {
         let completed = std::mem::take(&mut self.transactions).finish();
         self.write_unlocked(&completed, &SlotSet::all())?;
         let hashes_with_field_ttls = self.writer.hashes_with_field_ttls();
-        let streams = self.writer.streams();
+        let oldest_redis = self.writer.oldest_redis();
         self.writer.finish()?;
-        Ok(Saved { keys: self.keys, hashes_with_field_ttls, streams })
+        Ok(Saved { keys: self.keys, hashes_with_field_ttls, oldest_redis })
     }
 }
 

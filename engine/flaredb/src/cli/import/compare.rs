@@ -80,7 +80,15 @@ impl Comparison {
                 let entries = stream.entries();
                 let entries =
                     entries.map(|(id, fields)| (id.ms(), id.sequence(), Vec::from_iter(fields)));
-                ("stream", hasher.hash_one((ids, entries_added, self.sum(entries))))
+                // Redis does not replicate every change of the times and counts in a group.
+                let groups = stream.groups().iter().map(|group| {
+                    let pending = group.consumers.iter().flat_map(|consumer| {
+                        consumer.pending.iter().map(|pending| (pending.id, &consumer.name))
+                    });
+                    (&group.name, group.last_id, self.sum(pending))
+                });
+                let sums = [self.sum(entries), self.sum(groups)];
+                ("stream", hasher.hash_one((ids, entries_added, sums)))
             }
         };
         Digest { kind, value, expiry }

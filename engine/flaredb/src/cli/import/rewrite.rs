@@ -123,11 +123,6 @@ impl<'a> Rewriter<'a> {
             }
             (b"copy", [from, to, ..]) => emit(&[b"copy", from, to, b"replace"], &[]),
             (b"xadd" | b"xtrim", _) => emit(&without_trim_limit(words), &[]),
-            (b"xdelex", [key, rest @ ..]) if !rest.iter().any(|word| is(word, "acked")) => {
-                let ids = rest.iter().skip_while(|word| !is(word, "ids")).skip(2);
-                let ids = ids.take_while(|id| id.first().is_some_and(u8::is_ascii_digit));
-                emit(&Vec::from_iter([&b"xdel"[..], key].into_iter().chain(ids.copied())), &[])
-            }
             (b"restore" | b"restore-asking", [key, time, payload, options @ ..]) => {
                 let is_absolute = options.iter().any(|word| is(word, "absttl"));
                 let base = if is_absolute { 0 } else { self.now_ms };
@@ -272,7 +267,7 @@ mod tests {
             ("xadd k MINID = 1-0 LIMIT 9 2-0 limit v", "xadd k MINID = 1-0 2-0 limit v"),
             ("xadd k 2 limit v f w", "xadd k 2 limit v f w"),
             ("xtrim k MAXLEN = 5 LIMIT 9", "xtrim k MAXLEN = 5"),
-            ("xdelex k IDS 2 1-0 2-0 DELREF", "xdel k 1-0 2-0"),
+            ("xgroup CREATE foreign g 0", ""),
             ("del foreign", ""),
             ("function RESTORE vvcccccccc REPLACE", ""),
             ("publish channel text", ""),

@@ -10,7 +10,7 @@ use crate::kv::resend::aborting;
 use crate::kv::sessions::Numbered;
 use crate::kv::types::{Args, Kind, Operation, is_null};
 use crate::kv::{Answer, query};
-use crate::spec::{BLOCKING, Keys};
+use crate::spec::{BLOCKING, Keys, stream_options};
 
 #[derive(Debug)]
 pub(crate) struct BlockingCommand {
@@ -35,12 +35,14 @@ impl BlockingCommand {
         let operation = Operation::of_request(&data).filter(|it| it.command().has(BLOCKING))?;
         let (args, mut positions) = (operation.args(), operation.key_positions());
         let (timeout_ms, mut ids) = (timeout_of(&operation, &args)?, Vec::new());
-        let reply = operation.reply_without_keys();
-        if !is_null(&reply) {
-            return Some(Err(reply.into()));
+        let has_group = operation.command().keys == Keys::Streams { has_group: true };
+        // Without its key, XREADGROUP always fails. Its first attempt checks the arguments.
+        let reply = (!has_group).then(|| operation.reply_without_keys());
+        if let Some(error) = reply.filter(|reply| !is_null(reply)) {
+            return Some(Err(error.into()));
         }
         match operation.command().keys {
-            Keys::Streams => {
+            Keys::Streams { has_group: false } => {
                 ids.extend(args.from(args.len() - positions.len()).iter().map(|id| id.to_vec()));
             }
             Keys::Range { last: 2, .. } => positions.truncate(1),
@@ -49,6 +51,7 @@ impl BlockingCommand {
         let wanted = match operation.id().kind() {
             Kind::List => Wanted::List,
             Kind::SortedSet => Wanted::SortedSet,
+            Kind::Stream if has_group => Wanted::Group(operation.group_name()?.to_vec()),
             Kind::Stream => Wanted::Stream,
             Kind::Set => unreachable!("no set command blocks"),
         };
@@ -73,6 +76,12 @@ impl BlockingCommand {
         self.once.is_some()
     }
 
+    /// Whether it needs an attempt although no poll finds an element. A session may have its reply,
+    /// and XREADGROUP creates its consumer and may return pending entries.
+    pub(crate) fn attempts_first(&self) -> bool {
+        self.has_session() || matches!(self.wanted, Wanted::Group(_))
+    }
+
     /// Whether every `$` has been replaced by an ID.
     pub(crate) fn is_resolved(&self) -> bool {
         self.ids.iter().all(|id| id != b"$")
@@ -88,7 +97,7 @@ impl BlockingCommand {
     /// Encodes the poll of the keys at `positions`.
     pub(crate) fn poll(&self, waiter: WaiterId, positions: &[usize], stamp: u64) -> Bytes {
         let mut out = start(query::POLL, stamp, 64);
-        put_value(&mut out, &(waiter, self.wanted));
+        put_value(&mut out, &(waiter, &self.wanted));
         for position in positions {
             put_bytes(&mut out, &self.keys[*position]);
             put_bytes(&mut out, self.ids.get(*position).map_or(b"", |id| id));
@@ -130,15 +139,15 @@ impl BlockingCommand {
     }
 }
 
-/// The timeout in milliseconds, or `None` for an XREAD without BLOCK. An invalid one counts as 0;
-/// the command itself reports it.
+/// The timeout in milliseconds, or `None` for a read of streams without BLOCK. An invalid one
+/// counts as 0; the command itself reports it.
 fn timeout_of(operation: &Operation<'_>, args: &Args<'_>) -> Option<u64> {
     let position = match operation.command().keys {
         Keys::None | Keys::Range { .. } | Keys::Pairs => args.len() - 1,
         Keys::Counted { .. } => 1,
-        Keys::Streams => {
-            let options = (1..args.len()).step_by(2).take_while(|at| !args.is(*at, "streams"));
-            let position = options.filter(|at| args.is(*at, "block")).last()? + 1;
+        Keys::Streams { has_group } => {
+            let options = stream_options(has_group, args.len(), &|at| args.at(at));
+            let position = options.into_iter().rfind(|at| args.is(*at, "block"))? + 1;
             return Some(args.integer(position).map_or(0, i64::unsigned_abs));
         }
     };

@@ -92,10 +92,10 @@ impl Kv {
         let mut states = ArrayWriter::array(reply);
         for (key, after) in keys.pairs() {
             let partition = &self.partitions[self.owner(slot_of(key))?];
-            let found = elements(partition, key, wanted);
+            let found = elements(partition, key, &wanted);
             // Readers do not consume entries, so only a write wakes them.
             let count = found.filter(|_| wanted != Wanted::Stream).unwrap_or(0);
-            let is_reserved = table.poll((waiter, wanted), (key, count), stamp, &mut woken);
+            let is_reserved = table.poll((waiter, &wanted), (key, count), stamp, &mut woken);
             let state = if is_reserved {
                 KeyState::Ready
             } else if count > 0 || self.is_locked(key) {
@@ -123,7 +123,10 @@ impl Kv {
         let (mut table, mut woken) = (lock(&waiters.table), Vec::new());
         for key in waiters.written.drain(..) {
             if let Some(partition) = self.owner(slot_of(&key)).map(|at| &self.partitions[at]) {
-                let count = |wanted| elements(partition, &key, wanted).unwrap_or(0);
+                let count = |wanted: &Wanted| match wanted {
+                    Wanted::Group(_) if CollectionPlant::ConsumersNotWoken.is_enabled() => 0,
+                    _ => elements(partition, &key, wanted).unwrap_or(0),
+                };
                 table.written(&key, count, &mut woken);
             }
         }
@@ -146,15 +149,21 @@ impl Kv {
 }
 
 /// The number of waiters that a key can serve, or `None` if it has another type.
-fn elements(partition: &Partition, key: &[u8], wanted: Wanted) -> Option<u64> {
+fn elements(partition: &Partition, key: &[u8], wanted: &Wanted) -> Option<u64> {
+    let db = Db::new(partition, partition.clock.now);
     let (kind, length) = match wanted {
         Wanted::List => (Kind::List, "llen"),
         Wanted::SortedSet => (Kind::SortedSet, "zcard"),
         Wanted::Stream => (Kind::Stream, ""),
+        // Without the group, all its waiters are due for an error.
+        Wanted::Group(name) => {
+            let stream = db.get(key, Kind::Stream).ok().flatten();
+            return Some(stream.and_then(|stream| stream.undelivered(name)).unwrap_or(u64::MAX));
+        }
     };
-    match Db::new(partition, partition.clock.now).get(key, kind).ok()? {
+    match db.get(key, kind).ok()? {
         None => Some(0),
-        Some(_) if wanted == Wanted::Stream => Some(u64::MAX),
+        Some(_) if *wanted == Wanted::Stream => Some(u64::MAX),
         Some(_) => match first_token(&read(partition, length, &[key]))? {
             (Token::Integer(count), _) => u64::try_from(count).ok(),
             _ => None,

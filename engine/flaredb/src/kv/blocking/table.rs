@@ -22,19 +22,17 @@ pub(crate) struct WaiterId {
     pub(crate) client: u64,
 }
 
-/// The type of value that a command waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What a command waits for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Wanted {
     List,
     SortedSet,
     Stream,
+    /// The new entries of the consumer group with this name.
+    Group(Vec<u8>),
 }
 
-impl Wanted {
-    const ALL: [Self; 3] = [Self::List, Self::SortedSet, Self::Stream];
-}
-
-/// The waiters for one key and type.
+/// The waiters that want the same of one key.
 #[derive(Debug, Default)]
 struct Queue {
     /// The number of elements after the last write or poll.
@@ -68,8 +66,7 @@ struct Registration {
 /// The waiters of a replica. Each method appends the waiters that must be told to `woken`.
 #[derive(Debug, Default)]
 pub(super) struct WaiterTable {
-    /// Indexed by [`Wanted`].
-    queues: BTreeMap<Vec<u8>, [Queue; 3]>,
+    queues: BTreeMap<Vec<u8>, BTreeMap<Wanted, Queue>>,
     waiters: BTreeMap<WaiterId, Registration>,
     swept_ms: u64,
 }
@@ -87,16 +84,17 @@ impl WaiterTable {
     /// reserved for it.
     pub(super) fn poll(
         &mut self,
-        (waiter, wanted): (WaiterId, Wanted),
+        (waiter, wanted): (WaiterId, &Wanted),
         (key, elements): (&[u8], u64),
         now_ms: u64,
         woken: &mut Vec<WaiterId>,
     ) -> bool {
-        let new = Registration { polled_ms: now_ms, wanted, keys: BTreeSet::new() };
-        let registration = self.waiters.entry(waiter).or_insert(new);
+        let new = || Registration { polled_ms: 0, wanted: wanted.clone(), keys: BTreeSet::new() };
+        let registration = self.waiters.entry(waiter).or_insert_with(new);
         registration.polled_ms = now_ms;
         registration.keys.insert(key.to_vec());
-        let queue = &mut self.queues.entry(key.to_vec()).or_default()[registration.wanted as usize];
+        let queues = self.queues.entry(key.to_vec()).or_default();
+        let queue = queues.entry(registration.wanted.clone()).or_default();
         queue.elements = elements;
         queue.woken.remove(&waiter);
         queue.waiting.insert(waiter);
@@ -104,15 +102,14 @@ impl WaiterTable {
         queue.woken.contains(&waiter)
     }
 
-    /// Records a write to a key. `elements` counts those of one type.
+    /// Records a write to a key. `elements` counts those for one queue.
     pub(super) fn written(
         &mut self,
         key: &[u8],
-        elements: impl Fn(Wanted) -> u64,
+        elements: impl Fn(&Wanted) -> u64,
         woken: &mut Vec<WaiterId>,
     ) {
-        let queues = self.queues.get_mut(key).into_iter().flatten();
-        for (queue, wanted) in queues.zip(Wanted::ALL).filter(|(queue, _)| !queue.is_empty()) {
+        for (wanted, queue) in self.queues.get_mut(key).into_iter().flatten() {
             queue.elements = elements(wanted);
             queue.wake(woken);
         }
@@ -123,12 +120,15 @@ impl WaiterTable {
         let Some(Registration { wanted, keys, .. }) = self.waiters.remove(&waiter) else { return };
         for key in keys {
             let Some(queues) = self.queues.get_mut(&key) else { continue };
-            let queue = &mut queues[wanted as usize];
+            let Some(queue) = queues.get_mut(&wanted) else { continue };
             queue.waiting.remove(&waiter);
             if queue.woken.remove(&waiter) {
                 queue.wake(woken);
             }
-            if queues.iter().all(Queue::is_empty) {
+            if queue.is_empty() {
+                queues.remove(&wanted);
+            }
+            if queues.is_empty() {
                 self.queues.remove(&key);
             }
         }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     fn poll(table: &mut WaiterTable, since: u64, key: &str, elements: u64, now_ms: u64) -> bool {
-        let waiter = (id(since), Wanted::List);
+        let waiter = (id(since), &Wanted::List);
         table.poll(waiter, (key.as_bytes(), elements), now_ms, &mut Vec::new())
     }
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     fn write(table: &mut WaiterTable, key: &str, length: u64) -> Vec<u64> {
-        let elements = |wanted| if wanted == Wanted::List { length } else { 0 };
+        let elements = |wanted: &Wanted| if *wanted == Wanted::List { length } else { 0 };
         woken(|woken| table.written(key.as_bytes(), elements, woken))
     }
 
@@ -180,7 +180,7 @@ mod tests {
         for since in [3, 1, 4, 2] {
             assert!(!poll(&mut table, since, "q", 0, 0));
         }
-        table.poll((id(0), Wanted::SortedSet), (b"q", 0), 0, &mut Vec::new());
+        table.poll((id(0), &Wanted::SortedSet), (b"q", 0), 0, &mut Vec::new());
         assert_eq!(write(&mut table, "q", 2), [1, 2]);
         assert_eq!(write(&mut table, "q", 2), [0; 0]);
         assert!(!poll(&mut table, 3, "q", 2, 0), "both elements are reserved");

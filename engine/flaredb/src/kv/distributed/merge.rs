@@ -17,7 +17,7 @@ pub(super) enum Merge<'a> {
     Concatenate,
     /// The answer of the only step that was not skipped.
     Chosen,
-    /// The replies of XREAD.
+    /// The replies of XREAD or XREADGROUP.
     Streams,
     /// Has no steps: the connection has executed the command.
     Known(&'a [u8]),

@@ -39,7 +39,7 @@ const STORE: u8 = 0x80;
 const ECHO: u8 = 0x81;
 /// A step that is one half of a move. Has no answer, and no limit may skip it.
 const HALF: u8 = 0x82;
-/// The entry of a pop from the chosen key. It takes nothing if its answer would be too long.
+/// The entry of a probed pop or delivery. It takes nothing if its answer would be too long.
 const POP: u8 = 0x83;
 
 /// The size of all fetched values of a transaction.

@@ -7,10 +7,12 @@
 //! | command | probes | steps |
 //! |---|---|---|
 //! | XREAD | None | The command, once per stream |
+//! | XREADGROUP | The group of each stream | As for XREAD, or only the first that fails |
 //! | Pop from several keys | The type of each key | The command, on the first key that exists |
 //! | Move | Both types, and the element | A removal and an insertion |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use engine::GroupId;
@@ -22,14 +24,19 @@ use crate::kv::checked::may_reply_long;
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
-use crate::kv::types::{AcrossSlots, Operation, first_token, is_null};
+use crate::kv::types::{
+    AcrossSlots, DELIVERY_BYTES, Operation, SHARE_OPTION, first_token, is_null,
+};
 use crate::kv::{Answer, Query, WRONG_TYPE};
+use crate::plant::CollectionPlant;
 use crate::resp::{Token, Version, Writer};
 use crate::slots::slot_of;
 use crate::spec;
 
 /// The words that every step repeats may have this many bytes. Only contrived options have more.
 const SHARED_BYTES_MAX: usize = 256;
+/// Those of XREADGROUP include two names, so they may have this many in all steps together.
+const NAMES_BYTES_MAX: usize = 1 << 20;
 
 /// How the coordinator decides a step. The numbers are indexes into the probes of the plan.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +45,12 @@ pub(super) enum Probed<'a> {
     Candidate {
         probe: usize,
         is_last: bool,
+    },
+    /// One stream of an XREADGROUP, whose streams have `count` probes from `first_probe` on.
+    Delivery {
+        probe: usize,
+        first_probe: usize,
+        count: usize,
     },
     Move {
         first_probe: usize,
@@ -48,6 +61,7 @@ pub(super) enum Probed<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     Read,
+    Deliver,
     Pop,
     Move,
 }
@@ -58,6 +72,7 @@ fn shape_of<'a>(step: &KeyStep<'a>) -> Option<(Shape, Operation<'a>)> {
     let shape = match operation.command().across_slots {
         AcrossSlots::Copy => return None,
         AcrossSlots::ReadEach => Shape::Read,
+        AcrossSlots::Deliver => Shape::Deliver,
         AcrossSlots::Pop => Shape::Pop,
         AcrossSlots::MoveMember | AcrossSlots::MoveLast | AcrossSlots::MoveNamedEnd => Shape::Move,
     };
@@ -132,39 +147,50 @@ impl<'a> Plan<'a> {
         let (first, count) = (positions[0], positions.len());
         let mut words = args.from(0)[..=first].to_vec();
         match operation.command().keys {
-            spec::Keys::Streams => words.push(b""),
+            spec::Keys::Streams { .. } => words.push(b""),
             _ => words.extend(args.from(first + count)),
         }
         if let spec::Keys::Counted { count_at, .. } = operation.command().keys {
             words[count_at] = b"1";
         }
         words[first] = b"";
+        let shared = words.iter().map(|word| word.len() + 1).sum::<usize>();
+        let fits = shared <= SHARED_BYTES_MAX
+            || shape == Shape::Deliver && shared * count <= NAMES_BYTES_MAX;
         // With one key, a command that lacks an argument has too few words to be decoded.
-        if words.len() < usize::from(operation.command().arity.unsigned_abs())
-            || words.iter().map(|word| word.len() + 1).sum::<usize>() > SHARED_BYTES_MAX
-        {
+        if words.len() < usize::from(operation.command().arity.unsigned_abs()) || !fits {
             self.steps.push(whole);
             return (Merge::First, 1);
         }
+        let (share, first_probe) = ((DELIVERY_BYTES / count).to_string(), self.probes.len());
+        let mut key_at = first;
+        if shape == Shape::Deliver {
+            words.splice(first - 1..first - 1, [SHARE_OPTION.as_bytes(), share.as_bytes()]);
+            key_at += 2;
+        }
         for at in first..first + count {
             let key = args.at(at);
-            words[first] = key;
-            let (encoded, probed) = if shape == Shape::Read {
-                words[first + 1] = args.at(at + count);
-                (Step::Read(&operation.with_words(0, &words)).encode(), None)
-            } else {
+            words[key_at] = key;
+            let probed = if shape == Shape::Pop {
                 let (probe, is_last) = (self.add_type_probe(key), at + 1 == first + count);
-                let encoded = Step::Write(&operation.with_words(0, &words)).encode();
-                (encoded, Some(Probed::Candidate { probe, is_last }))
+                Some(Probed::Candidate { probe, is_last })
+            } else {
+                words[key_at + 1] = args.at(at + count);
+                (shape == Shape::Deliver).then(|| {
+                    let query = operation.delivery_probe(key, args.at(at + count));
+                    Probed::Delivery { probe: self.add_probe(key, &query), first_probe, count }
+                })
             };
-            self.steps.push(KeyStep { probed, ..KeyStep::new(key, encoded, false) });
+            let command = operation.with_words(0, &words);
+            let step = if probed.is_some() { Step::Write(&command) } else { Step::Read(&command) };
+            self.steps.push(KeyStep { probed, ..KeyStep::new(key, step.encode(), false) });
         }
-        (if shape == Shape::Read { Merge::Streams } else { Merge::Chosen }, count)
+        (if shape == Shape::Pop { Merge::Chosen } else { Merge::Streams }, count)
     }
 }
 
-/// Runs a move, a pop or an XREAD across slots as commands on single keys, which `run` executes.
-/// Returns its answer, or `None` for any other command.
+/// Runs a move, a pop or a read of streams across slots as commands on single keys, which `run`
+/// executes. Returns its answer, or `None` for any other command.
 pub(in crate::kv) fn run_by_key(
     command: Step<'_>,
     run: &mut dyn FnMut(Step<'_>) -> Vec<u8>,
@@ -201,6 +227,8 @@ pub(super) struct Decider<'v> {
     answers: Vec<&'v [u8]>,
     /// An earlier key of the current pop exists.
     has_chosen: bool,
+    /// The first probe of the current XREADGROUP that has failed.
+    failed: Option<usize>,
 }
 
 /// The answer to a step, and the entries that take its place, each with its key.
@@ -208,13 +236,16 @@ pub(super) type Replacement<'a> = (Vec<u8>, Vec<(&'a [u8], Bytes)>);
 
 impl<'v> Decider<'v> {
     pub(super) fn new(answers: Vec<&'v [u8]>) -> Self {
-        Self { answers, has_chosen: false }
+        Self { answers, has_chosen: false, failed: None }
     }
 
     /// Returns `None` if the step is to run as it is.
     pub(super) fn decide<'a>(&mut self, step: &KeyStep<'a>) -> Option<Replacement<'a>> {
         let (probe, is_last) = match step.probed? {
             Probed::Candidate { probe, is_last } => (probe, is_last),
+            Probed::Delivery { probe, first_probe, count } => {
+                return self.decide_delivery(probe, first_probe..first_probe + count);
+            }
             Probed::Move { first_probe, operation } => {
                 return Some(self.decide_move(first_probe, &operation));
             }
@@ -229,6 +260,24 @@ impl<'v> Decider<'v> {
             }
             _ => nil(&mut answer),
         }
+        Some((answer, Vec::new()))
+    }
+
+    /// If a probe has failed, only its own step runs, and reports the error.
+    fn decide_delivery<'a>(
+        &mut self,
+        probe: usize,
+        mut all: Range<usize>,
+    ) -> Option<Replacement<'a>> {
+        if probe == all.start {
+            let fails =
+                |at: &usize| matches!(Answer::decode(self.answers[*at]), Some(Answer::Error(_)));
+            self.failed =
+                all.find(fails).filter(|_| !CollectionPlant::FailedProbeIgnored.is_enabled());
+        }
+        self.failed.filter(|failed| *failed != probe)?;
+        let mut answer = Vec::new();
+        nil(&mut answer);
         Some((answer, Vec::new()))
     }
 
@@ -270,7 +319,7 @@ impl<'v> Decider<'v> {
     }
 }
 
-/// Appends the reply to an XREAD, given the replies for its single streams.
+/// Appends the reply to an XREAD or XREADGROUP, given the replies for its single streams.
 pub(super) fn merge_streams(answers: &[&[u8]], reply: &mut Vec<u8>) {
     let found =
         Vec::from_iter(answers.iter().filter(|a| !is_null(a)).filter_map(|a| first_token(a)));

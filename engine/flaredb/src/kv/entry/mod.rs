@@ -69,6 +69,8 @@ pub(super) const COMBINED_JOB: u8 = 42;
 pub(super) const COMBINED_MAIL: u8 = 43;
 // An update of the user table.
 pub(super) const USERS: u8 = 44;
+// `STAMPED_MAIL` that announces messages of command version 12.
+pub(super) const GROUPS_MAIL: u8 = 45;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

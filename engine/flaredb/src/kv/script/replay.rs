@@ -28,27 +28,25 @@ pub(super) fn exact_form(
         return exact_expiry(Write::decode(entry)?.1, answer, unix_ms);
     };
     let form = operation.command().exact_form?;
-    let id = match form {
-        ExactForm::WithReturnedId => operation.id(),
-        ExactForm::RemoveReturned => CommandId::named("srem").filter(|_| is_copy)?,
-    };
+    if matches!(form, ExactForm::WithTime) {
+        return Some(operation.with_time(unix_ms));
+    }
     let Answer::Written(reply) = Answer::decode(answer)? else { return None };
     let (args, returned) = (operation.args(), strings(reply));
-    let mut words = args.from(1).to_vec();
+    let mut words = args.from(0).to_vec();
     if matches!(form, ExactForm::WithReturnedId) {
-        let at = id_position(&words);
+        let at = 1 + id_position(&words[1..]);
         *words.get_mut(at)? = returned.first()?;
-    } else {
-        words.truncate(1);
-        words.extend(Some(returned).filter(|members| !members.is_empty())?);
+        return Some(operation.with_words(stamp, &words));
     }
-    Some(Operation::encode(id, false, || 0, stamp, words.into_iter()))
+    let id = CommandId::named("srem").filter(|_| is_copy && !returned.is_empty())?;
+    Some(Operation::encode(id, false, || 0, stamp, [words[1]].into_iter().chain(returned)))
 }
 
-/// Whether the exact form of a write differs only in a generated ID, and so suits any value.
-pub(super) fn has_returned_id(entry: &[u8]) -> bool {
+/// Whether the exact form of a write differs only in an ID or a time, and so suits any value.
+pub(super) fn suits_any_value(entry: &[u8]) -> bool {
     let form = Operation::of_entry(entry).and_then(|(_, operation)| operation.command().exact_form);
-    matches!(form, Some(ExactForm::WithReturnedId))
+    matches!(form, Some(ExactForm::WithReturnedId | ExactForm::WithTime))
 }
 
 /// Makes an expiry time relative, so that it cannot pass before the script's later writes, and

@@ -234,7 +234,7 @@ impl<'a> Store<'a> {
         let exact = replay::exact_form(entry, &answer[start..], self.unix_ms(), is_copy);
         let step = Step::Write(exact.as_deref().unwrap_or(entry));
         match &mut self.checks {
-            Some(checks) if exact.is_none() || replay::has_returned_id(entry) => {
+            Some(checks) if exact.is_none() || replay::suits_any_value(entry) => {
                 checks.add(step, &answer[start..]);
             }
             Some(checks) => checks.exclude(Keys::of(step)),

@@ -12,17 +12,25 @@ const TIMEOUT_MS_MAX: f64 = 9e18;
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
     words: SmallVec<[&'a [u8]; 16]>,
-    seed: u64,
+    context: Context,
     meter: Meter,
 }
 
+/// What an entry or query has besides its words.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Context {
+    pub(super) stamp: u64,
+    pub(super) seed: u64,
+    pub(super) sees_groups: bool,
+}
+
 impl<'a> Args<'a> {
-    pub(crate) fn new(
+    pub(super) fn new(
         words: impl IntoIterator<Item = &'a [u8]>,
-        seed: u64,
+        context: Context,
         limits: &'static Limits,
     ) -> Self {
-        Self { words: words.into_iter().collect(), seed, meter: Meter::new(limits) }
+        Self { words: words.into_iter().collect(), context, meter: Meter::new(limits) }
     }
 
     /// Counts the work that is not proportional to the arguments or the reply.
@@ -65,6 +73,21 @@ impl<'a> Args<'a> {
 
     /// The only source of randomness, equal on all replicas. Zero without the `RANDOM` flag.
     pub(crate) fn seed(&self) -> u64 {
-        self.seed
+        self.context.seed
+    }
+
+    /// The time of a write with [`ExactForm::WithTime`](super::ExactForm), given the group clock.
+    pub(super) fn write_time(&self, clock_ms: u64) -> u64 {
+        Some(self.context.seed).filter(|unix_ms| *unix_ms > 0).unwrap_or(clock_ms)
+    }
+
+    /// The time of a read, given the group clock, which stands still while nothing is written.
+    pub(super) fn read_time(&self, clock_ms: u64) -> u64 {
+        clock_ms.max(self.context.stamp)
+    }
+
+    /// Whether a command that predates consumer groups takes them into account.
+    pub(super) fn sees_groups(&self) -> bool {
+        self.context.sees_groups
     }
 }

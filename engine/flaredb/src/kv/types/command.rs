@@ -54,6 +54,8 @@ pub(crate) enum AcrossSlots {
     Copy,
     /// It reads each key separately.
     ReadEach,
+    /// It delivers from each stream separately, if none of them makes it fail.
+    Deliver,
     /// It pops from the first key that exists.
     Pop,
     /// It moves a member of a set.
@@ -71,6 +73,8 @@ pub(crate) enum ExactForm {
     WithReturnedId,
     /// As the removal of the set members that it returned, if it ran on a copy.
     RemoveReturned,
+    /// With the time at which it ran, in place of the random seed.
+    WithTime,
 }
 
 /// A row of a type's command table.
@@ -82,6 +86,8 @@ pub(crate) struct Command {
     pub(crate) exact_form: Option<ExactForm>,
     pub(super) run: Run,
     pub(super) large_removal: Option<RemovalFn>,
+    /// Set if it predates consumer groups. Returns whether they matter to these arguments.
+    pub(super) sees_groups_if: Option<fn(&Args<'_>) -> bool>,
 }
 
 impl Meta {
@@ -113,11 +119,16 @@ impl Command {
             exact_form: None,
             run,
             large_removal: None,
+            sees_groups_if: None,
         }
     }
 
     pub(super) const fn in_steps(self, large_removal: RemovalFn) -> Self {
         Self { large_removal: Some(large_removal), ..self }
+    }
+
+    pub(super) const fn sees_groups_if(self, test: fn(&Args<'_>) -> bool) -> Self {
+        Self { sees_groups_if: Some(test), ..self }
     }
 
     pub(super) const fn across_slots(self, across_slots: AcrossSlots) -> Self {

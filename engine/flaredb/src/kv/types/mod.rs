@@ -40,6 +40,7 @@ pub(super) use preparation::Preparation;
 pub(crate) use reply::{FRAMING_BYTES, Reply, STEP_ELEMENTS, Suspended};
 pub(super) use rewrite::{first_token, is_null};
 pub use stream::StreamFields;
+pub(super) use stream::{DELIVERY_BYTES, SHARE_OPTION};
 
 /// The type of a collection. The numbers are part of the log and snapshot formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,21 +6,27 @@
 //! Since command version 9, the top bit of the type selects [`Limits::BULK`]. Earlier versions do
 //! not know such a type, so their replicas stop there. Version 8 added 4 to the RESP version for
 //! [`Limits::RAISED`]. That form is only read, because earlier versions would skip the entry.
+//!
+//! Since version 12, the second bit of the type makes an older stream command see consumer groups.
 
 use std::iter::once;
 
 use bytes::Bytes;
 
+use super::args::Context;
 use super::command::Run;
 use super::{Args, Command, CommandId, Db, DbMut, Error, Kind, Limits, Reply, Suspended};
 use crate::kv::codec::{HEADER_BYTES, Reader, bytes_size, header, put_bytes, put_varint, start};
-use crate::kv::{BULK_VERSION, COLLECTION_VERSION, List, Partition, WORK_VERSION, entry, query};
+use crate::kv::{BULK_VERSION, COLLECTION_VERSION, GROUPS_VERSION, WORK_VERSION};
+use crate::kv::{List, Partition, entry, query};
 use crate::spec::{Keys, RANDOM};
 
 /// The flag of command version 8, in the RESP version.
 const RAISED: u8 = 4;
 /// The flag of command version 9, in the type.
 const BULK: u8 = 0x80;
+/// The flag of command version 12, in the type.
+const SEES_GROUPS: u8 = 0x40;
 
 /// A decoded collection command.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +34,7 @@ pub(crate) struct Operation<'a> {
     id: CommandId,
     is_resp3: bool,
     limits: &'static Limits,
-    seed: u64,
+    context: Context,
     args: List<'a>,
 }
 
@@ -41,12 +47,21 @@ impl<'a> Operation<'a> {
         stamp: u64,
         args: impl Iterator<Item = &'w [u8]> + Clone,
     ) -> Bytes {
-        let command = id.command();
-        let operation = if command.writes() { entry::COLLECTION } else { query::COLLECTION };
-        let (seed, seed_bytes) = if command.has(RANDOM) { (seed(), 10) } else { (0, 1) };
-        let size = 3 + seed_bytes + args.clone().map(bytes_size).sum::<usize>();
+        let seed = if id.command().has(RANDOM) { seed() } else { 0 };
+        Self::encode_in(Context { stamp, seed, sees_groups: false }, id, is_resp3, args)
+    }
+
+    pub(super) fn encode_in<'w>(
+        Context { stamp, seed, sees_groups }: Context,
+        id: CommandId,
+        is_resp3: bool,
+        args: impl Iterator<Item = &'w [u8]> + Clone,
+    ) -> Bytes {
+        let operation = if id.command().writes() { entry::COLLECTION } else { query::COLLECTION };
+        let size = 3 + if seed > 0 { 10 } else { 1 } + args.clone().map(bytes_size).sum::<usize>();
         let mut out = start(operation, stamp, size);
-        out.extend_from_slice(&[id.kind() as u8, id.number(), 2 + u8::from(is_resp3)]);
+        let kind = id.kind() as u8 | if sees_groups { SEES_GROUPS } else { 0 };
+        out.extend_from_slice(&[kind, id.number(), 2 + u8::from(is_resp3)]);
         put_varint(&mut out, seed);
         args.for_each(|arg| put_bytes(&mut out, arg));
         out.into()
@@ -56,6 +71,19 @@ impl<'a> Operation<'a> {
     pub(crate) fn with_bulk_limits(data: Bytes) -> Bytes {
         let mut data = Vec::from(data);
         data[HEADER_BYTES] |= BULK;
+        data.into()
+    }
+
+    /// Whether an encoded command predates consumer groups, and they could change its result.
+    pub(crate) fn may_see_groups(id: CommandId, data: &[u8]) -> bool {
+        let test = id.command().sees_groups_if;
+        test.is_some_and(|test| Operation::of_request(data).is_some_and(|it| test(&it.args())))
+    }
+
+    /// Makes such a command see the groups. Every node must support them.
+    pub(crate) fn seeing_groups(data: Bytes) -> Bytes {
+        let mut data = Vec::from(data);
+        data[HEADER_BYTES] |= SEES_GROUPS;
         data.into()
     }
 
@@ -74,6 +102,7 @@ impl<'a> Operation<'a> {
         match header(data) {
             Some((_, _, [kind, number, rest @ ..])) => {
                 let since = id_of(*kind, *number)?.command().since();
+                let since = if kind & SEES_GROUPS != 0 { since.max(GROUPS_VERSION) } else { since };
                 Some(since.max(limits_of(*kind, rest.first().copied().unwrap_or(0)).0))
             }
             _ => Some(COLLECTION_VERSION),
@@ -89,7 +118,8 @@ impl<'a> Operation<'a> {
         let (_, limits) = limits_of(kind, resp);
         let (seed, args) = (reader.varint()?, reader.list()?);
         let is_valid = id.command().allows(args.len() + 1);
-        is_valid.then_some((stamp, Self { id, is_resp3, limits, seed, args }))
+        let context = Context { stamp, seed, sees_groups: kind & SEES_GROUPS != 0 };
+        is_valid.then_some((stamp, Self { id, is_resp3, limits, context, args }))
     }
 
     /// Whether an entry is a command that can be [prepared](super::preparation).
@@ -100,7 +130,7 @@ impl<'a> Operation<'a> {
     }
 
     pub(super) fn has_same_effect(&self, other: &Operation<'_>) -> bool {
-        (self.id, self.limits, self.seed) == (other.id, other.limits, other.seed)
+        (self.id, self.limits, self.context.seed) == (other.id, other.limits, other.context.seed)
             && self.args.iter().eq(other.args.iter())
     }
 
@@ -112,13 +142,17 @@ impl<'a> Operation<'a> {
         self.id.command()
     }
 
+    pub(super) fn context(&self) -> Context {
+        self.context
+    }
+
     pub(crate) fn is_resp3(&self) -> bool {
         self.is_resp3
     }
 
     pub(crate) fn args(&self) -> Args<'a> {
         let words = once(self.command().name.as_bytes()).chain(self.args.iter());
-        Args::new(words, self.seed, self.limits)
+        Args::new(words, self.context, self.limits)
     }
 
     /// The key of a command that always has exactly one.
@@ -206,5 +240,5 @@ fn limits_of(kind: u8, resp: u8) -> (u8, &'static Limits) {
 }
 
 fn id_of(kind: u8, number: u8) -> Option<CommandId> {
-    CommandId::new(Kind::from_number(kind & !BULK)?, number)
+    CommandId::new(Kind::from_number(kind & !(BULK | SEES_GROUPS))?, number)
 }

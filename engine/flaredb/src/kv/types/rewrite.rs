@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
+use super::args::Context;
 use super::{Collection, CommandId, Operation, stream};
 use crate::kv::Answer;
 use crate::resp::{Reader, Token};
-use crate::spec::BLOCKING;
+use crate::spec::{BLOCKING, stream_options};
 
 impl<'a> Operation<'a> {
     /// Decodes an entry or a query.
@@ -22,7 +23,27 @@ impl<'a> Operation<'a> {
     /// Encodes this command with other words. The first is its name.
     pub(crate) fn with_words(&self, stamp: u64, words: &[&[u8]]) -> Bytes {
         let args = words.iter().skip(1).copied();
-        Self::encode(self.id(), self.is_resp3(), || self.args().seed(), stamp, args)
+        Self::encode_in(Context { stamp, ..self.context() }, self.id(), self.is_resp3(), args)
+    }
+
+    /// Encodes the form of [`ExactForm::WithTime`](super::ExactForm).
+    pub(in crate::kv) fn with_time(&self, unix_ms: u64) -> Bytes {
+        let (context, args) = (Context { seed: unix_ms, ..self.context() }, self.args());
+        Self::encode_in(context, self.id(), self.is_resp3(), args.from(1).iter().copied())
+    }
+
+    /// The group that an XREADGROUP names.
+    pub(in crate::kv) fn group_name(&self) -> Option<&'a [u8]> {
+        let args = self.args();
+        let options = stream_options(true, args.len(), &|at| args.at(at));
+        options.into_iter().rfind(|at| args.is(*at, "group")).map(|at| args.at(at + 1))
+    }
+
+    /// Encodes a query that fails exactly if this XREADGROUP fails because of this key and ID.
+    pub(in crate::kv) fn delivery_probe(&self, key: &[u8], id: &[u8]) -> Bytes {
+        let start: &[u8] = if stream::parse_delivery_id(id).is_ok() { b"-" } else { b"invalid" };
+        let group = self.group_name().unwrap_or_default();
+        Self::encode_named("xpending", &[key, group, start, b"+", b"0"])
     }
 
     /// The positions of the keys among the words.
@@ -42,6 +63,11 @@ impl Collection<'_> {
     /// The argument that replaces `$` for this stream.
     pub(in crate::kv) fn last_stream_id(self) -> String {
         stream::last_id(self).to_string()
+    }
+
+    /// The entries that a consumer group of this stream has yet to deliver, if it exists.
+    pub(in crate::kv) fn undelivered(self, group: &[u8]) -> Option<u64> {
+        stream::undelivered(self, group)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::kv::later;
 use crate::resp::Args;
 use crate::server::job::FanOut;
 use crate::slots::{Route, SlotRange};
-use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_QUEUE, READ};
+use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, GROUPS, NO_QUEUE, READ};
 use crate::state::topology::remote_leader;
 
 /// How the request of a command reaches its keys.
@@ -117,6 +117,12 @@ impl Connection {
             Span::Many => self.server.node_without_transactions(context.view()),
             _ => self.server.node_without_collections(context.view()),
         };
+        if spec.has(GROUPS)
+            && matches!(self.server.node_without_groups(context.view()), Some((_, false)))
+            && self.wait_for_version(context)
+        {
+            return None;
+        }
         match outdated {
             Some((_, false)) if self.wait_for_version(context) => None,
             Some((node, is_known)) if span == Span::Many => {

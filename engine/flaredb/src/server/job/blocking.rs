@@ -81,8 +81,7 @@ impl BlockingJob {
         // The clock is rounded down, and a timeout must not be early.
         let deadline_ms =
             command.timeout_ms().map(|ms| now_ms.saturating_add(ms).saturating_add(1));
-        // A session may have a reply although the keys are empty.
-        let phase = match command.has_session() {
+        let phase = match command.attempts_first() {
             true => Phase::Due { until_ms: now_ms },
             false => Phase::Idle { until_ms: now_ms },
         };
@@ -303,8 +302,7 @@ impl BlockingJob {
         self.waiter.end_turn();
         match outcome {
             Err(error) if error.is_retryable() => {
-                // An earlier attempt of the session may have a reply that no poll would show.
-                let must_attempt = self.command.has_session() && !self.was_empty;
+                let must_attempt = self.command.attempts_first() && !self.was_empty;
                 return self.retry(error, must_attempt || purpose == Purpose::Close, cluster);
             }
             Ok(reply) if BlockingCommand::is_timeout_reply(&reply) => {

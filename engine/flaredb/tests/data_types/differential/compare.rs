@@ -5,6 +5,11 @@ use super::wire::Value;
 /// Commands whose elements come in any order.
 const UNORDERED: [&str; 4] = ["SMEMBERS", "SINTER", "SUNION", "SDIFF"];
 
+/// The fields of XINFO that describe Redis's storage or features that FlareDB lacks.
+const FOREIGN_FIELDS: [&str; 5] = ["radix-tree-", "idmp-", "pids-", "iids-", "nacked-"];
+/// Unix times in milliseconds are higher than this, and all counts are lower.
+const TIME_MIN: i64 = 1 << 40;
+
 /// Returns the reply to the command `name` in a form that can be compared.
 ///
 /// FlareDB follows Redis 8. Unless the control `is_newer` than Redis 7, which formats scores and
@@ -15,6 +20,12 @@ pub(super) fn normalize(name: &str, reply: &Value, is_newer: bool) -> Value {
             let mut items: Vec<_> = items.iter().map(|i| normalize(name, i, is_newer)).collect();
             if UNORDERED.contains(&name) {
                 items.sort();
+            } else if name == "XINFO" {
+                items = without_times(&items);
+            } else if let ("XPENDING", [Value::Scalar(b'$', _), _, idle, _]) =
+                (name, &mut items[..])
+            {
+                *idle = Value::Scalar(b':', Vec::new());
             }
             Value::Aggregate(*kind, items)
         }
@@ -26,6 +37,29 @@ pub(super) fn normalize(name: &str, reply: &Value, is_newer: bool) -> Value {
         }
         Value::Scalar(..) => reply.clone(),
     }
+}
+
+/// Removes the times and the foreign fields from a map or a list in the reply to XINFO.
+fn without_times(items: &[Value]) -> Vec<Value> {
+    let (mut kept, mut items) = (Vec::new(), items.iter());
+    while let Some(item) = items.next() {
+        let text = String::from_utf8_lossy(item.bytes());
+        if FOREIGN_FIELDS.iter().any(|prefix| text.starts_with(prefix)) {
+            items.next();
+        } else if text == "lag" {
+            // In Redis it can be negative after XSETID.
+            let lag = items.next().cloned();
+            let is_negative = |it: &Value| it.kind() == b':' && it.bytes().starts_with(b"-");
+            kept.extend(
+                lag.map(|it| if is_negative(&it) { Value::Scalar(b':', "0".into()) } else { it }),
+            );
+        } else if text == "idle" || text == "inactive" {
+            kept.extend(items.next().filter(|time| time.bytes() == b"-1").cloned());
+        } else if item.kind() != b':' || text.parse().is_ok_and(|it: i64| it < TIME_MIN) {
+            kept.push(item.clone());
+        }
+    }
+    kept
 }
 
 /// Returns a scalar that holds a number in one canonical notation, and any other unchanged.

@@ -102,6 +102,7 @@ impl Grammar {
             }
             "long" => "long".repeat(*self.rng.pick(&[16, 70, 300, 1100, 5000])),
             "open" => "(".to_owned(),
+            "new" => ">".to_owned(),
             "closed" => "[".to_owned(),
             _ => {
                 let pattern = *self.rng.pick(&self.rules[name]);

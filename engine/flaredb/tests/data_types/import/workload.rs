@@ -15,7 +15,7 @@ const KEYS: [&str; 8] = [
     "RPUSH l# a b # d",
     "SADD s# 1 2 x#",
     "ZADD z# 1 a 2.5 b # c",
-    "XADD x# 1-1 f #,XADD x# 2-1 f v g w",
+    "XADD x# 1-1 f #,XADD x# 2-1 f v g w,XGROUP CREATE x# g 0,XCLAIM x# g c 0 1-1 FORCE",
     "RPUSH e# a #,EXPIRE e# 800000",
 ];
 
@@ -33,6 +33,8 @@ const WRITES: &[&str] = &[
     "SADD s# % y,SPOP s#,SMOVE s# s% 2,SUNIONSTORE u# s# s%",
     "ZINCRBY z# 0.5 a,ZADD z% # m#,ZPOPMIN z%,ZRANGESTORE r# z% 0 1",
     "XADD x# * f %,XDEL x# 1-1,XADD events MAXLEN ~ 150 LIMIT 500 * k #,XTRIM x% MINID ~ 2",
+    "XREADGROUP GROUP g c% COUNT 2 STREAMS x# >,XACK x% g 2-1,XAUTOCLAIM x% g d 0 0 COUNT 1",
+    "XGROUP CREATE x# h $,XGROUP DELCONSUMER x% g c,XREADGROUP GROUP h c NOACK STREAMS x% >",
     "COPY h# c# REPLACE,RENAME c# c%,UNLINK c#",
     "EVAL redis.call(unpack(ARGV)) 0 INCR n#,PUBLISH channel #",
     "SET short# v PX 20,SADD brief# a,PEXPIRE brief# 20",
@@ -40,7 +42,7 @@ const WRITES: &[&str] = &[
     "HSETEX h# PX 20 FIELDS 1 brief v,HSETEX h% FNX EX 900000 FIELDS 1 k v,HGETDEL h% FIELDS 1 e",
     "HGETEX h# EX 950000 FIELDS 1 b,HEXPIRE h# 920000 GT FIELDS 2 a b,HGETEX h% PERSIST FIELDS 1 b",
     "MSETEX 2 p# 1 q% 2 EX 900000,SET p# 3 IFEQ 1,DELEX q% IFEQ 2,DELIFEQ p% 3",
-    "XDELEX x# IDS 1 2-1,INCREX i# EX 900000",
+    "XDELEX x# DELREF IDS 1 2-1,XACKDEL x% g ACKED IDS 1 1-1,INCREX i# EX 900000",
 ];
 
 /// Creates at least `keys` keys, and returns the count of their numbers.

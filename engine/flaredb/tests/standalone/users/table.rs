@@ -111,7 +111,6 @@ fn add_arguments(docs: &Reply, has_channels: bool, words: &mut Vec<String>) {
                 ("key", _) | (_, "source" | "destination") => words.push("#".into()),
                 (_, "channel" | "pattern") if has_channels => words.push("&".into()),
                 (_, "numkeys" | "numfields") => words.push("2".into()),
-                (_, "subcommand") => words.push("STREAM".into()),
                 (_, "script") => words.push("return(1)".into()),
                 _ => words.push("1".into()),
             }
@@ -250,12 +249,12 @@ fn categories_and_decisions_equal_those_of_redis() {
     let [redis, own] = &mut servers;
     let mut compared = 0;
     for command in Command::all(own) {
-        // Redis has subcommands for XINFO, and version 8 counts the two others as blocking.
-        let name = if command.name == "xinfo" { "xinfo|stream" } else { &command.name };
+        let name = command.name.as_str();
         let Reply::List(info) = &call(redis, &format!("COMMAND INFO {name}")).list()[0].clone()
         else {
             continue;
         };
+        // Version 8 counts these as blocking.
         if !["wait", "waitaof"].contains(&name) {
             assert_eq!(command.info.list()[6], info[6], "{name}");
         }

@@ -73,7 +73,7 @@ fn trace_elements(object: &Object) -> Result<Stays, String> {
     let mut moved = Vec::new();
     for (index, operation) in object.history.iter().enumerate() {
         let left = match operation.request.verb {
-            Verb::Add(_) | Verb::Follow(_) => continue,
+            Verb::Add(_) | Verb::Follow(_) | Verb::CreateGroup | Verb::FailedRead => continue,
             Verb::ReadAll => Span::NEVER,
             Verb::Take { .. } | Verb::Move(_) => Span::of(operation),
         };
@@ -111,8 +111,11 @@ fn unknown(object: &Object, weight: impl Fn(&Verb) -> usize) -> usize {
 fn check_losses(object: &Object, stays: &Stays) -> Broken {
     let lost = stays.iter().filter(|(_, stay)| stay.left.is_none() && stay.entered.to < Nanos::MAX);
     let lost = Vec::from_iter(lost.map(|(placed, _)| placed));
-    let allowed =
-        unknown(object, |verb| if let Verb::Take { count, .. } = verb { *count } else { 0 });
+    let allowed = unknown(object, |verb| match verb {
+        Verb::Take { keys, count } if object.kind == Kind::Group => keys.len() * count,
+        Verb::Take { count, .. } => *count,
+        _ => 0,
+    });
     if lost.len() > allowed {
         return Err(format!("No Loss: {lost:?} are missing, but pops explain only {allowed}"));
     }
@@ -157,7 +160,7 @@ fn check_consumer(
             wanted.drain(..found.len().saturating_sub(1));
             is_skipped = found.is_empty();
         }
-        is_skipped &= found.is_empty();
+        is_skipped = (is_skipped || object.kind == Kind::Group) && found.is_empty();
         for ((_, id), Stay { entered, left, .. }) in wanted {
             let Some(left) = left.filter(|left| left.from > 0) else { continue };
             if is_skipped && entered.to < span.from && span.to < left.from {

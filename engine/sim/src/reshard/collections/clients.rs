@@ -42,6 +42,16 @@ fn lacks_versions(reply: &Reply) -> bool {
     }
 }
 
+/// Whether an error is one that the request may get because a group does or does not exist.
+fn is_expected(verb: &Verb, reply: &Reply) -> bool {
+    let Reply::Error(text) = reply else { return false };
+    match verb {
+        Verb::CreateGroup => text.starts_with(b"BUSYGROUP"),
+        Verb::FailedRead | Verb::ReadAll => text.starts_with(b"NOGROUP"),
+        _ => false,
+    }
+}
+
 struct Pending {
     operation: Operation,
     /// The node that a redirect named.
@@ -118,7 +128,8 @@ impl Cluster {
         } else {
             object.consumption(rng)
         };
-        let block_ms = (blocks && object.kind != Kind::Set).then(|| TIMEOUTS_MS[rng.place(6)]);
+        let can_block = object.kind != Kind::Set && !verb.sources().is_empty();
+        let block_ms = (blocks && can_block).then(|| TIMEOUTS_MS[rng.place(6)]);
         Some(Request { object: number, verb, block_ms })
     }
 
@@ -156,7 +167,7 @@ impl Cluster {
         if let (true, Some(last)) = (has_session(client), commands.last_mut()) {
             let session = session_number(WALL_START_MS, client as u64);
             let write = state.clients[client].write;
-            if !request.verb.is_read() {
+            if !request.verb.is_idempotent() {
                 last.splice(..0, words(&format!("FLARE.ONCE {session} {write} {write}")));
             }
         }
@@ -172,15 +183,18 @@ impl Cluster {
     fn collection_fate(&mut self, client: usize, request: &Request, replies: &Replies) -> Fate {
         let commands = self.reshard.collections.objects[request.object].commands(request).len();
         for (place, (at, reply)) in replies.iter().enumerate() {
-            let fate =
-                if lacks_versions(reply) { Fate::Refused(None) } else { Fate::of(*at, reply) };
+            let fate = match reply {
+                _ if lacks_versions(reply) => Fate::Refused(None),
+                _ if is_expected(&request.verb, reply) => Fate::Done(*at, Reply::Nil),
+                _ => Fate::of(*at, reply),
+            };
             let is_wrong = match &fate {
                 Fate::Unexpected => true,
                 Fate::Refused(Some(_)) => is_standalone(client),
                 Fate::Refused(None) | Fate::Unknown => self.plan.faults.is_empty(),
-                Fate::Done(_, Reply::Array(all)) => {
-                    all.iter().any(|r| matches!(r, Reply::Error(_)))
-                }
+                Fate::Done(_, Reply::Array(all)) => all
+                    .iter()
+                    .any(|r| matches!(r, Reply::Error(_)) && !is_expected(&request.verb, r)),
                 Fate::Done(..) | Fate::Overtaken => false,
             };
             if is_wrong {
@@ -202,7 +216,7 @@ impl Cluster {
         let is_dense = state.handoff_steps.last().is_some_and(|at| self.now < at + 8 * commit_time);
         let is_hurried = is_dense || !state.unread.is_empty();
         let mut pause = if is_hurried { 4 * commit_time } else { IDLE_PAUSE };
-        let is_repeatable = has_session(client) || pending.operation.request.verb.is_read();
+        let is_repeatable = has_session(client) || pending.operation.request.verb.is_idempotent();
         state.counts.add_if(matches!(fate, Fate::Unknown), Count::Uncertain);
         // An EXEC whose steps all failed has used up its number in the session.
         let has_failed = |reply: &Reply| matches!(reply, Reply::Array(_)) && lacks_versions(reply);
@@ -235,6 +249,7 @@ impl Cluster {
             Kind::Set => Count::Sets,
             Kind::SortedSet => Count::SortedSets,
             Kind::Stream => Count::Streams,
+            Kind::Group => Count::Groups,
         });
         let is_move = matches!(verb, Verb::Move(_));
         let is_pop = matches!(verb, Verb::Take { keys, .. } if keys.len() > 1);

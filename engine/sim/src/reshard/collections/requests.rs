@@ -16,6 +16,8 @@ pub(super) enum Kind {
     Set,
     SortedSet,
     Stream,
+    /// Streams that a consumer group reads. An element leaves by becoming pending.
+    Group,
 }
 
 /// A key of an object, 0 or 1, and the number of an element.
@@ -25,7 +27,11 @@ pub(super) type Placed = (usize, u64);
 pub(super) enum Verb {
     /// Appends atomically.
     Add(Vec<Placed>),
-    /// Pops the oldest elements of the first of these keys that has any.
+    /// Creates the consumer group of both streams, unless they have it.
+    CreateGroup,
+    /// A read by the group that also names a missing stream, and so has no effect.
+    FailedRead,
+    /// Pops the oldest elements of the first of these keys that has any. A group takes from each.
     Take { keys: Vec<usize>, count: usize },
     /// Moves the oldest element, or this member of a set.
     Move(u64),
@@ -63,6 +69,7 @@ pub(super) struct Object {
     /// Producers outrun consumers, so the keys have several pages. Otherwise consumers block.
     pub(super) has_backlog: bool,
     pub(super) requests: usize,
+    has_group: bool,
     /// The elements that were generated for the first key.
     movable: Vec<u64>,
     /// The stream IDs of the elements that readers have seen, for each key.
@@ -71,14 +78,15 @@ pub(super) struct Object {
 }
 
 impl Verb {
-    pub(super) fn is_read(&self) -> bool {
-        matches!(self, Self::Follow(_) | Self::ReadAll)
+    /// Whether it may be repeated without a session.
+    pub(super) fn is_idempotent(&self) -> bool {
+        matches!(self, Self::Follow(_) | Self::ReadAll | Self::CreateGroup | Self::FailedRead)
     }
 
     /// The keys in which the request looks for elements.
     pub(super) fn sources(&self) -> &[usize] {
         match self {
-            Self::Add(_) | Self::ReadAll => &[],
+            Self::Add(_) | Self::ReadAll | Self::CreateGroup | Self::FailedRead => &[],
             Self::Take { keys, .. } => keys,
             Self::Move(_) => &[0],
             Self::Follow(_) => &[0, 1],
@@ -94,6 +102,7 @@ impl Object {
             keys: [0, 1].map(|key| key_name(tags[key], key)),
             has_backlog: kind == Kind::Set || rng.one_in(2),
             requests: 0,
+            has_group: false,
             movable: Vec::new(),
             seen: Default::default(),
             history: Vec::new(),
@@ -125,7 +134,9 @@ impl Object {
                 Verb::Move(self.movable.get(rng.place(self.movable.len())).copied().unwrap_or(0))
             }
             Kind::Set => Verb::Take { keys: keys[..1].to_vec(), count },
-            Kind::List | Kind::SortedSet => Verb::Take { keys, count },
+            Kind::Group if !self.has_group => Verb::CreateGroup,
+            Kind::Group if rng.one_in(6) => Verb::FailedRead,
+            Kind::List | Kind::SortedSet | Kind::Group => Verb::Take { keys, count },
         }
     }
 
@@ -134,6 +145,10 @@ impl Object {
         let seconds = request.block_ms.map(|ms| ms as f64 / 1000.0);
         let mut commands = match (&request.verb, seconds) {
             (Verb::Add(elements), _) => self.add_commands(elements),
+            (Verb::CreateGroup, _) => {
+                [first, second].map(|key| format!("XGROUP CREATE {key} g 0 MKSTREAM")).into()
+            }
+            (Verb::FailedRead, _) => vec![format!("XREADGROUP GROUP g c STREAMS {first} none > >")],
             (Verb::Take { keys, count }, _) => vec![self.take_command(keys, *count, seconds)],
             (Verb::Move(id), _) if self.kind == Kind::Set => {
                 vec![format!("SMOVE {first} {second} {}", element(*id))]
@@ -152,9 +167,12 @@ impl Object {
                 Kind::List => format!("LRANGE {key} 0 -1"),
                 Kind::Set => format!("SMEMBERS {key}"),
                 Kind::SortedSet => format!("ZRANGE {key} 0 -1"),
-                Kind::Stream => format!("XRANGE {key} - +"),
+                Kind::Stream | Kind::Group => format!("XRANGE {key} - +"),
             })),
         };
+        if (self.kind, &request.verb) == (Kind::Group, &Verb::ReadAll) {
+            commands.extend([first, second].map(|key| format!("XPENDING {key} g - + 10000")));
+        }
         if commands.len() > 1 {
             commands.insert(0, "MULTI".into());
             commands.push("EXEC".into());
@@ -163,14 +181,15 @@ impl Object {
     }
 
     fn add_commands(&self, elements: &[Placed]) -> Vec<String> {
-        let runs = elements.chunk_by(|a, b| a.0 == b.0 && self.kind != Kind::Stream);
+        let is_stream = matches!(self.kind, Kind::Stream | Kind::Group);
+        let runs = elements.chunk_by(|a, b| a.0 == b.0 && !is_stream);
         let command = |run: &[Placed]| {
             let key = &self.keys[run[0].0];
             let start = match self.kind {
                 Kind::List => format!("RPUSH {key}"),
                 Kind::Set => format!("SADD {key}"),
                 Kind::SortedSet => format!("ZADD {key}"),
-                Kind::Stream => format!("XADD {key} * field"),
+                Kind::Stream | Kind::Group => format!("XADD {key} * field"),
             };
             run.iter().fold(start, |command, (_, id)| match self.kind {
                 Kind::SortedSet => format!("{command} {id} {}", element(*id)),
@@ -186,6 +205,12 @@ impl Object {
         let counted = format!("{} {names} {end} COUNT {count}", keys.len());
         match (self.kind, seconds) {
             (Kind::Set, _) => format!("SPOP {names} {count}"),
+            (Kind::Group, _) => {
+                let block =
+                    seconds.map(|s| format!(" BLOCK {:.0}", s * 1000.0)).unwrap_or_default();
+                let ids = " >".repeat(keys.len());
+                format!("XREADGROUP GROUP g c{count} COUNT {count}{block} STREAMS {names}{ids}")
+            }
             (Kind::List, Some(seconds)) if count == 1 => format!("BLPOP {names} {seconds}"),
             (_, Some(seconds)) if count == 1 => format!("BZPOPMIN {names} {seconds}"),
             (_, Some(seconds)) => format!("B{letter}MPOP {seconds} {counted}"),
@@ -198,10 +223,12 @@ impl Object {
         let mut found = Vec::new();
         match (verb, reply) {
             (Verb::Move(id), Reply::Integer(1)) => found.push((0, *id)),
-            (Verb::ReadAll, Reply::Array(both)) => {
-                for (mut key, reply) in both.iter().enumerate() {
+            (Verb::CreateGroup, _) => self.has_group = true,
+            (Verb::ReadAll, Reply::Array(all)) => {
+                for (mut key, reply) in all.iter().take(2).enumerate() {
                     self.collect(reply, &mut key, &mut String::new(), &mut found);
                 }
+                found.retain(|&(key, number)| !self.is_pending(key, number, all.get(2 + key)));
             }
             _ => {
                 let mut key = verb.sources().first().copied().unwrap_or(0);
@@ -209,6 +236,13 @@ impl Object {
             }
         }
         found
+    }
+
+    /// Whether an element is in the reply to XPENDING for its key.
+    fn is_pending(&self, key: usize, number: u64, reply: Option<&Reply>) -> bool {
+        let Some(Reply::Array(pending)) = reply else { return false };
+        let id = self.seen[key].iter().find(|seen| seen.0 == number).map(|seen| seen.1.as_bytes());
+        pending.iter().any(|entry| matches!(entry, Reply::Array(it) if it[0].as_bytes() == id))
     }
 
     /// An element belongs to the last key, and to the last stream ID, that precede it.

@@ -69,12 +69,12 @@ impl Generator {
             }
             _ if self.random.below(5) == 0 => self.pick(HOSTILE).into(),
             "numkeys" => self.repeats.to_string(),
-            "subcommand" => "stream".into(),
-            "argument" => self.pick(&["full", "count", "1"]).into(),
+            "numids" => self.repeats.to_string(),
+            "group" | "consumer" => self.pick(&["g", "g", "g", "h"]).into(),
             "pattern" => self.pick(&["*", "1*", "[0-5]:*"]).into(),
             "element" | "member" | "pivot" | "value" if small == 0 => "y".repeat(3000),
             _ if self.kind == Kind::Stream && placeholder.contains("id") => {
-                self.pick(&["*", "5-1", "99-*", "100", "2000-1"]).into()
+                self.pick(&["*", "5-1", "99-*", "100", "2000-1", ">"]).into()
             }
             "min" | "max" | "start" | "stop" if small < 6 => {
                 self.pick(&["-", "+", "[1", "(5", "-inf", "+inf", "-1"]).into()
@@ -114,7 +114,15 @@ impl Generator {
     fn words(&mut self, kind: Kind, command: &Command) -> Vec<String> {
         (self.kind, self.repeats) = (kind, 1 + self.random.below(3));
         let spaced = |text: String, c| text.replace(c, &format!(" {c} "));
-        let syntax = "[]{}|".chars().fold(command.syntax.to_owned(), spaced);
+        let syntax = match command.name {
+            "xinfo" => "STREAM key [FULL [COUNT count]] | GROUPS key | CONSUMERS key group",
+            "xgroup" => {
+                "{CREATE | SETID} key group id [MKSTREAM] [ENTRIESREAD count] | DESTROY key group \
+                 | {CREATECONSUMER | DELCONSUMER} key group consumer"
+            }
+            _ => command.syntax,
+        };
+        let syntax = "[]{}|".chars().fold(syntax.to_owned(), spaced);
         let mut words = vec![command.name.to_owned()];
         self.expand(&syntax.split_whitespace().collect::<Vec<_>>(), &mut words);
         let at = 1 + self.random.below(words.len() as u64 - 1) as usize;
@@ -154,6 +162,10 @@ fn populated() -> Kv {
         call(&mut kv, line);
     }
     call(&mut kv, "xadd stream2 5-1 field value");
+    for key in ["stream", "stream2"] {
+        call(&mut kv, &format!("xgroup create {key} g 0"));
+        call(&mut kv, &format!("xreadgroup group g g count 20 streams {key} >"));
+    }
     one(&mut kv, set(b"string", b"1", Life::Forever, 1));
     kv
 }

@@ -141,6 +141,15 @@ impl Workload {
                 &[b"zrangestore", key, to, count, b"-1"],
                 &[b"xadd", key, b"maxlen", count, b"*", b"field", b"value"],
             ]),
+            16..26 if kind == Kind::Stream => match self.below(4) {
+                0 => command(&[b"xgroup", b"create", key, b"g", b"0", b"mkstream"], false, 0, now),
+                1 => command(&[b"xautoclaim", key, b"g", count, b"5", b"0"], false, 0, now),
+                _ => {
+                    let words: [&[u8]; 7] =
+                        [b"xreadgroup", b"group", b"g", count, b"streams", key, b">"];
+                    command(&words, false, 0, now)
+                }
+            },
             13..16 => remove(kind, key, self.next_id.saturating_sub(self.below(500)), now),
             _ => {
                 let first = self.next_id;

@@ -34,6 +34,10 @@ pub(super) fn parse(text: &[u8]) -> Result<StreamId> {
     parse_or(text, 0)
 }
 
+pub(super) fn parse_all(words: &[&[u8]]) -> Result<Vec<StreamId>> {
+    words.iter().map(|word| parse(word)).collect()
+}
+
 /// Parses the start of a range, and returns the lowest ID that it includes.
 pub(super) fn parse_start(text: &[u8]) -> Result<StreamId> {
     let Some(excluded) = text.strip_prefix(b"(") else { return parse_bound(text, 0) };
@@ -47,7 +51,8 @@ pub(super) fn parse_end(text: &[u8]) -> Result<StreamId> {
     previous.ok_or(Error::new("ERR invalid end ID for the interval"))
 }
 
-fn parse_bound(text: &[u8], default_sequence: u64) -> Result<StreamId> {
+/// Also accepts `-` and `+`.
+pub(super) fn parse_bound(text: &[u8], default_sequence: u64) -> Result<StreamId> {
     match text {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),

@@ -91,11 +91,7 @@ pub(super) fn read(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         let ranks = start..len.min(start.saturating_add(count));
         found.extend(stream.filter(|_| !ranks.is_empty()).map(|stream| (key, stream, ranks)));
     }
-    match found.len() {
-        0 => reply.nil_array(),
-        streams if reply.is_resp3() => reply.map(streams),
-        streams => reply.array(streams),
-    }
+    put_streams_header(reply, found.len());
     let from = |mut done: u64| {
         found.iter().flat_map(move |(key, stream, ranks)| {
             let count = ranks.end - ranks.start;
@@ -108,14 +104,26 @@ pub(super) fn read(db: &Db<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     };
     reply.elements(from, |reply, (entry, header)| {
         if let Some((key, count)) = header {
-            if !reply.is_resp3() {
-                reply.array(2);
-            }
-            reply.bulk(key)?;
-            reply.array(count as usize);
+            put_stream_header(reply, key, count as usize)?;
         }
         put_entry(reply, entry)
     })
+}
+
+/// Begins the reply to XREAD or XREADGROUP with this many streams.
+pub(super) fn put_streams_header(reply: &mut Reply<'_>, streams: usize) {
+    match streams {
+        0 => reply.nil_array(),
+        _ if reply.is_resp3() => reply.map(streams),
+        _ => reply.array(streams),
+    }
+}
+
+pub(super) fn put_stream_header(reply: &mut Reply<'_>, key: &[u8], entries: usize) -> Result<()> {
+    if !reply.is_resp3() {
+        reply.array(2);
+    }
+    reply.bulk(key).map(|()| reply.array(entries))
 }
 
 /// Returns the most entries per stream, and the position of the first key.
@@ -152,7 +160,7 @@ fn read_options(args: &Args<'_>, now_ms: u64) -> Result<(u64, usize)> {
     Err(Error::SYNTAX)
 }
 
-fn check_timeout(args: &Args<'_>, at: usize, now_ms: u64) -> Result<()> {
+pub(super) fn check_timeout(args: &Args<'_>, at: usize, now_ms: u64) -> Result<()> {
     Err(Error::new(match args.integer(at) {
         Err(_) => "ERR timeout is not an integer or out of range",
         Ok(..0) => "ERR timeout is negative",

@@ -13,6 +13,8 @@
 //! string   varint length, bytes
 //! ```
 //!
+//! Pages 3 to 7 hold the [consumer groups](super::groups).
+//!
 //! Schemas save repeating the field names in every entry. The first distinct lists of names get
 //! one, until the page is full. The page is cleared when the stream becomes empty.
 
@@ -35,6 +37,12 @@ const SCHEMA_BYTES_MAX: usize = 4096;
 /// The schema number of an entry that holds its own field names.
 const NO_SCHEMA: u8 = 0;
 
+/// The bytes of an entry in a reply besides its fields, and those of each name or value, at most.
+const REPLY_BYTES: (usize, usize) = (64, 16);
+
+/// A key or a small entry of a tree.
+pub(super) type Encoded = SmallVec<[u8; 64]>;
+
 /// A stored entry.
 #[derive(Clone, Copy)]
 pub(super) struct Entry<'a> {
@@ -50,6 +58,12 @@ impl<'a> Entry<'a> {
     /// Returns the size of the entry in bytes.
     pub(super) fn size(self) -> usize {
         self.bytes.len()
+    }
+
+    /// Returns an upper bound of its size in a reply. Deliveries depend on it, so it cannot change.
+    pub(super) fn reply_bytes(self) -> usize {
+        let field = |(name, value): (&[u8], &[u8])| name.len() + value.len() + 2 * REPLY_BYTES.1;
+        REPLY_BYTES.0 + self.fields().map(field).sum::<usize>()
     }
 
     pub(super) fn fields(self) -> StreamFields<'a> {
@@ -82,24 +96,53 @@ fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     std::iter::from_fn(move || reader.bytes())
 }
 
-fn encode_id(id: StreamId) -> SmallVec<[u8; 18]> {
-    let mut out = SmallVec::new();
-    for number in [id.ms(), id.sequence()] {
-        let digits = &number.to_be_bytes()[number.leading_zeros() as usize / 8..];
-        out.push(digits.len() as u8);
-        out.extend_from_slice(digits);
-    }
+fn put_number(out: &mut Encoded, number: u64) {
+    let digits = &number.to_be_bytes()[number.leading_zeros() as usize / 8..];
+    out.push(digits.len() as u8);
+    out.extend_from_slice(digits);
+}
+
+pub(super) fn encode_number(number: u64) -> Encoded {
+    let mut out = Encoded::new();
+    put_number(&mut out, number);
     out
 }
 
+pub(super) fn encode_id(id: StreamId) -> Encoded {
+    let mut out = encode_number(id.ms());
+    put_number(&mut out, id.sequence());
+    out
+}
+
+/// Decodes the numbers at the start of these bytes.
+pub(super) struct Numbers<'a>(pub(super) &'a [u8]);
+
+impl Iterator for Numbers<'_> {
+    type Item = u64;
+
+    #[inline]
+    fn next(&mut self) -> Option<u64> {
+        let (count, rest) = self.0.split_first()?;
+        let digits;
+        (digits, self.0) = rest.split_at(usize::from(*count));
+        Some(digits.iter().fold(0, |number, digit| number << 8 | u64::from(*digit)))
+    }
+}
+
+impl Numbers<'_> {
+    /// Returns a number that the layout requires.
+    pub(super) fn number(&mut self) -> u64 {
+        self.next().unwrap_or_else(|| unreachable!("a stored entry is complete"))
+    }
+
+    pub(super) fn id(&mut self) -> StreamId {
+        StreamId::new(self.number(), self.number())
+    }
+}
+
 fn split_id(entry: &[u8]) -> (StreamId, &[u8]) {
-    let mut rest = entry;
-    let [ms, sequence] = [(); 2].map(|()| {
-        let (digits, after) = rest[1..].split_at(usize::from(rest[0]));
-        rest = after;
-        digits.iter().fold(0, |number, digit| number << 8 | u64::from(*digit))
-    });
-    (StreamId::new(ms, sequence), rest)
+    let mut numbers = Numbers(entry);
+    (numbers.id(), numbers.0)
 }
 
 pub(super) fn metadata<'a>(pages: impl Pages<'a>) -> StreamMetadata {
@@ -135,6 +178,12 @@ pub(super) fn rank_after<'a>(pages: impl Pages<'a>, id: StreamId) -> u64 {
 
 pub(super) fn get<'a>(pages: impl Pages<'a>, rank: u64) -> Option<Entry<'a>> {
     Some(Entry { bytes: ENTRIES.get(pages, rank)?, schemas: pages.page(SCHEMA_PAGE) })
+}
+
+pub(super) fn find<'a>(pages: impl Pages<'a>, id: StreamId) -> Option<Entry<'a>> {
+    let key = encode_id(id);
+    let bytes = ENTRIES.seek(pages, &key).filter(|entry| entry.starts_with(&key))?;
+    Some(Entry { bytes, schemas: pages.page(SCHEMA_PAGE) })
 }
 
 pub(super) fn last<'a>(pages: impl Pages<'a>) -> Option<Entry<'a>> {
@@ -195,6 +244,17 @@ fn schema_for<'n>(pages: &mut impl PagesMut, names: impl Iterator<Item = &'n [u8
     put_bytes(&mut added, &schema);
     pages.edit(SCHEMA_PAGE, start + added.len())[start..].copy_from_slice(&added);
     count as u8 + 1
+}
+
+/// Removes one entry as XDEL does. Returns whether it existed.
+pub(super) fn delete(pages: &mut impl PagesMut, id: StreamId) -> bool {
+    let (rank, old) = (rank(pages.view(), id), metadata(pages.view()));
+    let exists = get(pages.view(), rank).is_some_and(|entry| entry.id() == id);
+    if exists {
+        remove(pages, rank..rank + 1);
+        set_metadata(pages, StreamMetadata { max_deleted_id: old.max_deleted_id.max(id), ..old });
+    }
+    exists
 }
 
 pub(super) fn remove(pages: &mut impl PagesMut, ranks: Range<u64>) {

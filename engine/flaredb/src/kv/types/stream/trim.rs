@@ -1,6 +1,7 @@
 //! The trimming options of XADD and XTRIM.
 
-use super::{ids, store};
+use super::references::{self, Policy};
+use super::{groups, ids, store};
 use crate::kv::types::{Args, Error, Pages, PagesMut, Result};
 use crate::rdb::StreamId;
 
@@ -9,9 +10,6 @@ const BATCH_ENTRIES_MAX: u64 = 100;
 const BATCH_BYTES_MAX: usize = 4096;
 /// The most entries that `~` removes without a LIMIT.
 const DEFAULT_LIMIT: u64 = 100 * BATCH_ENTRIES_MAX;
-
-/// These options say what happens to references from consumer groups, so they have no effect.
-const REFERENCE_POLICIES: [&str; 3] = ["keepref", "delref", "acked"];
 
 #[derive(Clone, Copy)]
 enum Threshold {
@@ -26,7 +24,7 @@ pub(super) struct Trim {
     is_approximate: bool,
     /// Zero means no limit.
     limit: Option<u64>,
-    has_reference_policy: bool,
+    policy: Option<Policy>,
 }
 
 impl Trim {
@@ -53,8 +51,8 @@ impl Trim {
         } else if following > 0 && args.is(at, "limit") {
             self.limit = Some(unsigned(at + 1, "ERR The LIMIT argument must be >= 0.")?);
             Ok(Some(at + 2))
-        } else if !self.has_reference_policy && REFERENCE_POLICIES.iter().any(|p| args.is(at, p)) {
-            self.has_reference_policy = true;
+        } else if let Some(policy) = Policy::parse(args, at).filter(|_| self.policy.is_none()) {
+            self.policy = Some(policy);
             Ok(Some(at + 1))
         } else {
             Ok(None)
@@ -77,9 +75,24 @@ impl Trim {
         }))
     }
 
+    pub(super) fn has_reference_policy(&self) -> bool {
+        self.policy.is_some_and(|policy| policy != Policy::Keep)
+    }
+
     /// Removes the oldest entries, and returns their number.
-    pub(super) fn apply(&self, stream: &mut impl PagesMut) -> u64 {
+    pub(super) fn apply(&self, stream: &mut impl PagesMut, args: &Args<'_>) -> u64 {
         let count = self.count(stream.view());
+        match self.policy.filter(|_| args.sees_groups() && groups::count(stream.view()) > 0) {
+            Some(Policy::Acknowledged) => {
+                let among = match self.threshold {
+                    Some(Threshold::MinId(id)) => store::rank(stream.view(), id),
+                    _ => u64::MAX,
+                };
+                return references::remove_unreferenced(stream, count, among, args.meter());
+            }
+            Some(Policy::Delete) => references::release_oldest(stream, count, args.meter()),
+            Some(Policy::Keep) | None => {}
+        }
         store::remove(stream, 0..count);
         count
     }

@@ -8,7 +8,8 @@ use crate::rdb::{StreamId, StreamMetadata};
 
 const XADD_ARITY: Error = Error::new("ERR wrong number of arguments for 'xadd' command");
 
-pub(super) fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+/// Returns the options of XADD, whether it may create the key, and the position of the ID.
+fn add_options(args: &Args<'_>) -> Result<(Trim, bool, usize)> {
     let (mut trim, mut creates, mut at) = (Trim::default(), true, 2);
     while at < args.len() {
         if args.is(at, "nomkstream") {
@@ -19,6 +20,16 @@ pub(super) fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) ->
             break;
         }
     }
+    Ok((trim, creates, at))
+}
+
+/// Whether an XADD or XTRIM has an option that concerns consumer groups.
+pub(super) fn trims_by_references(args: &Args<'_>) -> bool {
+    add_options(args).is_ok_and(|(trim, ..)| trim.has_reference_policy())
+}
+
+pub(super) fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()> {
+    let (trim, creates, at) = add_options(args)?;
     let id = (at < args.len()).then(|| NewId::parse(args.at(at))).transpose()?;
     trim.validate(false)?;
     let (id, fields) = (id.ok_or(XADD_ARITY)?, args.from(at + 1));
@@ -37,7 +48,7 @@ pub(super) fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) ->
     super::read::put_id(reply, id)?;
     let mut stream = db.open_or_create(args.at(1), Kind::Stream)?;
     store::append(&mut stream, id, fields);
-    trim.apply(&mut stream);
+    trim.apply(&mut stream, args);
     Ok(())
 }
 
@@ -48,7 +59,7 @@ pub(super) fn trim(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     }
     trim.validate(true)?;
     let stream = db.open(args.at(1), Kind::Stream)?;
-    reply.integer(stream.map_or(0, |mut stream| trim.apply(&mut stream)) as i64);
+    reply.integer(stream.map_or(0, |mut stream| trim.apply(&mut stream, args)) as i64);
     Ok(())
 }
 
@@ -57,20 +68,8 @@ pub(super) fn delete(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>)
         reply.integer(0);
         return Ok(());
     };
-    let ids = args.from(2).iter().map(|id| ids::parse(id)).collect::<Result<Vec<_>>>()?;
-    let (mut metadata, mut deleted) = (store::metadata(stream.view()), 0);
-    for id in ids {
-        let rank = store::rank(stream.view(), id);
-        if store::get(stream.view(), rank).is_some_and(|entry| entry.id() == id) {
-            store::remove(&mut stream, rank..rank + 1);
-            metadata.max_deleted_id = metadata.max_deleted_id.max(id);
-            deleted += 1;
-        }
-    }
-    if deleted > 0 {
-        store::set_metadata(&mut stream, metadata);
-    }
-    reply.integer(deleted);
+    let ids = ids::parse_all(args.from(2))?;
+    reply.integer(ids.into_iter().filter(|id| store::delete(&mut stream, *id)).count() as i64);
     Ok(())
 }
 

@@ -128,6 +128,12 @@ impl Path {
         }
     }
 
+    /// Replaces the bytes of the entry at the position.
+    pub(super) fn overwrite(self, pages: &mut impl PagesMut, entry: &[u8]) {
+        let Step { page, size, start, .. } = self.at;
+        pages.edit(page, size)[start..start + entry.len()].copy_from_slice(entry);
+    }
+
     /// Replaces the cell at the position. The counts above it must be up to date.
     fn replace_cell(self, pages: &mut impl PagesMut, cells: &[&[u8]], order: Order) {
         let Step { page, size, index, .. } = self.at;

@@ -119,6 +119,14 @@ impl Tree {
         !found
     }
 
+    /// Replaces an entry of a sorted tree with one of the same length. Both must start with a key
+    /// that no other entry starts with, so that no separator depends on the bytes that differ.
+    pub(crate) fn overwrite(self, pages: &mut impl PagesMut, old: &[u8], new: &[u8]) {
+        let (path, found) = Path::to_key(pages.view(), self.root, old);
+        assert!(found && old.len() == new.len(), "the new entry must fit in place of the old one");
+        path.overwrite(pages, new);
+    }
+
     /// Fills an empty sorted tree with ascending, distinct entries. This is several times faster
     /// than inserting them, and gives a different page layout.
     pub(crate) fn load(
