@@ -24,7 +24,7 @@ port=${PORT:-26400}
 servers=${SERVERS:-redis flaredb}
 
 python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
-    dramatiq==2.2.1 taskiq==0.13.0 taskiq-redis==1.2.2 faststream==0.7.8)
+    dramatiq==2.2.1 taskiq==0.12.1 taskiq-redis==1.2.2 faststream==0.7.8)
 node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
 go_package=github.com/redis/go-redis/v9@v9.24.1
