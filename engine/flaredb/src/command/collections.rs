@@ -71,9 +71,9 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     } else if Operation::may_see_groups(id, &data) {
         match call.server().node_without_groups(call.view) {
             None => data = Operation::seeing_groups(data),
-            // No group can have been created.
-            Some((_, true)) => {}
-            Some((_, false)) => check_group_versions(call)?,
+            // The upgrade is not finished, so no group has been created.
+            Some((_, true)) if !call.server().may_have_groups() => {}
+            Some(_) => check_group_versions(call)?,
         }
     }
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {

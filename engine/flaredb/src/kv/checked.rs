@@ -39,7 +39,8 @@ pub(super) struct ReplyLimit {
 }
 
 impl ReplyLimit {
-    const TRANSACTION: Self = Self { bytes: ANSWER_BYTES_MAX, refusal: TRANSACTION_TOO_LONG };
+    pub(super) const TRANSACTION: Self =
+        Self { bytes: ANSWER_BYTES_MAX, refusal: TRANSACTION_TOO_LONG };
     pub(super) const SESSION: Self = Self {
         bytes: sessions::ANSWER_BYTES_MAX,
         refusal: "ERR the reply would exceed the 4 MiB that a session keeps; nothing was changed. \

@@ -14,7 +14,7 @@ use super::entry::{METERED_TRANSACTION, Step};
 use super::request::{Decoded, Envelope};
 use super::transaction::GROWTH_MAX;
 use super::{Partition, Query, Write};
-use crate::spec::{FAST, RETURNS};
+use crate::spec::{ALL_GROUPS, FAST, RETURNS};
 
 /// The limit of a client's transaction, in each group.
 pub(crate) const TRANSACTION_WORK_MAX: u32 = 100_000_000;
@@ -50,7 +50,9 @@ pub(super) fn of_bytes(bytes: usize) -> u64 {
 /// Whether the work of a command can grow with the number of elements of its keys.
 pub(super) fn is_slow(command: Decoded<'_>) -> bool {
     match command {
-        Decoded::Collection(it) => !it.command().has(FAST) || it.command().has(RETURNS),
+        Decoded::Collection(it) => {
+            !it.command().has(FAST) || it.command().has(RETURNS | ALL_GROUPS) || it.sees_groups()
+        }
         Decoded::Query(query) => matches!(
             query,
             Query::HashAll { .. }

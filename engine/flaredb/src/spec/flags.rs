@@ -35,6 +35,8 @@ pub(crate) const COLLECTIONS: Flags = 1 << 17;
 pub(crate) const BULK: Flags = 1 << 18;
 /// Uses consumer groups, so it waits until all nodes are known to support them.
 pub(crate) const GROUPS: Flags = 1 << 20;
+/// May search all consumer groups of a stream, so it counts as slow although it is `FAST`.
+pub(crate) const ALL_GROUPS: Flags = 1 << 21;
 
 /// The flags that COMMAND shows, in the order Redis shows them.
 pub(crate) const FLAG_NAMES: [(Flags, &str); 12] = [

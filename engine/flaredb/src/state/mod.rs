@@ -255,12 +255,18 @@ impl Server {
     /// Like [`Server::node_without_transactions`], for consumer groups. Once all nodes have
     /// supported them, one that was added and has not started yet does not count.
     pub(crate) fn node_without_groups(&self, view: &NodeView) -> Option<(NodeId, bool)> {
-        let had_support = self.had_group_support.load(Ordering::Relaxed);
-        let outdated = node_below(view, GROUPS_VERSION, had_support.then_some(GROUPS_VERSION));
-        if !had_support && outdated.is_none() {
-            self.had_group_support.store(true, Ordering::Relaxed);
+        let known = node_below(view, GROUPS_VERSION, Some(GROUPS_VERSION));
+        if known.is_some() || self.may_have_groups() {
+            return known;
         }
-        outdated
+        let unknown = node_below(view, GROUPS_VERSION, None);
+        self.had_group_support.fetch_or(unknown.is_none(), Ordering::Relaxed);
+        unknown
+    }
+
+    /// Whether this process has ever seen all nodes support consumer groups.
+    pub(crate) fn may_have_groups(&self) -> bool {
+        self.had_group_support.load(Ordering::Relaxed)
     }
 
     /// Whether no node is known to lack the excerpt query. The version of a node that answers a

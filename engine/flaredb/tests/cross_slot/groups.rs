@@ -94,12 +94,49 @@ fn a_backlog_is_delivered_in_parts_and_a_reply_that_is_too_long_has_no_effect() 
     assert_eq!(counts(&read("foo bar > >")), [2, 2]);
     (0..17).for_each(|_| assert_eq!(counts(&read("foo >")), [4]));
     assert!(show(&read("foo 0")).contains("32 MiB"));
+    assert!(show(&read("bar foo > 0")).contains("nothing was changed"));
+    assert_eq!(show(&items(&client.ask(&mut host, "XPENDING bar g"))[0]), ":2");
     let all = String::from_iter((1..=70).map(|id| format!(" {id}")));
     assert!(client.text(&mut host, &format!("XCLAIM foo g other 0{all}")).contains("32 MiB"));
     assert_eq!(client.text(&mut host, "XPENDING foo g - + 1"), format!("[['1-0' '{name}' :0 :1]]"));
     assert_eq!(items(&client.ask(&mut host, "XINFO CONSUMERS foo g")).len(), 1);
     let claimed = client.ask(&mut host, "XAUTOCLAIM foo g other 0 0");
     assert_eq!((show(&items(&claimed)[0]), items(&items(&claimed)[1]).len()), ("'6-0'".into(), 5));
+}
+
+#[test]
+fn a_stream_that_is_named_many_times_is_refused_before_it_is_read() {
+    let (mut host, mut client) = with_groups();
+    fill(&mut host, &mut client, "foo", 200, 1);
+    client.text(&mut host, "XREADGROUP GROUP g c STREAMS foo >");
+    let streams = "foo ".repeat(10_000) + ["0"; 10_000].join(" ").as_str();
+    for (consumer, error) in [("c".to_owned(), "32 MiB"), ("c".repeat(2000), "too long for")] {
+        let reply =
+            client.text(&mut host, &format!("XREADGROUP GROUP g {consumer} STREAMS {streams}"));
+        assert!(reply.contains(error), "{reply:.200}");
+    }
+}
+
+#[test]
+fn a_retry_of_an_empty_read_takes_no_entry() {
+    let (mut host, mut client) = with_groups();
+    let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
+    for (write, streams) in [(1, "foo >"), (2, "bar foo > >")] {
+        let read = format!("FLARE.ONCE {session} {write} 1 XREADGROUP GROUP g c STREAMS {streams}");
+        assert_eq!(client.text(&mut host, &read), "nil");
+        client.text(&mut host, "XADD foo * f v");
+        assert_eq!(client.text(&mut host, &read), "nil");
+        assert_eq!(counts(&client.ask(&mut host, "XREADGROUP GROUP g c STREAMS foo >")), [1]);
+    }
+}
+
+#[test]
+fn a_transaction_that_trims_past_many_pending_entries_has_the_work_limit() {
+    let (mut host, mut client) = with_groups();
+    for command in ["XADD foo ACKED MAXLEN 9 * f v", "XDELEX foo ACKED IDS 1 1"] {
+        client.send(&mut host, format!("MULTI\r\n{command}\r\nEXEC\r\n").as_bytes());
+        assert_eq!(host.logs[1].last().unwrap().1[1], 39, "a metered transaction");
+    }
 }
 
 #[test]
@@ -133,6 +170,9 @@ fn groups_need_every_node_upgraded_and_outlast_an_added_node() {
     host.view.note_nodes(nodes);
     assert_eq!(client.text(&mut host, "XTRIM foo MAXLEN 0 ACKED"), ":0");
     assert_eq!(counts(&client.ask(&mut host, "XREADGROUP GROUP g c STREAMS foo >")), [1]);
+
+    host.view.note_command_version(OTHER, 11);
+    assert!(client.text(&mut host, "XTRIM foo MAXLEN 0 ACKED").contains("all nodes must support"));
 }
 
 /// The digests cover the pages, and the mail in the logs has the probes, the steps and the replies.

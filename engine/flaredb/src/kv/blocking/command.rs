@@ -10,7 +10,7 @@ use crate::kv::resend::aborting;
 use crate::kv::sessions::Numbered;
 use crate::kv::types::{Args, Kind, Operation, is_null};
 use crate::kv::{Answer, query};
-use crate::spec::{BLOCKING, Keys, stream_options};
+use crate::spec::{BLOCKING, Keys};
 
 #[derive(Debug)]
 pub(crate) struct BlockingCommand {
@@ -145,9 +145,8 @@ fn timeout_of(operation: &Operation<'_>, args: &Args<'_>) -> Option<u64> {
     let position = match operation.command().keys {
         Keys::None | Keys::Range { .. } | Keys::Pairs => args.len() - 1,
         Keys::Counted { .. } => 1,
-        Keys::Streams { has_group } => {
-            let options = stream_options(has_group, args.len(), &|at| args.at(at));
-            let position = options.into_iter().rfind(|at| args.is(*at, "block"))? + 1;
+        Keys::Streams { .. } => {
+            let position = operation.stream_option("block")?;
             return Some(args.integer(position).map_or(0, i64::unsigned_abs));
         }
     };

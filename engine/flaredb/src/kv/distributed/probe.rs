@@ -20,7 +20,7 @@ use engine::GroupId;
 use super::merge::Merge;
 use super::plan::{KeyStep, Plan};
 use crate::kv::answer::{error, nil, written};
-use crate::kv::checked::may_reply_long;
+use crate::kv::checked::{ReplyLimit, may_reply_long};
 use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::read::{ANSWER_BYTES_MAX, TOO_LONG};
@@ -163,10 +163,12 @@ impl<'a> Plan<'a> {
             return (Merge::First, 1);
         }
         let (share, first_probe) = ((DELIVERY_BYTES / count).to_string(), self.probes.len());
-        let mut key_at = first;
+        let (mut key_at, group) = (first, operation.group_name().unwrap_or_default());
         if shape == Shape::Deliver {
             words.splice(first - 1..first - 1, [SHARE_OPTION.as_bytes(), share.as_bytes()]);
             key_at += 2;
+            // One stream's reply must not fail at the commit, after another has delivered.
+            self.limit.get_or_insert(ReplyLimit::TRANSACTION);
         }
         for at in first..first + count {
             let key = args.at(at);
@@ -177,7 +179,7 @@ impl<'a> Plan<'a> {
             } else {
                 words[key_at + 1] = args.at(at + count);
                 (shape == Shape::Deliver).then(|| {
-                    let query = operation.delivery_probe(key, args.at(at + count));
+                    let query = Operation::delivery_probe(key, group, args.at(at + count));
                     Probed::Delivery { probe: self.add_probe(key, &query), first_probe, count }
                 })
             };

@@ -15,9 +15,11 @@ use super::plan::{KeyStep, Plan, is_over_limit};
 use super::probe::Probed;
 use crate::kv::checked::is_too_long;
 use crate::kv::codec::{Reader, put_varint};
+use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
+use crate::kv::request::Decoded;
 use crate::kv::work::WorkMeter;
-use crate::kv::{ABSENT, Kv, WORK_VERSION, versions};
+use crate::kv::{ABSENT, GROUPS_VERSION, Kv, WORK_VERSION, versions};
 use crate::slots::slot_of;
 
 const TRY: u8 = 0x84;
@@ -95,10 +97,18 @@ impl Kv {
         vote: &mut Vec<u8>,
     ) -> bool {
         for (_, trial) in trials {
-            Keys::of_step(&trial[1..]).for_each(&mut |key| {
-                if let Some(index) = self.owner(slot_of(key)) {
-                    self.partitions[index].pin_if_expiring(key);
-                }
+            // The replies of consumer groups depend on idle times.
+            let uses_clock = matches!(
+                Step::decode(&trial[1..]).and_then(Decoded::of),
+                Some(Decoded::Collection(it)) if it.command().since() == GROUPS_VERSION
+            );
+            Keys::of_step(&trial[1..]).for_each(&mut |key| match self
+                .owner(slot_of(key))
+                .map(|index| &mut self.partitions[index])
+            {
+                Some(partition) if uses_clock => partition.pins.add(key, partition.clock.now),
+                Some(partition) => partition.pin_if_expiring(key),
+                None => {}
             });
         }
         let (mut savepoints, mut runner, mut exists) = (BTreeMap::new(), Runner::default(), false);

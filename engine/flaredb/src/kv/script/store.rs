@@ -175,6 +175,12 @@ impl<'a> Store<'a> {
                 answer
             };
             if let Some(merged) = run_by_key(step, &mut run) {
+                // Its other streams may have delivered entries, which the script never sees.
+                if is_too_long(&merged)
+                    && matches!(keys, Keys::Operation(it) if it.group_name().is_some())
+                {
+                    self.failure.get_or_insert(TRANSACTION_TOO_LONG);
+                }
                 return answer.extend_from_slice(&merged);
             }
         }

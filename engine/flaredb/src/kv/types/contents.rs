@@ -65,7 +65,7 @@ impl Contents<'_> {
     }
 
     /// Returns whether a collection takes at most about `bytes_max` in RDB. Its pages can be far
-    /// smaller than that. Stops reading at the limit.
+    /// smaller than that. Stops at the element or the consumer group that exceeds the limit.
     pub(in crate::kv) fn fits_in(self, bytes_max: usize) -> bool {
         let size = |string: &[u8]| string.len() + STRING_OVERHEAD;
         let entry_size = |(_, fields): (StreamId, StreamFields<'_>)| {

@@ -142,6 +142,10 @@ impl<'a> Operation<'a> {
         self.id.command()
     }
 
+    pub(in crate::kv) fn sees_groups(&self) -> bool {
+        self.context.sees_groups
+    }
+
     pub(super) fn context(&self) -> Context {
         self.context
     }

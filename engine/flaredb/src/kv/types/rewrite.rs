@@ -6,7 +6,7 @@ use super::args::Context;
 use super::{Collection, CommandId, Operation, stream};
 use crate::kv::Answer;
 use crate::resp::{Reader, Token};
-use crate::spec::{BLOCKING, stream_options};
+use crate::spec::{BLOCKING, Keys, stream_options};
 
 impl<'a> Operation<'a> {
     /// Decodes an entry or a query.
@@ -34,15 +34,12 @@ impl<'a> Operation<'a> {
 
     /// The group that an XREADGROUP names.
     pub(in crate::kv) fn group_name(&self) -> Option<&'a [u8]> {
-        let args = self.args();
-        let options = stream_options(true, args.len(), &|at| args.at(at));
-        options.into_iter().rfind(|at| args.is(*at, "group")).map(|at| args.at(at + 1))
+        self.stream_option("group").map(|at| self.args().at(at))
     }
 
-    /// Encodes a query that fails exactly if this XREADGROUP fails because of this key and ID.
-    pub(in crate::kv) fn delivery_probe(&self, key: &[u8], id: &[u8]) -> Bytes {
+    /// Encodes a query that fails exactly if XREADGROUP fails because of this key, group or ID.
+    pub(in crate::kv) fn delivery_probe(key: &[u8], group: &[u8], id: &[u8]) -> Bytes {
         let start: &[u8] = if stream::parse_delivery_id(id).is_ok() { b"-" } else { b"invalid" };
-        let group = self.group_name().unwrap_or_default();
         Self::encode_named("xpending", &[key, group, start, b"+", b"0"])
     }
 
@@ -55,7 +52,19 @@ impl<'a> Operation<'a> {
     /// Whether `reply` makes the client wait. A session does not cache it, because the connection
     /// submits the same write again.
     pub(in crate::kv) fn blocks_on(&self, reply: &[u8]) -> bool {
-        self.command().has(BLOCKING) && is_null(reply)
+        self.command().has(BLOCKING)
+            && is_null(reply)
+            && (self.command().keys != Keys::Streams { has_group: true }
+                || self.stream_option("block").is_some())
+    }
+
+    /// The position of the value of the last option with this name, in XREAD or XREADGROUP.
+    pub(in crate::kv) fn stream_option(&self, name: &str) -> Option<usize> {
+        let (Keys::Streams { has_group }, args) = (self.command().keys, self.args()) else {
+            return None;
+        };
+        let options = stream_options(has_group, args.len(), &|at| args.at(at));
+        options.into_iter().rfind(|at| args.is(*at, name)).map(|at| at + 1)
     }
 }
 

@@ -8,8 +8,8 @@
 //! Only a result that is not committed needs the second round.
 //!
 //! After a conflict a request reserves its keys, so that contending scripts take turns. It keeps
-//! its turn while the keys are locked, however long a commit takes. If it keeps losing to other
-//! commands, it gives up its turn and pauses at random, and once it is old it reads under locks.
+//! its turn while a slow commit holds their locks. If it keeps losing to other commands, it gives
+//! up its turn and pauses at random, and once it is old it reads under locks.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

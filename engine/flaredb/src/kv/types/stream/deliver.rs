@@ -1,8 +1,9 @@
 //! XREADGROUP. It writes its whole reply first, so that one that is too long has no effect.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use super::groups::{Group, Pending};
+use super::groups::{self, Group, Pending};
 use super::lag::Extent;
 use super::read::{check_timeout, put_entry, put_id, put_stream_header, put_streams_header};
 use super::{ids, missing_group, store};
@@ -16,6 +17,8 @@ use crate::spec::stream_options;
 pub(in crate::kv) const DELIVERY_BYTES: usize = 2 << 20;
 /// The option that lowers the share of each stream. A command across slots is divided with it.
 pub(in crate::kv) const SHARE_OPTION: &str = "flare.share";
+/// The two names are looked up in each stream. They may have this many bytes in all lookups.
+const NAME_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Default)]
 struct Options<'a> {
@@ -46,6 +49,12 @@ pub(super) fn read(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     let (keys, ids) = args.from(options.keys_at).split_at((args.len() - options.keys_at) / 2);
     let share = options.share.unwrap_or(usize::MAX).min(DELIVERY_BYTES / keys.len());
     let count = options.count.unwrap_or(usize::MAX);
+    if (name.len() + consumer.len()) * keys.len() > NAME_BYTES_MAX {
+        return Err(Error::new(
+            "ERR the names of the group and the consumer are too long for this many streams",
+        ));
+    }
+    let mut selected = 0;
     // A key may be named twice.
     let (mut advanced, mut deliveries) = (BTreeMap::new(), Vec::with_capacity(keys.len()));
     for (&key, id) in keys.iter().zip(ids) {
@@ -56,8 +65,14 @@ pub(super) fn read(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
         let (mut group, after) = (advanced.get(key).copied().unwrap_or(group), parse_id(id)?);
         let entries = match after {
             None => new_entries(stream, &mut group, (count, share), now_ms),
-            Some(after) => history(stream, group, consumer, after, count, reply)?,
+            Some(after) => {
+                let ranks = history(stream, group, consumer, after, count);
+                // Each entry takes at least three items of the reply.
+                reply.check_room(3 * (selected + groups::len(ranks.clone())), 0)?;
+                Pending::owned(stream, group, ranks).collect()
+            }
         };
+        selected += entries.len() as u64;
         advanced.extend((keys.len() > 1).then_some((key, group)));
         deliveries.push((stream, Delivery { key, group, is_history: after.is_some(), entries }));
     }
@@ -120,22 +135,19 @@ fn new_entries(
     entries
 }
 
-/// Selects the consumer's pending entries after an ID.
+/// Returns the ranks of the consumer's pending entries after an ID.
 fn history(
     stream: Collection<'_>,
     group: Group,
     consumer: &[u8],
     after: StreamId,
     count: usize,
-    reply: &Reply<'_>,
-) -> Result<Vec<Pending>> {
+) -> Range<u64> {
     let Some((consumer, first)) = group.consumer(stream, consumer).zip(after.next()) else {
-        return Ok(Vec::new());
+        return 0..0;
     };
     let ranks = consumer.pending_ranks(stream, first..=StreamId::MAX);
-    let end = ranks.end.min(ranks.start.saturating_add(count as u64));
-    reply.check_room(3 * (end - ranks.start), 0)?;
-    Ok(Pending::owned(stream, group, ranks.start..end).collect())
+    ranks.start..ranks.end.min(ranks.start.saturating_add(count as u64))
 }
 
 impl Delivery<'_> {

@@ -23,7 +23,7 @@ use self::groups::Group;
 use super::{AcrossSlots, Args, Collection, CollectionMut, Command, Contents, Db, DbMut};
 use super::{Error, ExactForm, Id, Kind, PagesMut, Result};
 use crate::rdb::{Consumer, ConsumerGroup, PendingEntry, StreamId};
-use crate::spec::{BLOCKING, DENY_OOM, FAST, GROUPS, Keys, Meta, RETURNS, tip};
+use crate::spec::{ALL_GROUPS, BLOCKING, DENY_OOM, FAST, GROUPS, Keys, Meta, RETURNS, tip};
 
 /// The most bytes of an argument that an error quotes.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -129,14 +129,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .tips(&[tip::VARIES])
         .write(Id::new(14, 12), claim::auto_claim)
         .exact_form(ExactForm::WithTime),
-    Meta::new("xdelex", -5, Keys::FIRST, FAST | GROUPS)
+    Meta::new("xdelex", -5, Keys::FIRST, FAST | GROUPS | ALL_GROUPS)
         .docs(
             "key [KEEPREF | DELREF | ACKED] {IDS numids id ...}",
             "Removes stream entries by ID, with regard to consumer groups.",
         )
         .key_use(&["RW delete"])
         .write(Id::new(15, 12), references::delete),
-    Meta::new("xackdel", -6, Keys::FIRST, FAST | GROUPS)
+    Meta::new("xackdel", -6, Keys::FIRST, FAST | GROUPS | ALL_GROUPS)
         .docs(
             "key group [KEEPREF | DELREF | ACKED] {IDS numids id ...}",
             "Acknowledges stream entries and removes them.",

@@ -11,8 +11,12 @@ use crate::kv::types::{Args, DbMut, Error, Kind, Meter, Pages, PagesMut, Reply, 
 use crate::kv::work;
 use crate::rdb::StreamId;
 
-/// The most IDs of a command, times the groups in which each is looked up.
+/// The most pending entries that one command looks up or visits in all groups together.
 const LOOKUPS_MAX: u64 = 2_000_000;
+const TOO_MANY_LOOKUPS: Error = Error::new(
+    "ERR the command would visit more than 2000000 pending entries; nothing was changed; use several \
+     smaller commands",
+);
 
 /// What a removal does about references.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +60,21 @@ fn read_by_all<'a>(stream: impl Pages<'a>) -> StreamId {
 
 fn ids_of<'a>(stream: impl Pages<'a>, ranks: Range<u64>) -> Option<RangeInclusive<StreamId>> {
     let id = |rank| store::get(stream, rank).map(Entry::id);
-    Some(id(ranks.start)?..=id(ranks.end.checked_sub(1)?)?)
+    Some(id(ranks.start)?..=id(ranks.clone().next_back()?)?)
+}
+
+/// Counts the pending entries of all groups from the first to the last of these entries.
+fn count_pending<'a>(stream: impl Pages<'a>, ranks: Range<u64>) -> u64 {
+    let Some(ids) = ids_of(stream, ranks) else { return 0 };
+    groups::all(stream)
+        .map(|(_, group)| groups::len(group.pending_ranks(stream, ids.clone())))
+        .sum()
+}
+
+/// Fails if [`release_oldest`] would take too long.
+pub(super) fn check_release<'a>(stream: impl Pages<'a>, count: u64) -> Result<()> {
+    let pending = count_pending(stream, 0..count.min(store::len(stream)));
+    if pending > LOOKUPS_MAX { Err(TOO_MANY_LOOKUPS) } else { Ok(()) }
 }
 
 /// Removes the first `count` entries from the pending ones of every group.
@@ -71,7 +89,7 @@ pub(super) fn release_oldest(stream: &mut impl PagesMut, count: u64, meter: &Met
 }
 
 /// Removes up to `count` entries without references from the first `among`, oldest first. Returns
-/// their number.
+/// their number. It stops early if it has to pass too many pending entries.
 pub(super) fn remove_unreferenced(
     stream: &mut impl PagesMut,
     count: u64,
@@ -79,14 +97,20 @@ pub(super) fn remove_unreferenced(
     meter: &Meter,
 ) -> u64 {
     let view = stream.view();
-    let end = among.min(store::rank_after(view, read_by_all(view)));
+    let mut end = among.min(store::rank_after(view, read_by_all(view)));
     let (mut runs, mut removed, mut start) = (Vec::<Range<u64>>::new(), 0, 0);
+    let mut lookups_left = LOOKUPS_MAX;
     while start < end && removed < count {
         // Each round searches all groups, so the rounds double in length.
-        let ranks = start..end.min(start + count.max(start));
+        let mut ranks = start..end.min(start + count.max(start));
+        while count_pending(view, ranks.clone()) > lookups_left {
+            ranks.end = start + (ranks.end - start) / 2;
+            end = ranks.end;
+        }
         let Some(ids) = ids_of(view, ranks.clone()) else { break };
         let mut pending = Vec::from_iter(pending_in(view, ids, meter).into_iter().map(|it| it.1));
         pending.sort_unstable();
+        lookups_left -= pending.len() as u64;
         let entries = ranks.clone().zip(store::range(view, ranks.clone()));
         let free = entries.filter(|(_, entry)| pending.binary_search(&entry.id()).is_err());
         for (rank, _) in free.take((count - removed) as usize) {
@@ -141,10 +165,7 @@ fn delete_each(
     let searched = Vec::from_iter(searched.map(|(_, group)| group));
     let lookups = (searched.len() * ids.len()) as u64;
     if lookups > LOOKUPS_MAX {
-        return Err(Error::new(
-            "ERR the number of IDs times that of consumer groups exceeds 2000000; nothing was \
-             changed; use several smaller commands",
-        ));
+        return Err(TOO_MANY_LOOKUPS);
     }
     args.meter().charge(work::VISIT * lookups);
     for id in ids {

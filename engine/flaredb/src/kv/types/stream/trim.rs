@@ -79,6 +79,19 @@ impl Trim {
         self.policy.is_some_and(|policy| policy != Policy::Keep)
     }
 
+    /// Fails if [`Trim::apply`] would take too long, after `added` further entries.
+    pub(super) fn check<'a>(
+        &self,
+        stream: impl Pages<'a>,
+        added: u64,
+        args: &Args<'_>,
+    ) -> Result<()> {
+        if self.policy != Some(Policy::Delete) || !args.sees_groups() {
+            return Ok(());
+        }
+        references::check_release(stream, self.count(stream) + added)
+    }
+
     /// Removes the oldest entries, and returns their number.
     pub(super) fn apply(&self, stream: &mut impl PagesMut, args: &Args<'_>) -> u64 {
         let count = self.count(stream.view());

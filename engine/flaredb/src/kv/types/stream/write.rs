@@ -39,7 +39,9 @@ pub(super) fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) ->
     if id == NewId::Exact(StreamId::MIN) {
         return Err(Error::new("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let last_id = db.view().get(args.at(1), Kind::Stream)?.map(super::last_id);
+    let existing = db.view().get(args.at(1), Kind::Stream)?;
+    existing.map_or(Ok(()), |stream| trim.check(stream, 1, args))?;
+    let last_id = existing.map(super::last_id);
     if last_id.is_none() && !creates {
         reply.nil();
         return Ok(());
@@ -59,6 +61,7 @@ pub(super) fn trim(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     }
     trim.validate(true)?;
     let stream = db.open(args.at(1), Kind::Stream)?;
+    stream.as_ref().map_or(Ok(()), |stream| trim.check(stream.view(), 0, args))?;
     reply.integer(stream.map_or(0, |mut stream| trim.apply(&mut stream, args)) as i64);
     Ok(())
 }
