@@ -18,6 +18,7 @@ pub(crate) mod slowlog;
 pub(crate) mod topology;
 pub(crate) mod totals;
 pub(crate) mod users;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -36,10 +37,7 @@ use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
 use crate::kv::handoff::{NodeOwnership, Ownership};
-use crate::kv::{
-    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, GROUPS_VERSION, Kv,
-    KvGauges, TRANSACTION_VERSION, WORK_VERSION,
-};
+use crate::kv::{Kv, KvGauges};
 use crate::resp::Limits;
 use crate::slots::{SlotMap, SlotTable};
 use crate::sync::lock;
@@ -232,64 +230,6 @@ impl Server {
     #[must_use]
     pub fn transaction_stats(&self) -> TransactionStats {
         self.ownership.transactions().stats()
-    }
-
-    /// Returns a node that may not support transactions across slots, and whether its version is
-    /// known. Once a local replica has had one, that has been established for unseen nodes.
-    pub(crate) fn node_without_transactions(&self, view: &NodeView) -> Option<(NodeId, bool)> {
-        let unseen = self.ownership.transactions().is_used().then_some(TRANSACTION_VERSION);
-        node_below(view, TRANSACTION_VERSION, unseen)
-    }
-
-    /// Like [`Server::node_without_transactions`], for collections. Once one has existed, every
-    /// node has passed this check.
-    #[inline]
-    pub(crate) fn node_without_collections(&self, view: &NodeView) -> Option<(NodeId, bool)> {
-        if self.ownership.has_collections() {
-            None
-        } else {
-            node_below(view, COLLECTION_VERSION, None)
-        }
-    }
-
-    /// Like [`Server::node_without_transactions`], for consumer groups. Once all nodes have
-    /// supported them, one that was added and has not started yet does not count.
-    pub(crate) fn node_without_groups(&self, view: &NodeView) -> Option<(NodeId, bool)> {
-        let known = node_below(view, GROUPS_VERSION, Some(GROUPS_VERSION));
-        if known.is_some() || self.may_have_groups() {
-            return known;
-        }
-        let unknown = node_below(view, GROUPS_VERSION, None);
-        self.had_group_support.fetch_or(unknown.is_none(), Ordering::Relaxed);
-        unknown
-    }
-
-    /// Whether this process has ever seen all nodes support consumer groups.
-    pub(crate) fn may_have_groups(&self) -> bool {
-        self.had_group_support.load(Ordering::Relaxed)
-    }
-
-    /// Whether no node is known to lack the excerpt query. The version of a node that answers a
-    /// query is known.
-    pub(crate) fn may_read_excerpts(&self, view: &NodeView) -> bool {
-        node_below(view, EXCERPT_VERSION, Some(EXCERPT_VERSION)).is_none()
-    }
-
-    /// Returns the command version that every node is known to have.
-    #[inline]
-    pub(crate) fn command_version(&self, view: &NodeView) -> u8 {
-        view.lowest_peer_command_version().min(COMMAND_VERSION)
-    }
-
-    /// Whether every node is known to support [checked entries](crate::kv::checked).
-    #[inline]
-    pub(crate) fn supports_checked_entries(&self, view: &NodeView) -> bool {
-        self.command_version(view) >= CHECKED_VERSION
-    }
-
-    /// Whether every node is known to support [metered transactions](crate::kv::work).
-    pub(crate) fn supports_work_limits(&self, view: &NodeView) -> bool {
-        self.command_version(view) >= WORK_VERSION
     }
 
     pub(crate) fn is_starting(&self) -> bool {
@@ -498,17 +438,4 @@ fn is_due(last_ms: &AtomicU64, unix_ms: u64, every_ms: u64) -> bool {
     let (order, failed) = (Ordering::Relaxed, Ordering::Relaxed);
     unix_ms.abs_diff(last) >= every_ms
         && last_ms.compare_exchange(last, unix_ms, order, failed).is_ok()
-}
-
-/// A node whose command version is below `wanted`, and whether its version is known. A node that
-/// no node has met counts as having version `unseen`.
-fn node_below(view: &NodeView, wanted: u8, unseen: Option<u8>) -> Option<(NodeId, bool)> {
-    if view.lowest_peer_command_version() >= wanted {
-        return None;
-    }
-    let nodes = view.nodes();
-    let others = nodes.iter().map(|node| node.id).filter(|node| *node != view.node());
-    let mut versions = others.map(|node| (node, view.command_version(node).or(unseen)));
-    let (node, version) = versions.find(|(_, version)| *version < Some(wanted))?;
-    Some((node, version.is_some()))
 }

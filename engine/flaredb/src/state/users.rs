@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use engine::{NodeId, NodeView};
 
-use super::{Server, node_below};
+use super::Server;
+use super::versions::node_below;
 use crate::acl::Users;
 use crate::acl::log::Log;
 use crate::acl::replication::{Proposal, Report};

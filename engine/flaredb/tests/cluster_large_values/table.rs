@@ -92,7 +92,8 @@ impl Run {
         let is_refusal = |reply: &Reply| {
             let Reply::Error(text) = reply else { return false };
             let code = text.split(' ').next().unwrap();
-            assert!(["ERR", "WRONGTYPE", "OOM", "EXECABORT"].contains(&code), "{what}: {text}");
+            let codes = ["ERR", "WRONGTYPE", "OOM", "EXECABORT", "NOGROUP", "BUSYGROUP"];
+            assert!(codes.contains(&code), "{what}: {text}");
             true
         };
         let is_served = replies.iter().filter(|reply| is_refusal(reply)).count() < replies.len();

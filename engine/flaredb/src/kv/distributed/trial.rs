@@ -102,13 +102,13 @@ impl Kv {
                 Step::decode(&trial[1..]).and_then(Decoded::of),
                 Some(Decoded::Collection(it)) if it.command().since() == GROUPS_VERSION
             );
-            Keys::of_step(&trial[1..]).for_each(&mut |key| match self
-                .owner(slot_of(key))
-                .map(|index| &mut self.partitions[index])
-            {
-                Some(partition) if uses_clock => partition.pins.add(key, partition.clock.now),
-                Some(partition) => partition.pin_if_expiring(key),
-                None => {}
+            Keys::of_step(&trial[1..]).for_each(&mut |key| {
+                let Some(index) = self.owner(slot_of(key)) else { return };
+                let partition = &mut self.partitions[index];
+                match uses_clock {
+                    true => partition.pins.add(key, partition.clock.now),
+                    false => partition.pin_if_expiring(key),
+                }
             });
         }
         let (mut savepoints, mut runner, mut exists) = (BTreeMap::new(), Runner::default(), false);

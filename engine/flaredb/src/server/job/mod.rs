@@ -3,6 +3,7 @@
 
 mod attempt;
 mod blocking;
+mod contention;
 mod fan_out;
 mod keyed;
 mod listing;

@@ -6,10 +6,6 @@
 //!
 //! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
 //! Only a result that is not committed needs the second round.
-//!
-//! After a conflict a request reserves its keys, so that contending scripts take turns. It keeps
-//! its turn while a slow commit holds their locks. If it keeps losing to other commands, it gives
-//! up its turn and pauses at random, and once it is old it reads under locks.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -20,28 +16,22 @@ use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::attempt::Attempt;
+use super::contention::Contention;
 use super::listing::ListingJob;
-use super::{Cluster, EAGER_MS, KeyedJob, Next};
+use super::{Cluster, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
 use crate::kv::script::{
-    Claim, Evaluated, KEYS_MAX, Message, NAMED_KEYS_MAX, Needs, Request, Scratch, Verdict,
-    is_reserved,
+    Evaluated, KEYS_MAX, Message, NAMED_KEYS_MAX, Needs, Request, Scratch, Verdict, is_reserved,
 };
-use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION, hash};
+use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION};
 use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
 use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
-/// A request reads under locks once it has lost or found locked keys for this many milliseconds.
-const PRIORITY_MS: u64 = 500;
-/// For this many conflicts of its turn, a request keeps its reservations and does not pause.
-const EAGER_CONFLICTS: u64 = 32;
-/// The longest pause after a conflict, in ticks.
-const BACKOFF_TICKS_MAX: u64 = 8;
 /// A shard may spend this long on scripts before it must attend to other work.
 const BURST: Duration = Duration::from_millis(20);
 /// A value of up to this many bytes is copied whole before the script has asked for it.
@@ -79,15 +69,6 @@ struct Read {
     unconfirmed: Option<(Bytes, Evaluated)>,
 }
 
-/// Why an attempt has failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Setback {
-    /// Another request has changed its keys, or has its turn.
-    Conflict,
-    /// A read without locks has found a locked key.
-    Locked,
-}
-
 #[derive(Debug)]
 enum Phase {
     /// Pauses for this many more ticks, then begins an attempt.
@@ -120,19 +101,13 @@ pub(crate) struct ScriptJob {
     needs: Needs,
     runner: ScriptRunner,
     phase: Phase,
-    /// Those since it last had to wait for its turn.
-    conflicts: u64,
+    contention: Contention,
     /// The groups in which it may have reservations.
     reserved: BTreeSet<GroupId>,
-    /// That of the last attempt.
-    setback: Option<Setback>,
-    /// When it first found a locked key in its turn, in Unix milliseconds.
-    locked_since_ms: Option<u64>,
     /// The runs since the last conflict, which have all lacked something.
     incomplete_runs: u64,
     /// The time that the last run has seen, in Unix milliseconds.
     clock_ms: u64,
-    since_ms: u64,
 }
 
 impl ScriptJob {
@@ -167,13 +142,10 @@ impl ScriptJob {
             is_batch,
             runner: ScriptRunner::new(server),
             phase: Phase::Backoff(0),
-            conflicts: 0,
+            contention: Contention::new(id, unix_ms),
             reserved: BTreeSet::new(),
-            setback: None,
-            locked_since_ms: None,
             incomplete_runs: 0,
             clock_ms: unix_ms,
-            since_ms: unix_ms,
         }
     }
 
@@ -188,8 +160,7 @@ impl ScriptJob {
 
     /// Begins an attempt. No earlier one has had any effect.
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
-        let now = cluster.unix_ms;
-        if now.abs_diff(self.since_ms) > RETRY_MS_MAX {
+        if self.contention.age_ms(cluster) > RETRY_MS_MAX {
             return self.conclude(Verdict::aborted(CONTENDED), cluster);
         }
         let (missing, listed_bytes) = {
@@ -233,14 +204,8 @@ impl ScriptJob {
         // A logged read cannot try commands, so it would find missing pages one at a time.
         let has_dumps = !server.may_read_excerpts(view);
         let may_log = has_dumps || server.command_version(view) >= EXCERPT_VERSION;
-        let (setback, is_eager) = (self.setback.take(), self.is_eager(cluster));
-        let takes_locks = may_log
-            && match setback {
-                Some(Setback::Locked) => self.locked_ms(cluster) >= PRIORITY_MS,
-                Some(Setback::Conflict) => !is_eager && self.has_priority(cluster),
-                None => false,
-            };
-        let claim = self.claim(is_eager && (setback.is_some() || !self.reserved.is_empty()));
+        let (claim, wants_locks) = self.contention.begin_read(!self.reserved.is_empty(), cluster);
+        let takes_locks = wants_locks && may_log;
         let op = Op::Write(match has_dumps {
             true => Scratch::read_dumps(&self.keys, unix_ms),
             false => Scratch::read(&self.keys, &self.needs, claim, takes_locks, unix_ms),
@@ -258,20 +223,15 @@ impl ScriptJob {
         self.follow(Phase::Read(read), next, cluster)
     }
 
-    fn claim(&self, reserves: bool) -> Claim {
-        Claim { since_ms: self.since_ms, id: self.id, reserves }
-    }
-
-    fn is_eager(&self, Cluster { server, view, .. }: Cluster<'_>) -> bool {
-        self.conflicts <= EAGER_CONFLICTS && server.may_read_excerpts(view)
-    }
-
     /// Continues with the outcomes of the last round.
     pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
         let next = self.end_round(outcomes, cluster);
-        if matches!(next, Next::Finish(_)) || self.conflicts > EAGER_CONFLICTS {
+        if matches!(next, Next::Finish(_)) || self.contention.has_given_up_turn() {
             for group in std::mem::take(&mut self.reserved) {
-                cluster.unawaited.borrow_mut().push((group, Op::Read(self.claim(false).release())));
+                cluster
+                    .unawaited
+                    .borrow_mut()
+                    .push((group, Op::Read(self.contention.claim(false).release())));
             }
         }
         next
@@ -292,26 +252,21 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
-            // Reads are much faster than a commit, so counting these would soon end its turn.
             (Next::Finish(Ok(reply)), Phase::Read(Read { unconfirmed: None, .. }))
-                if is_changed(&reply) && self.is_eager(cluster) =>
+                if is_changed(&reply) && self.contention.is_eager(cluster) =>
             {
-                self.setback = Some(Setback::Locked);
-                self.locked_since_ms.get_or_insert(cluster.unix_ms);
-                self.back_off(u64::from(self.locked_ms(cluster) > EAGER_MS), cluster)
+                let ticks = self.contention.note_lock(cluster);
+                self.back_off(ticks, cluster)
             }
             (Next::Finish(Ok(reply)), _) if is_changed(&reply) => {
-                (self.conflicts, self.setback) = (self.conflicts + 1, Some(Setback::Conflict));
+                let ticks = self.contention.note_conflict(cluster);
                 self.incomplete_runs = 0;
-                let random = hash(self.id, &self.conflicts.to_le_bytes());
-                let ticks = random % self.conflicts.min(BACKOFF_TICKS_MAX);
-                let pauses = !self.is_eager(cluster) && !self.has_priority(cluster);
-                self.back_off(if pauses { ticks } else { 0 }, cluster)
+                self.back_off(ticks, cluster)
             }
             (Next::Finish(Ok(reply)), Phase::Read(_)) if is_reserved(&reply) => {
-                (self.conflicts, self.incomplete_runs, self.locked_since_ms) = (0, 0, None);
-                self.setback = Some(Setback::Conflict);
-                self.back_off(1, cluster)
+                let ticks = self.contention.note_reservation();
+                self.incomplete_runs = 0;
+                self.back_off(ticks, cluster)
             }
             (Next::Finish(Ok(_)), Phase::List(job)) => {
                 let (listing, result) = job.into_result();
@@ -330,14 +285,6 @@ impl ScriptJob {
                 next
             }
         }
-    }
-
-    fn has_priority(&self, cluster: Cluster<'_>) -> bool {
-        cluster.unix_ms.abs_diff(self.since_ms) >= PRIORITY_MS
-    }
-
-    fn locked_ms(&self, cluster: Cluster<'_>) -> u64 {
-        self.locked_since_ms.map_or(0, |since| cluster.unix_ms.abs_diff(since))
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
@@ -465,9 +412,7 @@ impl ScriptJob {
     fn count_incomplete_run(&mut self) {
         self.incomplete_runs += 1;
         let Some(unstable) = self.incomplete_runs.checked_sub(UNSTABLE_RUNS + 1) else { return };
-        self.conflicts += 1;
-        // A read under locks would not help it.
-        self.setback = (self.conflicts <= EAGER_CONFLICTS).then_some(Setback::Conflict);
+        self.contention.note_unstable_run();
         if unstable % WIDENING_RUNS == WIDENING_RUNS - 1 {
             self.needs.widen();
         }

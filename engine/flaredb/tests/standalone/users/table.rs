@@ -184,7 +184,9 @@ fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<Forbidden> 
             lines.extend(layouts.map(|across| (command.line(at, prefix, across), "keys".into())));
         }
     }
-    assert!(is_written || !command.has("write"), "{} declares no written key", command.name);
+    // As in Redis, the permission to read a stream is enough for its consumers.
+    let is_write = command.has("write") && command.name != "xreadgroup";
+    assert!(is_written || !is_write, "{} declares no written key", command.name);
     lines
 }
 

@@ -14,8 +14,8 @@ use crate::rdb::StreamId;
 /// The most pending entries that one command looks up or visits in all groups together.
 const LOOKUPS_MAX: u64 = 2_000_000;
 const TOO_MANY_LOOKUPS: Error = Error::new(
-    "ERR the command would visit more than 2000000 pending entries; nothing was changed; use several \
-     smaller commands",
+    "ERR the command would visit more than 2000000 pending entries; nothing was changed; use \
+     several smaller commands",
 );
 
 /// What a removal does about references.
