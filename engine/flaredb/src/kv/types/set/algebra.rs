@@ -3,6 +3,7 @@
 //! Scores are aggregated from the smallest input to the largest, as in Redis, and inputs of equal
 //! size in argument order. Every replica therefore rounds in the same way. No result is NaN.
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashTable;
@@ -11,6 +12,13 @@ use super::batch::Batch;
 use super::member::Members;
 use crate::kv::types::{Meter, Result};
 use crate::kv::work;
+
+/// A combination that runs without steps looks ahead from this rank on.
+const LOOKAHEAD_RANK_MIN: u64 = 1024;
+/// The most lookups of one lookahead.
+const LOOKAHEAD_LOOKUPS_MAX: usize = 1 << 18;
+/// The most bytes of the members that one lookahead hashes.
+const LOOKAHEAD_BYTES_MAX: usize = 16 << 20;
 
 /// One input key.
 #[derive(Clone, Copy)]
@@ -118,6 +126,10 @@ pub(crate) struct Combination {
     rank: u64,
     /// The indexes of the inputs in which members are looked up.
     searched: Vec<usize>,
+    /// For each of these inputs, the results of its next lookups, if they are known.
+    lookahead: Vec<VecDeque<Option<f64>>>,
+    /// The rank at which the lookahead ends.
+    lookahead_end: u64,
     /// The result of a union, or the members that a difference excludes.
     seen: Distinct,
     /// The result of an intersection or a difference.
@@ -169,6 +181,8 @@ impl Combination {
             unread: read,
             rank,
             searched,
+            lookahead: Vec::new(),
+            lookahead_end: LOOKAHEAD_RANK_MIN,
             seen,
             found,
             visits,
@@ -189,6 +203,9 @@ impl Combination {
             for (member, score) in members.into_iter().flatten() {
                 if meter.work() >= end {
                     return Ok(false);
+                }
+                if work_max == u64::MAX && self.rank == self.lookahead_end && self.is_searching() {
+                    self.look_ahead(inputs, index);
                 }
                 self.rank += 1;
                 self.process(inputs, index, &member, score, meter)?;
@@ -214,6 +231,38 @@ impl Combination {
 
     pub(crate) fn into_result(self) -> Batch {
         if self.operation == Operation::Union { self.seen.members } else { self.found }
+    }
+
+    /// Whether the members of the input that is being read are looked up in other inputs.
+    fn is_searching(&self) -> bool {
+        self.unread.len() == 1 && !self.searched.is_empty()
+    }
+
+    /// Makes the lookups that [`Combination::process`] will need for the next members of input
+    /// `index`, and charges no work. Single lookups in a large input miss the CPU cache.
+    ///
+    /// It takes at most as many members as have been read, because a limit may end the search.
+    fn look_ahead<'a, M: Members<'a>>(&mut self, inputs: &[Input<M>], index: usize) {
+        let searched = self.searched.len();
+        let count = (self.rank as usize).min(LOOKAHEAD_LOOKUPS_MAX / searched);
+        let next = inputs[index].members.into_iter().flat_map(|it| it.iter_from(self.rank));
+        let (mut members, mut bytes) = (Vec::with_capacity(count), 0);
+        for (member, _) in next.take(count) {
+            bytes += member.len() * searched;
+            if bytes > LOOKAHEAD_BYTES_MAX {
+                break;
+            }
+            members.push(member);
+        }
+        self.lookahead_end += members.len() as u64;
+        members.retain(|member| !self.seen.contains(member));
+        self.lookahead.clear();
+        for other in self.searched.iter().map_while(|other| inputs[*other].members) {
+            let scores = other.scores(&members);
+            let mut is_found = scores.iter().map(Option::is_some);
+            members.retain(|_| is_found.next() == Some(self.operation == Operation::Intersection));
+            self.lookahead.push(scores.into());
+        }
     }
 
     /// Processes one member of input `index`.
@@ -242,7 +291,8 @@ impl Combination {
         for other in 0..self.searched.len() {
             self.count_visit(member, meter)?;
             let Input { members, weight } = inputs[self.searched[other]];
-            match (operation, members.and_then(|members| members.score(member))) {
+            let known = self.lookahead.get_mut(other).and_then(VecDeque::pop_front);
+            match (operation, known.unwrap_or_else(|| members?.score(member))) {
                 (Operation::Intersection, Some(score)) => {
                     total = aggregate.merge(total, aggregate.weigh(score, weight));
                 }

@@ -10,6 +10,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::batch::Batch;
+use super::member::Member;
 use crate::kv::hash::hash;
 use crate::kv::types::tree::Tree;
 use crate::kv::types::{Collection, CollectionMut};
@@ -18,6 +19,8 @@ pub(crate) const TREE: Tree = Tree::at(1);
 const PREFIX_BYTES: usize = 4;
 /// The average number of members in a bucket of a [`ScanOrder`].
 const BUCKET_MEMBERS: usize = 4096;
+/// A lookup in a large index takes at least as long as a scan of this many entries.
+const ENTRIES_PER_LOOKUP: u64 = 16;
 
 /// A tree entry under construction. It is on the stack unless the member is long.
 pub(crate) type Entry = SmallVec<[u8; 192]>;
@@ -40,6 +43,32 @@ impl<const VALUE: usize> Index<VALUE> {
         TREE.range(pages, TREE.lower_bound(pages, &key).0..TREE.len(pages))
             .map_while(|entry| entry.strip_prefix(&key[..]))
             .find_map(|rest| rest.try_into().ok())
+    }
+
+    /// Returns the score of each of `members`. `score` decodes a value.
+    ///
+    /// If the members are many, it sorts them into scan order and reads the index once.
+    pub(crate) fn find_all(
+        pages: Collection<'_>,
+        members: &[Member<'_>],
+        score: fn([u8; VALUE]) -> f64,
+    ) -> Vec<Option<f64>> {
+        if members.len() as u64 * ENTRIES_PER_LOOKUP < TREE.len(pages) {
+            return members.iter().map(|member| Self::find(pages, member).map(score)).collect();
+        }
+        let positions = members.iter().map(|member| u64::from(prefix(pages.seed(), member)));
+        let mut sorted: Vec<(u64, usize)> = positions.zip(0..).collect();
+        sorted.sort_unstable_by_key(|(position, _)| *position);
+        let (mut scores, mut rest) = (vec![None; members.len()], &sorted[..]);
+        for (position, member, value) in Self::scan(pages, 0) {
+            rest = &rest[rest.iter().take_while(|it| it.0 < position).count()..];
+            for &(_, index) in rest.iter().take_while(|it| it.0 == position) {
+                if *members[index] == *member {
+                    scores[index] = Some(score(value));
+                }
+            }
+        }
+        scores
     }
 
     /// Returns the member with this rank in scan order.

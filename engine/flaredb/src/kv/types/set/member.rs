@@ -45,6 +45,9 @@ pub(crate) trait Members<'a>: Copy {
     /// Returns the score of `member`, or `None` if it is not a member.
     fn score(self, member: &[u8]) -> Option<f64>;
 
+    /// Returns the score of each of `members`, faster than [`Members::score`] if they are many.
+    fn scores(self, members: &[Member<'_>]) -> Vec<Option<f64>>;
+
     /// Returns all members in the order of their ranks.
     fn iter(self) -> Iter<'a, Scored<'a>> {
         self.iter_from(0)

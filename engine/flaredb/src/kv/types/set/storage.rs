@@ -56,6 +56,13 @@ impl<'a> Members<'a> for Set<'a> {
         self.contains(member).then_some(1.0)
     }
 
+    fn scores(self, members: &[Member<'_>]) -> Vec<Option<f64>> {
+        match self {
+            Self::Indexed(pages) => SetIndex::find_all(pages, members, |[]| 1.0),
+            _ => members.iter().map(|member| self.score(member)).collect(),
+        }
+    }
+
     fn iter_from(self, rank: u64) -> Iter<'a, Scored<'a>> {
         match self {
             Self::Integers(set) => Box::new(set.iter().skip(rank as usize).map(integer)),

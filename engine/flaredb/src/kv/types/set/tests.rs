@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
+use super::algebra::Operation::{Difference, Intersection};
+use super::algebra::{Aggregate, Combination, Input};
+use super::storage::Set;
 use crate::kv::hash::hash;
 use crate::kv::types::{CommandId, Db, DbMut, Kind, Limits, Meter, Operation};
 use crate::kv::{Answer, COLLECTION_VERSION, Partition};
@@ -291,6 +294,41 @@ fn bulk_changes_of_version_9_have_the_results_of_version_8() {
     let ((old, old_digest), (new, new_digest)) = (run(8), run(9));
     assert!(old == new && new[2] == ["1", "1", "1", "0"] && new[10] == ["1990"]);
     assert_eq!((old_digest, new_digest), (0xe985_2dde_7156_0d14, 0x5475_674a_8f54_66c0));
+}
+
+#[test]
+fn lookahead_changes_neither_the_result_nor_the_work() {
+    let mut store = Store::new();
+    store.run("sadd b 0");
+    let [first, second] = store.colliding_members("b", Kind::Set);
+    let multiples = |of| words((0..30_000).step_by(of));
+    store.run(&format!("sadd a {first} {second} {}", multiples(3)));
+    store.run(&format!("sadd b {second} {}", multiples(2)));
+    store.run(&format!("sadd c {first} {second} {}", words(9000..40_000)));
+    store.run(&format!("sadd d {}", multiples(5)));
+    let db = Db::new(&store.partition, 0);
+    let input = |key| Input::new(db.get(&[key], Kind::Set).unwrap().map(Set::new));
+    for (operation, keys, limit, len) in [
+        (Intersection, "abc", None, 3501),
+        (Intersection, "abc", Some(900), 900),
+        (Difference, "adbc", None, 1200),
+    ] {
+        let inputs: Vec<_> = keys.bytes().map(input).collect();
+        let run = |work_max| {
+            let meter = Meter::new(Limits::BULK);
+            let mut all =
+                Combination::new(operation, &inputs, Aggregate::Sum, limit, &meter).unwrap();
+            while !all.advance(&inputs, work_max, &meter).unwrap() {}
+            (Vec::from_iter(all.into_result().iter().map(|it| (it.0.to_vec(), it.1))), meter.work())
+        };
+        let (at_once, in_steps) = (run(u64::MAX), run(10_000));
+        assert!(at_once == in_steps, "{keys}");
+        assert_eq!(at_once.0.len(), len, "{keys}");
+    }
+    store.run(&format!("zadd z {}", words((0..5000).map(|n| format!("{n} {}", n * 6)))));
+    store.run(&format!("zadd y {}", words((0..9000).map(|n| format!("{n} {}", n * 3)))));
+    assert_eq!(store.count("zinterstore x 3 z a y"), 4500);
+    assert_eq!(store.run("zmscore x 6 26994 27000"), ["4", "13498", "nil"]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::access::{self, Layout};
 use super::score::to_ordered;
 use super::storage::SortedSet;
 use crate::kv::types::set::algebra::{Aggregate, Combination, Input, Operation};
-use crate::kv::types::set::member::{Iter, Members, Scored};
+use crate::kv::types::set::member::{Iter, Member, Members, Scored};
 use crate::kv::types::set::storage::Set;
 use crate::kv::types::set::{combined, parse};
 use crate::kv::types::{Args, Db, DbMut, Error, Kind, Reply, Result, double};
@@ -39,6 +39,13 @@ impl<'a> Members<'a> for Source<'a> {
         match self {
             Self::Set(set) => set.score(member),
             Self::Sorted(set) => set.score(member),
+        }
+    }
+
+    fn scores(self, members: &[Member<'_>]) -> Vec<Option<f64>> {
+        match self {
+            Self::Set(set) => set.scores(members),
+            Self::Sorted(set) => set.scores(members),
         }
     }
 

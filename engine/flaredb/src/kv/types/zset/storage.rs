@@ -124,6 +124,13 @@ impl<'a> Members<'a> for SortedSet<'a> {
         }
     }
 
+    fn scores(self, members: &[Member<'_>]) -> Vec<Option<f64>> {
+        match self {
+            Self::Packed(_) => members.iter().map(|member| self.score(member)).collect(),
+            Self::Indexed(pages) => ScoreIndex::find_all(pages, members, decode),
+        }
+    }
+
     fn iter_from(self, rank: u64) -> Iter<'a, Scored<'a>> {
         self.range(rank..self.len(), false)
     }
