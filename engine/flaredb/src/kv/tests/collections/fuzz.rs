@@ -68,8 +68,8 @@ impl Generator {
                 KEYS[self.kind as usize + 4 * (small as usize % 2)].into()
             }
             _ if self.random.below(5) == 0 => self.pick(HOSTILE).into(),
-            "numkeys" => self.repeats.to_string(),
-            "numids" => self.repeats.to_string(),
+            "numkeys" | "numids" => self.repeats.to_string(),
+            "min-idle-time" => (small / 6).to_string(),
             "group" | "consumer" => self.pick(&["g", "g", "g", "h"]).into(),
             "pattern" => self.pick(&["*", "1*", "[0-5]:*"]).into(),
             "element" | "member" | "pivot" | "value" if small == 0 => "y".repeat(3000),
