@@ -29,6 +29,8 @@ pub(super) const SCAN: u64 = 16;
 pub(super) const VISIT: u64 = 32;
 /// The work of storing or removing one member, or one run of list elements.
 pub(super) const CHANGE: u64 = 64;
+/// The work of delivering, claiming or removing one pending entry, which is in two trees.
+pub(super) const PENDING_CHANGE: u64 = 4 * CHANGE;
 /// Copying, hashing or comparing this many bytes is one unit.
 const BYTES_PER_UNIT: usize = 64;
 

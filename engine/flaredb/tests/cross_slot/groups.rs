@@ -140,6 +140,22 @@ fn a_transaction_that_trims_past_many_pending_entries_has_the_work_limit() {
 }
 
 #[test]
+fn repeated_deliveries_and_lookups_in_all_groups_are_bounded() {
+    let (mut host, mut client) = with_groups();
+    fill(&mut host, &mut client, "foo", 150, 1);
+    client.text(&mut host, "XREADGROUP GROUP g c STREAMS foo >");
+    let (keys, ids) = ("foo ".repeat(1000), "150 ".repeat(999));
+    let read = client.ask(&mut host, &format!("XREADGROUP GROUP g c STREAMS {keys}0 {ids}"));
+    assert_eq!(counts(&read)[..2], [100, 0]);
+
+    (1..500).for_each(|n| drop(client.text(&mut host, &format!("XGROUP CREATE foo g{n} 0"))));
+    let delete = |count| format!("XDELEX foo DELREF IDS {count}{}", " 1".repeat(count));
+    assert!(client.text(&mut host, &delete(1001)).contains("more than 500000 pending entries"));
+    assert_eq!(client.text(&mut host, "XLEN foo"), ":150");
+    assert!(client.text(&mut host, &delete(1000)).starts_with("[:1 :-1"));
+}
+
+#[test]
 fn entries_become_idle_while_nothing_is_written() {
     let (mut host, mut client) = with_groups();
     client.text(&mut host, "XADD foo 1 f v");

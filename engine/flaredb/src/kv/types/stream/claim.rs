@@ -131,7 +131,8 @@ impl Claims {
             group.last_id = self.last_id;
             group.store(&mut stream, args.at(2));
         }
-        args.meter().charge(work::CHANGE * (self.claimed.len() + self.deleted.len()) as u64);
+        let changes = self.claimed.len() + self.deleted.len();
+        args.meter().charge(work::PENDING_CHANGE * changes as u64);
         let active_ms = (!self.claimed.is_empty()).then_some(now_ms);
         let owner = group.touch_consumer(&mut stream, args.at(3), now_ms, active_ms);
         self.deleted.into_iter().for_each(|id| _ = group.acknowledge(&mut stream, id));

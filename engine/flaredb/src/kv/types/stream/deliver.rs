@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::groups::{self, Group, Pending};
+use super::groups::{Group, Pending};
 use super::lag::Extent;
 use super::read::{check_timeout, put_entry, put_id, put_stream_header, put_streams_header};
 use super::{ids, missing_group, store};
@@ -17,6 +17,8 @@ use crate::spec::stream_options;
 pub(in crate::kv) const DELIVERY_BYTES: usize = 2 << 20;
 /// The option that lowers the share of each stream. A command across slots is divided with it.
 pub(in crate::kv) const SHARE_OPTION: &str = "flare.share";
+/// The most pending entries that one reply repeats. The streams have equal shares.
+const HISTORY_ENTRIES_MAX: usize = 100_000;
 /// The two names are looked up in each stream. They may have this many bytes in all lookups.
 const NAME_BYTES_MAX: usize = 16 << 20;
 
@@ -54,7 +56,6 @@ pub(super) fn read(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             "ERR the names of the group and the consumer are too long for this many streams",
         ));
     }
-    let mut selected = 0;
     // A key may be named twice.
     let (mut advanced, mut deliveries) = (BTreeMap::new(), Vec::with_capacity(keys.len()));
     for (&key, id) in keys.iter().zip(ids) {
@@ -66,13 +67,11 @@ pub(super) fn read(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
         let entries = match after {
             None => new_entries(stream, &mut group, (count, share), now_ms),
             Some(after) => {
+                let count = count.min(HISTORY_ENTRIES_MAX.div_ceil(keys.len()));
                 let ranks = history(stream, group, consumer, after, count);
-                // Each entry takes at least three items of the reply.
-                reply.check_room(3 * (selected + groups::len(ranks.clone())), 0)?;
                 Pending::owned(stream, group, ranks).collect()
             }
         };
-        selected += entries.len() as u64;
         advanced.extend((keys.len() > 1).then_some((key, group)));
         deliveries.push((stream, Delivery { key, group, is_history: after.is_some(), entries }));
     }
@@ -90,7 +89,7 @@ pub(super) fn read(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
         }
         let active_ms = (!is_history && !entries.is_empty()).then_some(now_ms);
         let owner = group.touch_consumer(&mut stream, consumer, now_ms, active_ms);
-        args.meter().charge(work::CHANGE * entries.len() as u64);
+        args.meter().charge(work::PENDING_CHANGE * entries.len() as u64);
         entries.into_iter().for_each(|pending| group.assign(&mut stream, owner, pending));
     }
     Ok(())

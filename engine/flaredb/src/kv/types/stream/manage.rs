@@ -1,6 +1,7 @@
 //! XGROUP, and the command that restores a consumer.
 
 use super::groups::{Group, Pending};
+use super::references::check_removals;
 use super::{ids, store, subcommand_error, unknown_group};
 use crate::kv::types::{Args, CollectionMut, DbMut, Error, Kind, PagesMut, Reply, Result};
 use crate::kv::work;
@@ -30,8 +31,10 @@ pub(super) fn group(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
         let is_new = group.consumer(stream.view(), consumer).is_none();
         is_new.then(|| group.touch_consumer(&mut stream, consumer, now_ms, None)).is_some().into()
     } else if args.is(1, "delconsumer") {
-        let removed = existing(&stream)?.remove_consumer(&mut stream, consumer);
-        args.meter().charge(work::CHANGE * removed);
+        let (group, view) = (existing(&stream)?, stream.view());
+        check_removals(group.consumer(view, consumer).map_or(0, |it| it.pending_count(view)))?;
+        let removed = group.remove_consumer(&mut stream, consumer);
+        args.meter().charge(work::PENDING_CHANGE * removed);
         removed
     } else {
         return Err(subcommand_error(args));

@@ -11,11 +11,13 @@ use crate::kv::types::{Args, DbMut, Error, Kind, Meter, Pages, PagesMut, Reply, 
 use crate::kv::work;
 use crate::rdb::StreamId;
 
-/// The most pending entries that one command looks up or visits in all groups together.
-const LOOKUPS_MAX: u64 = 2_000_000;
-const TOO_MANY_LOOKUPS: Error = Error::new(
-    "ERR the command would visit more than 2000000 pending entries; nothing was changed; use \
-     several smaller commands",
+/// The most pending entries that trimming passes, in all groups together.
+const VISITS_MAX: u64 = 2_000_000;
+/// The most pending entries that one command removes or looks up one by one.
+const REMOVALS_MAX: u64 = 500_000;
+const TOO_MANY_REMOVALS: Error = Error::new(
+    "ERR the command would remove or look up more than 500000 pending entries; nothing was \
+     changed; use several smaller commands",
 );
 
 /// What a removal does about references.
@@ -73,8 +75,12 @@ fn count_pending<'a>(stream: impl Pages<'a>, ranks: Range<u64>) -> u64 {
 
 /// Fails if [`release_oldest`] would take too long.
 pub(super) fn check_release<'a>(stream: impl Pages<'a>, count: u64) -> Result<()> {
-    let pending = count_pending(stream, 0..count.min(store::len(stream)));
-    if pending > LOOKUPS_MAX { Err(TOO_MANY_LOOKUPS) } else { Ok(()) }
+    check_removals(count_pending(stream, 0..count.min(store::len(stream))))
+}
+
+/// Fails if one command may not remove this many pending entries.
+pub(super) fn check_removals(count: u64) -> Result<()> {
+    if count > REMOVALS_MAX { Err(TOO_MANY_REMOVALS) } else { Ok(()) }
 }
 
 /// Removes the first `count` entries from the pending ones of every group.
@@ -82,7 +88,7 @@ pub(super) fn release_oldest(stream: &mut impl PagesMut, count: u64, meter: &Met
     let Some(ids) = ids_of(stream.view(), 0..count) else { return };
     for (group, id) in pending_in(stream.view(), ids, meter) {
         if store::find(stream.view(), id).is_some() {
-            meter.charge(work::CHANGE);
+            meter.charge(work::PENDING_CHANGE);
             group.acknowledge(stream, id);
         }
     }
@@ -99,18 +105,18 @@ pub(super) fn remove_unreferenced(
     let view = stream.view();
     let mut end = among.min(store::rank_after(view, read_by_all(view)));
     let (mut runs, mut removed, mut start) = (Vec::<Range<u64>>::new(), 0, 0);
-    let mut lookups_left = LOOKUPS_MAX;
+    let mut visits_left = VISITS_MAX;
     while start < end && removed < count {
         // Each round searches all groups, so the rounds double in length.
         let mut ranks = start..end.min(start + count.max(start));
-        while count_pending(view, ranks.clone()) > lookups_left {
+        while count_pending(view, ranks.clone()) > visits_left {
             ranks.end = start + (ranks.end - start) / 2;
             end = ranks.end;
         }
         let Some(ids) = ids_of(view, ranks.clone()) else { break };
         let mut pending = Vec::from_iter(pending_in(view, ids, meter).into_iter().map(|it| it.1));
         pending.sort_unstable();
-        lookups_left -= pending.len() as u64;
+        visits_left -= pending.len() as u64;
         let entries = ranks.clone().zip(store::range(view, ranks.clone()));
         let free = entries.filter(|(_, entry)| pending.binary_search(&entry.id()).is_err());
         for (rank, _) in free.take((count - removed) as usize) {
@@ -164,10 +170,8 @@ fn delete_each(
     let searched = groups::all(stream.view()).take_while(|_| policy != Policy::Keep);
     let searched = Vec::from_iter(searched.map(|(_, group)| group));
     let lookups = (searched.len() * ids.len()) as u64;
-    if lookups > LOOKUPS_MAX {
-        return Err(TOO_MANY_LOOKUPS);
-    }
-    args.meter().charge(work::VISIT * lookups);
+    check_removals(lookups)?;
+    args.meter().charge(work::PENDING_CHANGE * lookups);
     for id in ids {
         if group.is_some_and(|group| !group.acknowledge(&mut stream, id)) {
             reply.integer(-1);
