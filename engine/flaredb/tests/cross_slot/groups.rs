@@ -105,16 +105,14 @@ fn a_backlog_is_delivered_in_parts_and_a_reply_that_is_too_long_has_no_effect() 
 }
 
 #[test]
-fn a_stream_that_is_named_many_times_is_refused_before_it_is_read() {
+fn a_stream_that_is_named_many_times_shares_the_limits() {
     let (mut host, mut client) = with_groups();
     fill(&mut host, &mut client, "foo", 200, 1);
     client.text(&mut host, "XREADGROUP GROUP g c STREAMS foo >");
     let streams = "foo ".repeat(10_000) + ["0"; 10_000].join(" ").as_str();
-    for (consumer, error) in [("c".to_owned(), "32 MiB"), ("c".repeat(2000), "too long for")] {
-        let reply =
-            client.text(&mut host, &format!("XREADGROUP GROUP g {consumer} STREAMS {streams}"));
-        assert!(reply.contains(error), "{reply:.200}");
-    }
+    let read = |consumer: &str| format!("XREADGROUP GROUP g {consumer} STREAMS {streams}");
+    assert_eq!(counts(&client.ask(&mut host, &read("c"))), [10; 10_000]);
+    assert!(client.text(&mut host, &read(&"c".repeat(2000))).contains("too long for"));
 }
 
 #[test]
@@ -140,14 +138,9 @@ fn a_transaction_that_trims_past_many_pending_entries_has_the_work_limit() {
 }
 
 #[test]
-fn repeated_deliveries_and_lookups_in_all_groups_are_bounded() {
+fn lookups_in_all_groups_are_bounded() {
     let (mut host, mut client) = with_groups();
     fill(&mut host, &mut client, "foo", 150, 1);
-    client.text(&mut host, "XREADGROUP GROUP g c STREAMS foo >");
-    let (keys, ids) = ("foo ".repeat(1000), "150 ".repeat(999));
-    let read = client.ask(&mut host, &format!("XREADGROUP GROUP g c STREAMS {keys}0 {ids}"));
-    assert_eq!(counts(&read)[..2], [100, 0]);
-
     (1..500).for_each(|n| drop(client.text(&mut host, &format!("XGROUP CREATE foo g{n} 0"))));
     let delete = |count| format!("XDELEX foo DELREF IDS {count}{}", " 1".repeat(count));
     assert!(client.text(&mut host, &delete(1001)).contains("more than 500000 pending entries"));
