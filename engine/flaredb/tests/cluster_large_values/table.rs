@@ -73,9 +73,11 @@ impl Run {
         }
         self.servers.call(&format!("XGROUP DESTROY {key} group"));
         self.servers.call(&format!("XGROUP CREATE {key} group 0"));
-        let count = self.elements / 100;
+        // One reply holds a limited number of entries.
+        let reads = self.elements.div_ceil(10_000);
+        let count = self.elements * 95 / 100 / reads;
         let read = format!("XREADGROUP GROUP group consumer COUNT {count} STREAMS {key} >");
-        (0..95).for_each(|_| assert_eq!(self.servers.call(&read).list().len(), 1));
+        (0..reads).for_each(|_| assert_eq!(self.servers.call(&read).list().len(), 1));
     }
 
     /// Sends commands, each of which must be served or refused. If all are refused, no key may have

@@ -76,7 +76,16 @@ fn scripts_refuse_only_flagged_and_keyspace_commands() {
     let mut refused = Vec::new();
     for command in client.call(&["COMMAND"]).unwrap().list() {
         let [name, Reply::Integer(arity), ..] = command.list() else { panic!("{command:?}") };
-        let arguments = " 1".repeat(arity.unsigned_abs() as usize - 1);
+        // As in Redis, an unknown subcommand is reported first.
+        let arguments = match name.text() {
+            "acl" => " whoami".to_owned(),
+            "client" => " id".to_owned(),
+            "config" => " get 1".to_owned(),
+            "latency" => " latest".to_owned(),
+            "module" => " list".to_owned(),
+            "script" => " exists 1".to_owned(),
+            _ => " 1".repeat(arity.unsigned_abs() as usize - 1),
+        };
         let words = format!("EVAL _ 1 1 {}{arguments}", name.text());
         if eval(client, &words, script).contains("not allowed from script") {
             refused.push(name.text().to_owned());
