@@ -81,6 +81,8 @@ fn scripts_refuse_only_flagged_and_keyspace_commands() {
             "acl" => " whoami".to_owned(),
             "client" => " id".to_owned(),
             "config" => " get 1".to_owned(),
+            "flare.admin" => " me".to_owned(),
+            "flare.session" => " open".to_owned(),
             "latency" => " latest".to_owned(),
             "module" => " list".to_owned(),
             "script" => " exists 1".to_owned(),
