@@ -42,6 +42,7 @@ pub mod autopilot;
 pub mod cli;
 mod command;
 pub mod config;
+mod database;
 mod files;
 pub mod kv;
 mod placement;

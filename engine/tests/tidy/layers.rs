@@ -38,6 +38,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "kv",
             "register",
             "rdb",
+            "database",
             "slots",
             "spec",
             "resp",

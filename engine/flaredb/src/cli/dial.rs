@@ -22,6 +22,9 @@ const TLS_ALERT: u8 = 0x15;
 /// What the first bytes are where HTTP is spoken.
 const HTTP_RESPONSE: &[u8] = b"HTTP/";
 
+/// The command that selects all databases.
+pub(super) const STORED_KEYS: &[u8] = b"FLARE.STOREDKEYS";
+
 /// TLS options for connecting to nodes, named as in `redis-cli`.
 #[derive(Clone, Debug, Args)]
 pub struct DialOptions {
@@ -69,6 +72,8 @@ pub struct Dialer {
     user: Option<String>,
     password: Option<String>,
     tls: Option<NodeTls>,
+    /// Set if connections address all databases. It is their number.
+    databases: Option<u64>,
 }
 
 impl DialOptions {
@@ -105,7 +110,7 @@ impl DialOptions {
         };
         // A user with `nopass` accepts any password.
         let password = password.or_else(|| user.is_some().then(String::new));
-        Ok(Dialer { user, password, tls })
+        Ok(Dialer { user, password, tls, databases: None })
     }
 }
 
@@ -118,11 +123,31 @@ impl Dialer {
         self.tls.as_ref()
     }
 
+    /// Makes connections use the stored form of keys. `count` is the reply to [`STORED_KEYS`].
+    pub(super) fn with_databases(self, count: u64) -> Self {
+        Self { databases: Some(count), ..self }
+    }
+
+    /// Returns the number of databases, if connections use the stored form of keys.
+    pub(super) fn databases(&self) -> Option<u64> {
+        self.databases
+    }
+
     /// Connects to a node's client port, and authenticates if a password is set.
     ///
     /// # Errors
     /// Fails if the node is unreachable, uses another protocol or rejects the password.
     pub fn dial(&self, addr: SocketAddr) -> io::Result<Dialed> {
+        let mut dialed = self.log_in(addr)?;
+        if self.databases.is_some() {
+            if let Reply::Error(text) = dialed.ask(&[STORED_KEYS])? {
+                return Err(refused(&text));
+            }
+        }
+        Ok(dialed)
+    }
+
+    fn log_in(&self, addr: SocketAddr) -> io::Result<Dialed> {
         let stream = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;

@@ -10,6 +10,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("failover", "to move a leader, run `flaredb admin group transfer`"),
     ("migrate", "use `flaredb admin` to move slots, or DUMP and RESTORE to copy a key"),
     ("sentinel", "failover is built in; use a cluster client or the standalone port"),
+    ("swapdb", "databases cannot be swapped; use MOVE or RENAME"),
     ("shutdown", "send SIGTERM to the node"),
     ("function fcall fcall_ro", "functions are not supported; use EVAL"),
 ];

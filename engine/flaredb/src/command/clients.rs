@@ -97,13 +97,13 @@ const UNCOUNTED: &str =
 
 fn line(server: &Server, id: u64, entry: &ClientEntry, now: u64) -> String {
     let ClientEntry { addr, name, lib_name, lib_ver, resp, since, .. } = entry;
-    let age = since.elapsed().as_secs();
+    let (age, db) = (since.elapsed().as_secs(), entry.database.number());
     let (idle, user) = (entry.idle(now), String::from_utf8_lossy(&entry.user));
     let [sub, psub, ssub] = server.pubsub().subscriptions(id);
     let flags = if sub + psub + ssub > 0 { 'P' } else { 'N' };
     let flags = if server.waiters().is_blocked(id) { 'b' } else { flags };
     format!(
-        "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db=0 sub={sub} \
+        "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db={db} sub={sub} \
          psub={psub} ssub={ssub} {UNCOUNTED} user={user} lib-name={lib_name} lib-ver={lib_ver} \
          resp={resp}\n"
     )

@@ -231,5 +231,5 @@ fn getkeysinslot(call: &mut Call<'_>) -> CommandResult {
         return Ok(Action::Replied);
     }
     let (slot, pattern) = (Some(slot), b"*".to_vec());
-    Ok(Action::KeyScan(KeyScan { slot, pattern, limit, stamp: call.now }))
+    Ok(Action::KeyScan(KeyScan { slot, limit, ..KeyScan::matching(pattern, call.now) }))
 }

@@ -6,7 +6,7 @@ use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::types::{CommandId, Kind, Operation};
 use crate::kv::{Answer, BULK_VERSION, GROUPS_VERSION};
 use crate::resp::Version;
-use crate::spec::{BULK, Meta, tip};
+use crate::spec::{BULK, GROUPS, Meta, tip};
 
 const XINFO: &[Spec] = &[
     Meta::sub("stream", -3).docs("key [FULL [COUNT count]]", "Describes a stream.").run(run),
@@ -54,6 +54,9 @@ pub(super) const fn row(id: CommandId) -> (Category, Spec) {
         _ => meta.run(run),
     };
     spec.collection = Some(id);
+    if meta.has(GROUPS) {
+        spec.version = GROUPS_VERSION;
+    }
     (category, spec)
 }
 
@@ -69,11 +72,10 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     if id.command().since() == GROUPS_VERSION {
         check_group_versions(call)?;
     } else if Operation::may_see_groups(id, &data) {
-        match call.server().node_without_groups(call.view) {
-            None => data = Operation::seeing_groups(data),
-            // The upgrade is not finished, so no group has been created.
-            Some((_, true)) if !call.server().may_have_groups() => {}
-            Some(_) => check_group_versions(call)?,
+        // Until the upgrade is finished, no group has been created.
+        if !call.server().is_before(GROUPS_VERSION, call.view) {
+            check_group_versions(call)?;
+            data = Operation::seeing_groups(data);
         }
     }
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
@@ -91,7 +93,7 @@ pub(super) fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
 
 /// Like [`check_versions`], for consumer groups.
 pub(super) fn check_group_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    let outdated = call.server().node_without_groups(call.view);
+    let outdated = call.server().node_without(GROUPS_VERSION, call.view);
     outdated.map_or(Ok(()), |it| Err(CommandError::unsupported_by(it, "consumer groups")))
 }
 

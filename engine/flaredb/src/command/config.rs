@@ -35,7 +35,6 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("appendonly", "yes".into()),
         ("bind", client.map(|addr| addr.ip().to_string()).unwrap_or_default()),
         ("cluster-enabled", if call.session.standalone { "no" } else { "yes" }.into()),
-        ("databases", "1".into()),
         ("maxclients", settings.clients_max.to_string()),
         ("maxmemory-policy", "noeviction".into()),
         ("port", client.map_or(0, |addr| addr.port()).to_string()),
@@ -43,7 +42,10 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("protected-mode", protected.into()),
         ("save", String::new()),
     ];
-    all.extend(call.server().tuning().each());
+    all.extend(call.server().tuning().each().map(|(name, value)| match name {
+        "databases" if !call.session.standalone => (name, "1".into()),
+        _ => (name, value),
+    }));
     all.sort_unstable();
     all
 }

@@ -1,4 +1,4 @@
-//! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, RESET, QUIT and the cluster modes.
+//! Connection commands: PING, ECHO, HELLO, AUTH, RESET, QUIT and the cluster modes.
 
 use super::{Action, Call, CommandError, CommandResult, Role, Spec, clients};
 use crate::acl::DEFAULT;
@@ -37,9 +37,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         .summary("Restores the connection's initial state.")
         .run(reset)
         .role(Role::Reset),
-    Meta::new("select", 2, Keys::None, LOADING | STALE | FAST)
-        .docs("database", "Selects a database. Only database 0 exists.")
-        .run(select),
 ];
 
 pub(super) const CLUSTER_COMMANDS: &[Spec] = &[
@@ -96,14 +93,6 @@ fn quit(call: &mut Call<'_>) -> CommandResult {
 fn reset(call: &mut Call<'_>) -> CommandResult {
     call.session.reset();
     call.status("RESET")
-}
-
-fn select(call: &mut Call<'_>) -> CommandResult {
-    match call.database(1)? {
-        0 => call.status("OK"),
-        _ if call.session.standalone => Err(CommandError::BAD_DB),
-        _ => Err(CommandError::SELECT),
-    }
 }
 
 fn auth(call: &mut Call<'_>) -> CommandResult {

@@ -8,6 +8,7 @@ use std::fmt::{Display, Write as _};
 
 use engine::{Counter, Durations, GroupId, LogSync, NodeView, ShardMetrics};
 
+use crate::database::Database;
 use crate::command::SPECS;
 use crate::command::session::Session;
 use crate::rdb::REDIS_VERSION;
@@ -120,14 +121,19 @@ impl Page<'_> {
 
     /// Keys, keys with a deadline and expired keys of the groups led here. On the standalone port,
     /// of all groups with a replica here.
-    fn key_counts(&self) -> [u64; 3] {
+    fn counted_groups(&self) -> Vec<GroupId> {
         let (groups, node) = (self.view.groups(), self.view.node());
         let counted = groups.iter().filter(|group| match self.session.standalone {
             true => group.replicas.contains(&node),
             false => self.view.leader(group.id) == Some(node),
         });
+        counted.map(|group| group.id).collect()
+    }
+
+    /// The keys, those with an expiry, and the expired ones.
+    fn key_counts(&self) -> [u64; 3] {
         let mut sums = [0; 3];
-        for gauges in counted.filter_map(|group| self.server.gauges(group.id)) {
+        for gauges in self.counted_groups().into_iter().filter_map(|group| self.server.gauges(group)) {
             let each = [&gauges.keys, &gauges.keys_with_deadline, &gauges.keys_expired];
             for (sum, gauge) in sums.iter_mut().zip(each) {
                 *sum += gauge.read();
@@ -397,9 +403,15 @@ impl Page<'_> {
     }
 
     fn keyspace(&mut self) {
-        let [keys, expiring, _] = self.key_counts();
-        if keys > 0 {
-            self.line("db0", format_args!("keys={keys},expires={expiring},avg_ttl=0"));
+        let [mut keys, mut expiring, _] = self.key_counts();
+        let mut all = self.server.database_totals(&self.counted_groups());
+        for [own, own_expiring] in all.values() {
+            (keys, expiring) = (keys.saturating_sub(*own), expiring.saturating_sub(*own_expiring));
+        }
+        all.insert(Database::DEFAULT, [keys, expiring]);
+        for (database, [keys, expiring]) in all.into_iter().filter(|(_, [keys, _])| *keys > 0) {
+            let name = format!("db{}", database.number());
+            self.line(&name, format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }
     }
 }

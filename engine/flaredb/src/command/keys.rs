@@ -3,17 +3,16 @@
 use engine::Op;
 
 use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Spec, Target};
+use crate::database::Database;
+use crate::kv::databases::in_database;
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
-use crate::kv::{Query, Write, hash};
+use crate::kv::{DATABASES_VERSION, Query, Write, hash};
 use crate::resp::number::parse_u64;
 use crate::spec::{DANGEROUS, DENY_OOM, FAST, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
 use crate::state::topology::local_slots;
-
-/// So many databases a Redis has if nothing else is said; all but the first are refused.
-const DATABASES: i64 = 16;
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("rename", 3, Keys::TWO, WRITE)
@@ -28,9 +27,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         .docs("key newkey [DB database] [REPLACE]", "Copies a key.")
         .key_use(&["RO access", "OW update"])
         .run(copy),
-    Meta::new("move", 3, Keys::FIRST, WRITE | FAST)
-        .docs("key database", "Always fails: there is one database.")
-        .run(move_key),
     Meta::new("randomkey", 1, Keys::None, READ | KEYSPACE)
         .summary("Returns a random key led by this node.")
         .tips(&[tip::ALL_SHARDS, tip::SPECIAL_REPLY, tip::VARIES])
@@ -113,7 +109,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
         .run(flush),
     Meta::new("flushdb", -1, Keys::None, WRITE | DANGEROUS | KEYSPACE)
-        .docs("[ASYNC | SYNC]", "Deletes all keys in slots this node leads.")
+        .docs("[ASYNC | SYNC]", "Deletes the database's keys in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
         .run(flush),
 ];
@@ -168,33 +164,24 @@ fn rename_key(call: &mut Call<'_>, only_if_absent: bool) -> CommandResult {
 
 /// COPY key to [DB n] [REPLACE]
 fn copy(call: &mut Call<'_>) -> CommandResult {
-    let (mut replace, mut database, mut place) = (false, 0, 3);
+    let (mut replace, mut database, mut place) = (false, None, 3);
     while place < call.args.len() {
         if call.is(place, "replace") {
             replace = true;
         } else if call.is(place, "db") && place + 1 < call.args.len() {
             place += 1;
-            database = call.database(place)?;
+            let (word, refusal) = (call.args.at(place), CommandError::COPY_DB);
+            database = Some(call.session.database_named(word, call.view, refusal)?);
         } else {
             return Err(CommandError::SYNTAX);
         }
         place += 1;
     }
     let (key, to) = (call.args.at(1), call.args.at(2));
-    match database {
-        0 if key == to => Err(CommandError::SAME_KEY),
-        0 => call.write(&Write::Copy { key, to, replace }),
-        1..DATABASES if !call.session.standalone => Err(CommandError::COPY_DB),
-        _ => Err(CommandError::BAD_DB),
+    match database.map_or(to.into(), |database| database.qualify(Database::split(to).1)) {
+        to if *to == *key => Err(CommandError::SAME_KEY),
+        to => call.write(&Write::Copy { key, to: &to, replace }),
     }
-}
-
-/// MOVE key db
-fn move_key(call: &mut Call<'_>) -> CommandResult {
-    if !call.session.standalone {
-        return Err(CommandError::MOVE);
-    }
-    Err(if call.database(2)? == 0 { CommandError::SAME_KEY } else { CommandError::BAD_DB })
 }
 
 /// Refuses a command for all of this node's slots that could silently miss some.
@@ -209,19 +196,20 @@ pub(super) fn check_slots_known(call: &Call<'_>) -> Result<(), CommandError> {
 fn randomkey(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     let random = hash(call.now, &call.session.id.to_le_bytes());
-    let query = Query::Random(random >> 16).encode(call.now);
+    let query = in_database(call.session.database(), Query::Random(random >> 16), call.now);
     Ok(Action::FanOut(Target::LocalGroups, Merge::Any(random), Op::Read(query)))
 }
 
 fn dbsize(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
-    Ok(Action::FanOut(Target::LocalSlots, Merge::Sum, Op::Read(Query::Size.encode(call.now))))
+    let query = in_database(call.session.database(), Query::Size, call.now);
+    Ok(Action::FanOut(Target::LocalSlots, Merge::Sum, Op::Read(query)))
 }
 
 fn keys(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
-    let pattern = call.args.at(1).to_vec();
-    Ok(Action::KeyScan(KeyScan { slot: None, pattern, limit: usize::MAX, stamp: call.now }))
+    let pattern = call.session.database().qualify_pattern(call.args.at(1));
+    Ok(Action::KeyScan(KeyScan::matching(pattern.into(), call.now)))
 }
 
 fn flush(call: &mut Call<'_>) -> CommandResult {
@@ -230,6 +218,12 @@ fn flush(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::SYNTAX);
     }
     check_slots_known(call)?;
+    // Until the upgrade is finished, there is only database 0.
+    if call.spec.name == "flushdb" && !call.server().is_before(DATABASES_VERSION, call.view) {
+        let pattern = call.session.database().qualify_pattern(b"*").into();
+        let scan = KeyScan { is_flush: true, ..KeyScan::matching(pattern, call.now) };
+        return Ok(Action::KeyScan(scan));
+    }
     Ok(Action::FanOut(Target::LocalSlots, Merge::All, Op::Write(Write::Clear.encode(call.now))))
 }
 
@@ -290,6 +284,7 @@ fn scan(call: &mut Call<'_>) -> CommandResult {
         writer.array(0);
         return Ok(Action::Replied);
     };
+    let pattern = &call.session.database().qualify_pattern(pattern);
     let query = Query::Scan { from: page.from, count, only: only.into(), pattern }.encode(call.now);
     Ok(Action::Page(Box::new(page), Op::Read(query)))
 }

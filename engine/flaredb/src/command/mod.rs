@@ -10,6 +10,7 @@ mod cluster;
 mod collections;
 mod config;
 mod connection;
+mod databases;
 mod docs;
 mod dumps;
 mod error;
@@ -40,6 +41,8 @@ use engine::{GroupId, NodeView, Op};
 
 use crate::acl::Change;
 use crate::command::session::Session;
+use crate::database::Database;
+use crate::kv::databases::flush_page;
 use crate::kv::query::Only;
 use crate::kv::{Query, Write, names_of, restored};
 use crate::resp::number::parse_i64;
@@ -131,12 +134,15 @@ impl Transform {
     }
 }
 
-/// A key listing that is fetched page by page, so that a large keyspace cannot stall a shard.
+/// A key listing or a flush that runs page by page, so that a large keyspace cannot stall a shard.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct KeyScan {
     /// The slot to list, or all served slots.
     pub(crate) slot: Option<u16>,
+    /// With the prefix of the database.
     pub(crate) pattern: Vec<u8>,
+    /// All keys of that database are deleted, and none is listed.
+    pub(crate) is_flush: bool,
     /// So many are enough.
     pub(crate) limit: usize,
     /// The clock of the node that asks.
@@ -144,9 +150,17 @@ pub(crate) struct KeyScan {
 }
 
 impl KeyScan {
+    /// Lists the matching keys of all served slots.
+    pub(crate) fn matching(pattern: Vec<u8>, stamp: u64) -> Self {
+        Self { slot: None, pattern, is_flush: false, limit: usize::MAX, stamp }
+    }
+
     /// Asks a group for the page that begins at a place.
     pub(crate) fn page(&self, from: u64) -> Op {
         let Self { slot, pattern, stamp, .. } = self;
+        if self.is_flush {
+            return Op::Write(flush_page(Database::split(pattern).0, from, *stamp));
+        }
         let only = slot.map_or(Only::All, Only::Slot);
         let query = Query::Scan { from, count: SCAN_PAGE_KEYS, only, pattern };
         Op::Read(query.encode(*stamp))
@@ -179,7 +193,12 @@ pub(crate) type CommandResult = Result<Action, CommandError>;
 
 impl Call<'_> {
     /// Runs the command's handler, for a connection, a transaction or a script.
+    #[inline]
     pub(crate) fn invoke(&mut self) -> CommandResult {
+        let is_default = self.session.database() == Database::DEFAULT;
+        if !is_default || self.args.from(1).any(Database::may_have_prefix) {
+            return self.invoke_in_database();
+        }
         (self.spec.handler)(self)
     }
 
@@ -194,12 +213,6 @@ impl Call<'_> {
     /// An argument as an integer.
     pub(crate) fn integer(&self, number: usize) -> Result<i64, CommandError> {
         parse_i64(self.args.at(number)).ok_or(CommandError::NOT_AN_INTEGER)
-    }
-
-    /// The number of a database, whether there is one of that number or not.
-    pub(crate) fn database(&self, number: usize) -> Result<i64, CommandError> {
-        let given = self.integer(number)?;
-        i32::try_from(given).map(i64::from).map_err(|_| CommandError::NOT_AN_INT)
     }
 
     pub(crate) fn status(&mut self, word: &str) -> CommandResult {

@@ -103,18 +103,28 @@ fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
 }
 
 fn submit(call: &Call<'_>, script: &Script, count: usize) -> CommandResult {
-    // The leader that runs it may not have this node's users yet.
-    let user = call.session.user().filter(|_| !call.session.is_unrestricted());
     let script_call = ScriptCall {
-        caller: user.map(|user| [user.name(), user.permission_rules()]),
         sha: script.sha(),
         source: script.source(),
         keys: call.args.from(3).take(count).collect(),
         args: call.args.from(3 + count).collect(),
-        is_resp3: call.session.version == Version::Three,
-        is_read_only: call.spec.has(READ),
+        ..on_behalf_of(call)
     };
     call.write_encoded(script_call.encode())
+}
+
+/// Returns a call without a script, with the state of the caller's session.
+pub(super) fn on_behalf_of<'a>(call: &'a Call<'_>) -> ScriptCall<'a> {
+    // The leader that runs it may not have this node's users yet.
+    let user = call.session.user().filter(|_| !call.session.is_unrestricted());
+    ScriptCall {
+        caller: user.map(|user| [user.name(), user.permission_rules()]),
+        is_resp3: call.session.version == Version::Three,
+        is_read_only: call.spec.has(READ),
+        has_databases: call.session.has_databases,
+        database: call.session.database(),
+        ..ScriptCall::default()
+    }
 }
 
 /// Adds a script to the node's cache, unless it does not compile.

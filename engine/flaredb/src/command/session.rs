@@ -12,6 +12,7 @@ use engine::{ConnectionInfo, NodeView};
 use crate::acl::DEFAULT;
 use crate::command::Spec;
 use crate::command::login::Login;
+use crate::database::Database;
 use crate::resp::{Args, KeptArgs, Version};
 use crate::slots::slot_of;
 use crate::state::{ClientEntry, Server};
@@ -35,6 +36,9 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     /// Whether the client connected to the standalone port, where the cluster is one server.
     pub(crate) standalone: bool,
+    /// Whether it may use other databases than 0: on the standalone port, and in its scripts.
+    pub(crate) has_databases: bool,
+    database: Database,
     /// What was queued since MULTI.
     pub(crate) transaction: Option<Transaction>,
     /// Keys that the next transaction depends on, and their versions.
@@ -101,6 +105,8 @@ pub(crate) struct Transaction {
     pub(crate) bytes: usize,
     /// Whether a command was refused, so that EXEC does nothing.
     pub(crate) failed: bool,
+    /// The database of the last queued SELECT.
+    pub(crate) database: Option<Database>,
     /// The user's permissions have changed since MULTI.
     needs_check: bool,
     /// The commands of the first steps, if the user is restricted.
@@ -178,6 +184,7 @@ impl Session {
             since: Instant::now(),
             active: Arc::clone(&self.active),
             standalone: false,
+            database: self.database,
             known: false,
             user: user.to_vec(),
             waker: None,
@@ -203,6 +210,8 @@ impl Session {
             name: Vec::new(),
             read_only: false,
             standalone: false,
+            has_databases: false,
+            database: Database::DEFAULT,
             transaction: None,
             watched: Watched::default(),
             seed: id,
@@ -214,6 +223,18 @@ impl Session {
     pub(crate) fn next_seed(&mut self, micros: u64) -> u64 {
         self.seed = crate::kv::hash(self.seed, &micros.to_le_bytes());
         self.seed
+    }
+
+    /// The database of the next command.
+    #[inline]
+    pub(crate) fn database(&self) -> Database {
+        self.transaction.as_ref().and_then(|open| open.database).unwrap_or(self.database)
+    }
+
+    pub(crate) fn select(&mut self, database: Database) {
+        if std::mem::replace(&mut self.database, database) != database && self.id != SCRIPT_ID {
+            self.note(|entry| entry.database = database);
+        }
     }
 
     /// What the connections of this node share.
@@ -252,6 +273,7 @@ impl Session {
         self.watched = Watched::default();
         self.note(|entry| entry.name.clear());
         self.set_version(Version::Two);
+        self.select(Database::DEFAULT);
         self.log_out();
     }
 }

@@ -8,7 +8,7 @@ use crate::kv::types::CommandId;
 use crate::resp::Args;
 use crate::slots::slot_of;
 use crate::spec::acl::{Categories, category};
-use crate::spec::{ADMIN, BLOCKING, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
+use crate::spec::{ADMIN, BLOCKING, COLLECTIONS, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
 use crate::spec::{PUBSUB, READ, RETURNS, WRITE};
 use crate::state::pubsub::Kind;
 
@@ -62,6 +62,7 @@ pub(crate) enum Role {
     Publish(Kind),
     Subscribe(Kind),
     Unsubscribe(Kind),
+    Select,
     Ping,
     Reset,
     Quit,
@@ -76,6 +77,8 @@ pub(crate) struct Spec {
     /// The category of its table, also assigned by [`SPECS`](super::SPECS).
     pub(crate) category: Category,
     pub(crate) role: Role,
+    /// The command version that it may need, if that is 12 or later. Otherwise 0.
+    pub(crate) version: u8,
     /// Set for the commands of lists, sets, sorted sets and streams.
     pub(super) collection: Option<CommandId>,
     pub(super) subs: &'static [Spec],
@@ -99,6 +102,7 @@ impl Meta {
             number: 0,
             category: Category::Generic,
             role: Role::None,
+            version: 0,
             collection: None,
             subs: &[],
             key_use_by: None,
@@ -118,6 +122,11 @@ impl Deref for Spec {
 impl Spec {
     pub(super) const fn role(self, role: Role) -> Self {
         Self { role, ..self }
+    }
+
+    /// Makes it wait until it is known whether all nodes have a command version.
+    pub(super) const fn since(self, version: u8) -> Self {
+        Self { version, meta: self.meta.with_flags(COLLECTIONS), ..self }
     }
 
     pub(super) const fn subcommands(self, subs: &'static [Self]) -> Self {

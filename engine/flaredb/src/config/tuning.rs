@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use engine::ScrubConfig;
 
+use crate::database::Database;
 use crate::resp::number::parse_i64;
 
 /// A parameter's name, valid range and default.
@@ -38,6 +39,8 @@ const INT_MAX: i64 = i32::MAX as i64;
 parameters! {
     /// Memory limit for keys, in bytes; 0 for no limit.
     MemoryBytes: "maxmemory" = 0, 0..=i64::MAX;
+    /// Number of databases on the standalone port.
+    Databases: "databases" = 16, 1..=Database::COUNT_MAX as i64;
     /// Slow log threshold, in microseconds; -1 disables.
     SlowMicros: "slowlog-log-slower-than" = 100_000, -1..=i64::MAX;
     /// Number of slow log entries kept.

@@ -5,18 +5,19 @@
 use engine::GroupId;
 
 use super::versions::{
-    BULK_VERSION, CHECKED_VERSION, COMBINED_VERSION, EXCERPT_VERSION, GROUPS_VERSION, WORK_VERSION,
+    BULK_VERSION, CHECKED_VERSION, COMBINED_VERSION, DATABASES_VERSION, EXCERPT_VERSION, GROUPS_VERSION, WORK_VERSION,
 };
 use super::{Kv, entry};
 
 /// The command version, the message, and the operation code of the entry with its packet.
-const ANNOUNCEMENTS: [(u8, u8, u8); 6] = [
+const ANNOUNCEMENTS: [(u8, u8, u8); 7] = [
     (CHECKED_VERSION, 126, entry::CHECKED_MAIL),
     (EXCERPT_VERSION, 125, entry::SCRIPT_MAIL),
     (WORK_VERSION, 124, entry::WORK_MAIL),
     (BULK_VERSION, 123, entry::BULK_MAIL),
     (COMBINED_VERSION, 122, entry::COMBINED_MAIL),
     (GROUPS_VERSION, 121, entry::GROUPS_MAIL),
+    (DATABASES_VERSION, 120, entry::DATABASES_MAIL),
 ];
 
 /// Returns the operation code that `message` asks for, if it is an announcement.

@@ -364,7 +364,7 @@ impl Partition {
         let (before, after) = (old.deadline(), record.deadline());
         self.record_bytes = self.record_bytes - old.packed().len() + record.packed().len();
         *old = record;
-        self.index_deadline(place, before, after);
+        self.index_deadline((place, key), before, after);
     }
 
     pub(super) fn clear(&mut self) {
@@ -373,6 +373,7 @@ impl Partition {
         self.garbage.extend(self.fields.table.take());
         self.discard_indexes();
         self.slot_sizes.fill(0);
+        self.database_sizes = Default::default();
         (self.record_bytes, self.unowned) = (0, 0);
     }
 

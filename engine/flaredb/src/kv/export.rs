@@ -42,7 +42,7 @@ impl Held<'_> {
 
 impl Kv {
     /// Iterates over the unexpired keys of the group's slots, with their expiry, in Unix
-    /// milliseconds, and value.
+    /// milliseconds, and value. A key outside database 0 has a prefix, which [`Writer`] removes.
     pub fn export(&self) -> impl Iterator<Item = (&[u8], Option<u64>, Contents<'_>)> {
         self.serving().flat_map(|partition| partition.contents(|record| partition.owns(record)))
     }

@@ -116,7 +116,7 @@ impl<'a> Keys<'a> {
     /// The keys of any entry that takes effect in one group.
     pub(super) fn of_entry(data: &'a [u8]) -> Self {
         match header(data) {
-            Some((entry::CLEAR_SLOTS, ..)) => Self::WritesAll,
+            Some((entry::CLEAR_SLOTS | entry::FLUSH_DATABASE, ..)) => Self::WritesAll,
             Some((entry::LOGGED_READ, _, query)) => Self::of_read(query),
             _ => Self::of(Step::Write(data)),
         }
@@ -129,7 +129,10 @@ impl<'a> Keys<'a> {
             Some((query::READ_SLOTS, _, operands)) => take_value::<SlotSet>(operands).map(|t| t.1),
             _ => Some(data),
         };
-        inner.map_or(Self::None, |query| Self::of(Step::Read(query)))
+        inner.map_or(Self::None, |query| match query.get(1) {
+            Some(&query::IN_DATABASE) => Self::ReadsAll,
+            _ => Self::of(Step::Read(query)),
+        })
     }
 
     #[inline]

@@ -29,6 +29,7 @@ pub(crate) mod blocking;
 pub(crate) mod checked;
 mod codec;
 mod cursor;
+pub(crate) mod databases;
 pub(crate) mod distributed;
 pub mod entry;
 mod expiry;
@@ -97,7 +98,7 @@ pub(crate) use transaction::{ABSENT, restored};
 pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
-    BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, GROUPS_VERSION,
+    BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, DATABASES_VERSION, EXCERPT_VERSION, GROUPS_VERSION,
     HANDOFF_VERSION, TRANSACTION_VERSION, USERS_VERSION, WORK_VERSION,
 };
 
@@ -175,6 +176,8 @@ pub struct Kv {
     stamp: Option<u64>,
     snapshot: GroupSnapshot,
     gauges: Arc<KvGauges>,
+    /// The node may have totals of this group's numbered databases.
+    had_databases: bool,
     /// The part of the node's memory use that this replica has added.
     counted_bytes: u64,
     /// Where ownership is published for the node's connections.
@@ -260,6 +263,7 @@ impl Kv {
             stamp: None,
             snapshot: GroupSnapshot::default(),
             gauges,
+            had_databases: false,
             counted_bytes: 0,
             node: None,
             report: None,
@@ -308,6 +312,7 @@ impl Kv {
         self.gauges.keys_expired.set(expired);
         self.gauges.clock.set(clock.unwrap_or(0));
         self.count_memory(bytes);
+        self.publish_databases();
         if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections()) {
             if self.partitions.iter().any(|partition| partition.had_collections) {
                 node.note_collections();
@@ -478,7 +483,7 @@ impl StateMachine for Kv {
         self.publish_assignments();
         self.publish_register();
         self.publish_users();
-        self.report_due = true;
+        (self.report_due, self.had_databases) = (true, true);
         self.publish();
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Lookup;
+use super::databases::DatabaseSizes;
 use super::fields::Fields;
 use super::handoff::Tracker;
 use super::pins::Pins;
@@ -63,6 +64,7 @@ pub(super) struct Partition {
     pub(super) pins: Pins,
     /// The number of keys in each slot of the descriptor's range.
     pub(super) slot_sizes: Vec<u32>,
+    pub(super) database_sizes: DatabaseSizes,
     /// The number of keys in slots that it no longer serves.
     pub(super) unowned: usize,
     pub(super) record_bytes: usize,
@@ -93,6 +95,7 @@ impl Partition {
             clock: GroupClock::default(),
             pins: Pins::default(),
             slot_sizes: vec![0; descriptor.range.len()],
+            database_sizes: DatabaseSizes::default(),
             unowned: 0,
             record_bytes: 0,
             copied: 0,
@@ -163,6 +166,7 @@ impl Partition {
         assert_eq!(keys, slots.len(), "keys by slot");
         let unowned = slots.iter().filter(|slot| !self.descriptor.slots.contains(**slot)).count();
         assert!(!self.is_serving() || self.unowned == unowned, "keys in slots that it lost");
+        self.assert_database_sizes();
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -251,21 +255,22 @@ impl Partition {
         if let Some(head) = head {
             self.abandon(key, head, is_collection);
         }
-        self.index_deadline(place, before, deadline);
+        self.index_deadline((place, key), before, deadline);
     }
 
     /// Adds a record whose key is not in the table.
     pub(super) fn add(&mut self, place: u64, record: Record) {
         self.track(|tracker| tracker.key_changed(place, record.key()));
+        self.count_in_slot(record.key(), true);
         if let Some(deadline) = record.deadline() {
             self.deadlines.insert((deadline, place));
+            self.count_expiry(record.key(), true);
         }
         if let Some(head) = record.head().filter(|head| head.has_ttl) {
             self.fields.ttl_index.note_key(head.hash, place);
         }
         self.had_collections |= record.kind().is_some();
         self.record_bytes += record.packed().len();
-        self.count_in_slot(record.key(), true);
         self.table.insert(place, record);
     }
 
@@ -288,15 +293,17 @@ impl Partition {
             self.fields.ttl_index.forget_place(head.hash, place);
         }
         self.record_bytes -= record.packed().len();
+        self.index_deadline((place, key), record.deadline(), None);
         self.count_in_slot(key, false);
-        self.index_deadline(place, record.deadline(), None);
         Some(record)
     }
 
     /// Notes that a record's deadline, if it had one, gave way to another, if it has one now.
-    pub(super) fn index_deadline(&mut self, place: u64, before: Option<u64>, after: Option<u64>) {
+    pub(super) fn index_deadline(&mut self, (place, key): (u64, &[u8]), before: Option<u64>, after: Option<u64>) {
         if before == after {
             return;
+        } else if before.is_some() != after.is_some() {
+            self.count_expiry(key, after.is_some());
         }
         if let Some(deadline) = before {
             // A key at the same place may have the same deadline: then the index entry stands for
@@ -315,10 +322,11 @@ impl Partition {
         if !up && self.unowned > 0 && !self.descriptor.slots.contains(slot) {
             self.unowned -= 1;
         }
-        let place = slot.checked_sub(self.descriptor.range.first);
-        if let Some(size) = place.and_then(|p| self.slot_sizes.get_mut(usize::from(p))) {
+        let index = slot.checked_sub(self.descriptor.range.first).map(usize::from);
+        if let Some(size) = index.and_then(|index| self.slot_sizes.get_mut(index)) {
             *size = if up { size.saturating_add(1) } else { size.saturating_sub(1) };
         }
+        self.count_in_database(key, index, up);
     }
 
     /// Removes up to `limit` dead keys, in the order they died.

@@ -1,10 +1,11 @@
-//! Applies RENAME and COPY.
+//! Applies RENAME, MOVE and COPY.
 
 use super::Partition;
 use super::answer::{integer, status};
 use super::apply::Applied;
 use super::fields::field;
 use super::record::{Head, Record};
+use crate::database::Database;
 
 /// More fields are not copied with one entry: everybody else on the core would wait for it.
 const COPIED_FIELDS_MAX: u64 = 65_536;
@@ -26,7 +27,11 @@ impl Partition {
         reply: &mut Vec<u8>,
     ) -> Applied {
         let source = self.lookup(key);
-        source.location.ok_or(NO_SUCH_KEY)?;
+        if !source.exists() {
+            // Only MOVE renames a key into another database.
+            let is_move = Database::split(key).0 != Database::split(to).0;
+            return is_move.then(|| integer(reply, 0)).ok_or(NO_SUCH_KEY);
+        }
         let found = self.lookup(to);
         let (place, target, taken) = (source.place, found.place, found.exists());
         if key != to && !(taken && only_if_absent) {

@@ -16,6 +16,7 @@ use super::sessions::Numbered;
 use super::types::Operation;
 use super::work::work_limit;
 use super::{List, Query, Write};
+use crate::database::Database;
 use crate::slots::slot_of;
 
 /// A decoded entry. [`Write`] is a released exhaustive type, so newer operations are added here.
@@ -207,7 +208,7 @@ impl<'a> Envelope<'a> {
         self.steps().for_each(|step| match step {
             Step::Write(call) if is_call(step) => {
                 let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);
-                all.extend(declared.filter(|key| !key.is_empty()).map(&map));
+                all.extend(declared.filter(|key| !Database::split(key).1.is_empty()).map(&map));
             }
             _ if has_commands => Keys::of(step).for_each(&mut |key| all.push(map(key))),
             _ => {}

@@ -11,17 +11,18 @@ use engine::{LogId, Op};
 use super::answer::{COVERED, MOVED, behind, bulk_or_nil, error, integer, old, status};
 use super::apply::{LOOK_AHEAD, UNKNOWN_ENTRY};
 use super::codec::{header, put_value, start, take_value, with_stamp};
+use super::databases::decode_query;
 use super::distributed::{KeysQuery, is_distributed};
 use super::entry::{self, Step};
 use super::partition::Partition;
 use super::read::UNKNOWN_QUERY;
-use super::record::Record;
 use super::request::{Decoded, Mutation};
 use super::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, Kv, Query, Write, query};
+use crate::database::Database;
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
 
-/// Restricts a [`Write::Clear`], [`Query::Size`] or [`Query::Scan`] to a set of slots.
+/// Restricts a flush, a [`Query::Size`] or a [`Query::Scan`] to a set of slots.
 pub(crate) fn for_slots(op: &Op, slots: &SlotSet) -> Op {
     let wrap = |operation, inner: &Bytes| {
         let mut out = start(operation, query::stamp(inner).unwrap_or(0), 16 + inner.len());
@@ -30,10 +31,18 @@ pub(crate) fn for_slots(op: &Op, slots: &SlotSet) -> Op {
         Bytes::from(out)
     };
     match op {
+        Op::Write(entry) if entry.get(1) == Some(&entry::FLUSH_DATABASE) => {
+            Op::Write(wrap(entry::FLUSH_DATABASE, entry))
+        }
         Op::Write(entry) => Op::Write(wrap(entry::CLEAR_SLOTS, entry)),
         Op::Read(query) => Op::Read(wrap(query::READ_SLOTS, query)),
         other => other.clone(),
     }
+}
+
+/// Whether a request may be sent without [`for_slots`], as old versions require.
+pub(crate) fn is_plain_clear(op: &Op) -> bool {
+    matches!(op, Op::Write(entry) if matches!(Write::decode(entry), Some((_, Write::Clear))))
 }
 
 /// Gives a request that another node has stamped the time of this node.
@@ -175,6 +184,7 @@ impl Kv {
             }
             (entry::REGISTER, _, operands) => self.apply_register(take_value(operands)?.0, reply),
             (entry::USERS, _, operands) => self.apply_users(take_value(operands)?.0, reply),
+            (entry::FLUSH_DATABASE, ..) => self.apply_flush(data, reply)?,
             (entry::CLEAR_SLOTS, stamp, operands) => {
                 let slots = take_value::<SlotSet>(operands)?.0.intersection(&self.slots());
                 if slots.is_empty() {
@@ -290,7 +300,7 @@ impl Kv {
         let owner = match decoded {
             _ if self.is_unchanged() => Some(0),
             Decoded::Query(query @ (Query::Size | Query::Random(_))) => {
-                self.answer_for_slots(None, query, inner, stamp, reply);
+                self.answer_for_slots(None, (Database::DEFAULT, query), inner, stamp, reply);
                 return None;
             }
             // A cursor is valid in one partition only.
@@ -315,11 +325,14 @@ impl Kv {
             }
             (query::HEARTBEAT, _, operands) => self.answer_heartbeat(operands, reply)?,
             (query::USERS, ..) => self.answer_users(reply),
+            (query::IN_DATABASE, ..) => {
+                self.answer_for_slots(None, decode_query(data)?, data, stamp, reply);
+            }
             (query::READ_SLOTS, _, operands) => {
                 let (slots, inner) = take_value::<SlotSet>(operands)?;
-                let (_, query) = Query::decode(inner)?;
-                if query != Query::Size {
-                    return self.scan_slots(&slots, query, data, stamp, reply);
+                let query = decode_query(inner)?;
+                if query.1 != Query::Size {
+                    return self.scan_slots(&slots, query.1, data, stamp, reply);
                 }
                 match Some(slots.intersection(&self.slots())).filter(|it| !it.is_empty()) {
                     Some(slots) => self.answer_for_slots(Some(&slots), query, data, stamp, reply),
@@ -335,7 +348,7 @@ impl Kv {
     fn answer_for_slots(
         &self,
         slots: Option<&SlotSet>,
-        query: Query<'_>,
+        (database, query): (Database, Query<'_>),
         data: &[u8],
         stamp: Option<u64>,
         reply: &mut Vec<u8>,
@@ -360,7 +373,7 @@ impl Kv {
         }
         match query {
             Query::Size => {
-                let sizes = parts.iter().map(|(p, slots, time)| p.count_live(*time, slots));
+                let sizes = parts.iter().map(|(p, slots, time)| p.count_live(database, *time, slots));
                 integer(reply, sizes.sum::<usize>() as i64);
             }
             Query::Random(from) => {
@@ -368,8 +381,8 @@ impl Kv {
                 let found = rotated
                     .take(parts.len())
                     .filter(|(partition, ..)| partition.keys() > 0)
-                    .find_map(|(partition, _, time)| partition.first_live_from(*time, from));
-                bulk_or_nil(reply, found.map(Record::key));
+                    .find_map(|(partition, _, time)| partition.first_live_from(database, *time, from));
+                bulk_or_nil(reply, found);
             }
             _ => error(reply, UNKNOWN_QUERY),
         }

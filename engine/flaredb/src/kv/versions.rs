@@ -14,7 +14,7 @@ use super::script::{ExcerptQuery, is_check, is_verdict};
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 12;
+pub const COMMAND_VERSION: u8 = 13;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -50,6 +50,10 @@ pub(crate) const USERS_VERSION: u8 = 11;
 /// The command version that introduced the consumer groups of streams.
 pub(crate) const GROUPS_VERSION: u8 = 12;
 
+/// The command version that introduced numbered databases, and the commands for bits, HyperLogLog,
+/// geospatial indexes and sorting.
+pub(crate) const DATABASES_VERSION: u8 = 13;
+
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
@@ -68,6 +72,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::COMBINED_MAIL, query::EXCERPT),
     (entry::USERS, query::EXCERPT),
     (entry::GROUPS_MAIL, query::EXCERPT),
+    (entry::DATABASES_MAIL, query::IN_DATABASE),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, Write};
 
 use super::checksum::{self, Checksum};
 use super::{ConsumerGroup, StreamId, StreamMetadata, opcode, stream};
+use crate::database::Database;
 use crate::rdb::REDIS_VERSION;
 
 /// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
@@ -28,6 +29,8 @@ pub(crate) enum FieldTtl {
 /// A streaming RDB writer whose output loads into Valkey and Redis 5 or later, unless a method
 /// names a later version.
 ///
+/// A key from [`Kv::export`](crate::kv::Kv::export) is written to its own database.
+///
 /// The file is complete only after [`Writer::finish`]. Discard it after any error.
 pub struct Writer<W> {
     out: W,
@@ -37,6 +40,8 @@ pub struct Writer<W> {
     field_ttl: FieldTtl,
     hashes_with_field_ttls: u64,
     newest_stream_type: u8,
+    /// That of the last key.
+    database: Database,
 }
 
 impl<W: Write> Writer<W> {
@@ -44,7 +49,7 @@ impl<W: Write> Writer<W> {
     pub(super) fn bare(out: W) -> Self {
         let (buffer, checksum) = (Vec::new(), None);
         let field_ttl = FieldTtl::Redis;
-        Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, newest_stream_type: 0 }
+        Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, newest_stream_type: 0, database: Database::DEFAULT }
     }
 
     /// Returns the underlying writer, without writing the end marker or a checksum.
@@ -75,7 +80,6 @@ impl<W: Write> Writer<W> {
         for (name, value) in about {
             writer.auxiliary(name.as_bytes(), value.as_bytes())?;
         }
-        // Cluster nodes have no other.
         writer.put(&[opcode::DATABASE, 0])?;
         Ok(writer)
     }
@@ -299,6 +303,11 @@ impl<W: Write> Writer<W> {
     }
 
     fn put_key(&mut self, code: u8, key: &[u8], deadline: Option<u64>) -> io::Result<()> {
+        let (database, key) = Database::split(key);
+        if std::mem::replace(&mut self.database, database) != database {
+            self.put(&[opcode::DATABASE])?;
+            self.put_length(database.number())?;
+        }
         if let Some(deadline) = deadline {
             self.put(&[opcode::DEADLINE_MS])?;
             // Signed on the other side.

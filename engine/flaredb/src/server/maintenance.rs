@@ -70,8 +70,8 @@ impl Maintenance {
                 server.end_startup();
             }
         }
-        // Notes the support of consumer groups before a node is added, even if none is in use here.
-        server.node_without_groups(view);
+        // A node may be added before any command here has asked for the version.
+        server.note_command_version(view);
         let mut wanted = Vec::new();
         if let Some(group) = self.next_gossip(server, view, now_ms) {
             wanted.push((Purpose::Gossip, group, Op::Read(Inspect::SlotTable.encode())));

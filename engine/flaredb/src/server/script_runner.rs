@@ -13,6 +13,7 @@ use crate::acl::User;
 use crate::command::permissions::check;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
+use crate::database::Database;
 use crate::kv::request::step_of;
 use crate::kv::script::{Context, Message, Runner, ScriptCall, Store};
 use crate::kv::{Answer, Kv, Query};
@@ -92,6 +93,7 @@ impl ScriptRunner {
         let args = [b"restore", key, expiry.as_bytes(), payload, b"absttl"];
         let (kept, spec) = (KeptArgs::from_words(args.into_iter()), command::find(b"restore")?);
         let (args, session) = (kept.args(), &mut Session::for_script(Arc::clone(&self.server), 0));
+        session.select(Database::ALL);
         match (Call { args, spec, now: 0, micros: 0, view, session, out }).invoke() {
             Ok(Action::Transform(Op::Write(entry), _)) => Some(entry),
             _ => None,
@@ -136,7 +138,9 @@ impl Runner for ScriptRunner {
             return true;
         }
         let is_read_only = call.is_read_only || flags.no_writes;
-        let session = Session::for_script(Arc::clone(&self.server), context.seed);
+        let mut session = Session::for_script(Arc::clone(&self.server), context.seed);
+        session.has_databases = call.has_databases;
+        session.select(call.database);
         let (view, listings) = (context.view, self.listings.as_ref());
         let caller = call.caller.map(|[name, rules]| self.server.users().caller(name, rules));
         let mut host = Host { store, view, listings, session, caller, is_read_only, is_full };
@@ -144,7 +148,8 @@ impl Runner for ScriptRunner {
         if !is_timed {
             limits.time = UNTIMED;
         }
-        let (keys, args, seed) = (&call.keys, &call.args, context.seed);
+        let names = call.keys.iter().map(|key| call.database.name_of(key).unwrap_or(key));
+        let (keys, args, seed) = (&Vec::from_iter(names), &call.args, context.seed);
         let outcome = lua::run(&script, keys, args, call.is_resp3, seed, &limits, &mut host, reply);
         context.spent += begun.elapsed();
         matches!(outcome, Outcome::Finished)

@@ -36,6 +36,7 @@ use self::slowlog::SlowLog;
 use self::totals::{Rates, Totals};
 use crate::config::settings::Settings;
 use crate::config::tuning::{Tunable, Tuning};
+use crate::kv::databases::DatabaseTotals;
 use crate::kv::handoff::{NodeOwnership, Ownership};
 use crate::kv::{Kv, KvGauges};
 use crate::resp::Limits;
@@ -75,6 +76,7 @@ pub(crate) struct ClientEntry {
     pub(crate) active: Arc<AtomicU64>,
     /// Whether it connected to the standalone port.
     pub(crate) standalone: bool,
+    pub(crate) database: crate::database::Database,
     /// Whether it has logged in, or need not.
     pub(crate) known: bool,
     pub(crate) user: Vec<u8>,
@@ -136,8 +138,8 @@ pub struct Server {
     sessions: AtomicU64,
     /// The local replicas may not have replayed their handoffs yet.
     is_starting: AtomicBool,
-    /// Every node has been known to support consumer groups at some time.
-    had_group_support: AtomicBool,
+    /// The highest command version that this process has seen on all nodes, from 12 on.
+    highest_common_version: std::sync::atomic::AtomicU8,
     /// An engine will connect the peers to the messenger.
     expects_peers: AtomicBool,
     /// When a command first waited for the peers to connect, in Unix milliseconds.
@@ -179,7 +181,7 @@ impl Server {
             announced_full_ms: Mutex::default(),
             sessions: AtomicU64::new(0),
             is_starting: AtomicBool::new(true),
-            had_group_support: AtomicBool::new(false),
+            highest_common_version: 0.into(),
             expects_peers: AtomicBool::new(false),
             peers_awaited_ms: OnceLock::new(),
             settings,
@@ -323,6 +325,16 @@ impl Server {
         if matches!(tunable, Tunable::ScrubBytes | Tunable::ScrubSeconds) {
             self.restart_scrub();
         }
+    }
+
+    /// Adds up the sizes of the databases other than 0 in some local replicas.
+    pub(crate) fn database_totals(&self, groups: &[GroupId]) -> DatabaseTotals {
+        let (by_group, mut sums) = (lock(&self.ownership.databases), DatabaseTotals::new());
+        for (database, [keys, expiring]) in groups.iter().filter_map(|it| by_group.get(it)).flatten() {
+            let sum = sums.entry(*database).or_default();
+            *sum = [sum[0] + keys, sum[1] + expiring];
+        }
+        sums
     }
 
     fn restart_scrub(&self) {

@@ -29,21 +29,31 @@ impl Server {
         }
     }
 
-    /// Like [`Server::node_without_transactions`], for consumer groups. Once all nodes have
-    /// supported them, one that was added and has not started yet does not count.
-    pub(crate) fn node_without_groups(&self, view: &NodeView) -> Option<(NodeId, bool)> {
-        let known = node_below(view, GROUPS_VERSION, Some(GROUPS_VERSION));
-        if known.is_some() || self.may_have_groups() {
+    /// Like [`Server::node_without_transactions`], for a command version from 12 on. Once all nodes
+    /// have had it, one that was added and has not started yet does not count.
+    pub(crate) fn node_without(&self, version: u8, view: &NodeView) -> Option<(NodeId, bool)> {
+        let known = node_below(view, version, Some(version));
+        if known.is_some() || self.has_seen(version) {
             return known;
         }
-        let unknown = node_below(view, GROUPS_VERSION, None);
-        self.had_group_support.fetch_or(unknown.is_none(), Ordering::Relaxed);
-        unknown
+        self.note_command_version(view);
+        node_below(view, version, None)
     }
 
-    /// Whether this process has ever seen all nodes support consumer groups.
-    pub(crate) fn may_have_groups(&self) -> bool {
-        self.had_group_support.load(Ordering::Relaxed)
+    /// Whether a node is known to lack a command version, which the cluster has never had.
+    pub(crate) fn is_before(&self, version: u8, view: &NodeView) -> bool {
+        matches!(self.node_without(version, view), Some((_, true))) && !self.has_seen(version)
+    }
+
+    /// Remembers the command version that all nodes have now.
+    pub(crate) fn note_command_version(&self, view: &NodeView) {
+        let common = (GROUPS_VERSION..=COMMAND_VERSION)
+            .rfind(|version| node_below(view, *version, None).is_none());
+        self.highest_common_version.fetch_max(common.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    fn has_seen(&self, version: u8) -> bool {
+        self.highest_common_version.load(Ordering::Relaxed) >= version
     }
 
     /// Whether no node is known to lack the excerpt query. The version of a node that answers a

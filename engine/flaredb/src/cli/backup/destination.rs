@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::format::FormatOptions;
 use super::users::UserList;
 use super::{BackupError, BackupOptions, ConnectOptions};
-use super::{connect, keys_of, value_bytes_max, write_backup};
+use super::{dialer_for_all, discover, keys_of, value_bytes_max, write_backup};
 use crate::cli::dial::Dialer;
 
 /// A running cluster. It stays usable if the node that it was discovered from fails.
@@ -20,7 +20,7 @@ pub(crate) struct Destination {
 
 impl Destination {
     pub(crate) fn find(options: &ConnectOptions) -> Result<Self, BackupError> {
-        let (cluster, _, dialer) = connect(options)?;
+        let (cluster, _, dialer) = discover(options, dialer_for_all(options)?)?;
         let records = cluster.records().values().filter(|record| !record.removed);
         let others = records.filter_map(|record| record.spec.client_addr);
         let nodes = std::iter::once(options.at).chain(others).collect();
@@ -46,7 +46,7 @@ impl Destination {
 
     /// Counts the keys. The result is zero only if every slot was seen empty.
     pub(crate) fn count_keys(&self) -> Result<u64, BackupError> {
-        let (mut cluster, slots, _) = connect(&self.reachable())?;
+        let (mut cluster, slots, _) = discover(&self.reachable(), self.dialer.clone())?;
         keys_of(&mut cluster, slots, self.timeout())
     }
 

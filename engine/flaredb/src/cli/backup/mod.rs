@@ -37,7 +37,7 @@ use engine::{GroupId, NodeId, OfflineError};
 
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
-use crate::cli::dial::{DialOptions, Dialer};
+use crate::cli::dial::{DialOptions, Dialer, STORED_KEYS};
 use crate::cli::load::duration;
 use crate::files;
 use crate::rdb::RdbError;
@@ -108,11 +108,11 @@ pub struct RestoreOptions {
     /// Restore into a non-empty cluster, overwriting keys and users of the same name
     #[arg(long)]
     replace: bool,
-    /// Restore this Redis database of the file and ignore the others [default: 0]
+    /// Restore only this database of the file, into database 0 [default: all, with their numbers]
     #[arg(long, value_name = "N")]
     database: Option<u64>,
-    /// Restore what is supported instead of failing on other types, oversized values, other
-    /// databases, functions or module data
+    /// Restore what is supported instead of failing on other types, oversized values,
+    /// databases out of range, functions or module data
     #[arg(long)]
     skip_unsupported: bool,
     /// Do not restore the users in the file
@@ -231,7 +231,22 @@ fn at_path(path: &Path) -> impl Fn(io::Error) -> BackupError {
 }
 
 fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
+    discover(connect, connect.dial.dialer().map_err(AskError::from)?)
+}
+
+/// Returns a dialer for requests to all databases.
+fn dialer_for_all(connect: &ConnectOptions) -> Result<Dialer, BackupError> {
     let dialer = connect.dial.dialer().map_err(AskError::from)?;
+    let reply = Remote::new(connect.at, dialer.clone()).command(&[STORED_KEYS]);
+    match reply {
+        Ok(Reply::Integer(count)) => Ok(dialer.with_databases(count.unsigned_abs())),
+        // An old cluster or a restricted user has only database 0.
+        Ok(_) | Err(AskError::Refused(_)) => Ok(dialer),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn discover(connect: &ConnectOptions, dialer: Dialer) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
     let cluster = Cluster::find(connect.at, dialer.clone())?;
     let groups = usize::try_from(cluster.who(connect.at)?.groups).unwrap_or(0);
     if groups == 0 {
@@ -296,10 +311,12 @@ fn write_atomically(
 pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let mut input = Input::open(&options.file, !options.dry_run)?;
     let filter = Filter::new(options.database, value_bytes_max(&options.connect)?);
+    let dialer = dialer_for_all(&options.connect)?;
+    let filter = filter.with_databases(dialer.databases());
     let contents = Contents::read(&mut input, filter)
         .inspect_err(|_| eprintln!("validation failed; no keys were written"))?;
     report_skipped(&contents, options)?;
-    let (mut cluster, slots, dialer) = connect(&options.connect)?;
+    let (mut cluster, slots, dialer) = discover(&options.connect, dialer)?;
     let timeout = options.connect.timeout;
     if !options.replace {
         let there = keys_of(&mut cluster, slots, timeout)?;

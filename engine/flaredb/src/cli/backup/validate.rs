@@ -1,5 +1,6 @@
 //! Decides which keys of an RDB file a restore writes, and reports the rest before it starts.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::time::UNIX_EPOCH;
@@ -7,6 +8,7 @@ use std::time::UNIX_EPOCH;
 use super::Progress;
 use super::users::UserList;
 use crate::config::ENTRY_ROOM_BYTES;
+use crate::database::Database;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
 
 /// The most bytes of a key that a report shows.
@@ -27,8 +29,10 @@ pub(super) enum Skip {
 /// Selects the keys to restore. Both passes use one filter, so they agree on what has expired.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filter {
-    /// `None` means database 0, without the user's consent to skip the others.
+    /// The only database to restore, into database 0.
     database: Option<u64>,
+    /// The number of databases in the cluster. `None` if it does not accept stored keys.
+    databases: Option<u64>,
     value_bytes_max: usize,
     now_ms: u128,
 }
@@ -36,17 +40,39 @@ pub(crate) struct Filter {
 impl Filter {
     pub(super) fn new(database: Option<u64>, value_bytes_max: usize) -> Self {
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-        Self { database, value_bytes_max, now_ms }
+        Self { database, databases: None, value_bytes_max, now_ms }
     }
 
     /// Returns a filter that treats nothing as expired.
     pub(crate) fn without_expiry(database: Option<u64>, value_bytes_max: usize) -> Self {
-        Self { database, value_bytes_max, now_ms: 0 }
+        Self { database, databases: None, value_bytes_max, now_ms: 0 }
+    }
+
+    pub(crate) fn with_databases(self, databases: Option<u64>) -> Self {
+        Self { databases, ..self }
+    }
+
+    /// Returns the database in which to qualify the keys of the source's database `number`, unless
+    /// they are not restored.
+    pub(crate) fn target(&self, number: u64) -> Option<Database> {
+        let number = self.database.map_or(Some(number), |only| (number == only).then_some(0))?;
+        match self.databases {
+            Some(count) => Database::new(number).filter(|_| number < count),
+            None => (number == 0).then_some(Database::ALL),
+        }
     }
 
     /// Returns the database that the user has selected.
     pub(crate) fn database(&self) -> Option<u64> {
         self.database
+    }
+
+    /// Returns what to do about a database without a [target](Filter::target).
+    pub(crate) fn database_remedy(&self) -> &'static str {
+        match self.databases {
+            Some(_) => "raise the parameter `databases`, or select one database with --database",
+            None => "upgrade all nodes and allow FLARE.STOREDKEYS, or select one with --database",
+        }
     }
 
     pub(crate) fn value_bytes_max(&self) -> usize {
@@ -57,8 +83,13 @@ impl Filter {
         self.apply(entry).is_none()
     }
 
-    /// Removes the expired fields of `entry`, and returns why it is not restored, if it is not.
+    /// Gives `entry` its stored key and removes its expired fields. Returns why it is not restored,
+    /// if it is not.
     pub(super) fn apply(&self, entry: &mut ObjectEntry) -> Option<Skip> {
+        let target = self.target(entry.db);
+        if let Some(Cow::Owned(key)) = target.map(|database| database.qualify(&entry.key)) {
+            entry.key = key;
+        }
         let expired =
             |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < self.now_ms);
         if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
@@ -67,7 +98,7 @@ impl Filter {
         match &entry.object {
             _ if expired(entry.deadline) => Some(Skip::Expired),
             object if object.is_empty() => Some(Skip::Expired),
-            _ if entry.db != self.database.unwrap_or(0) => Some(Skip::Database(entry.db)),
+            _ if target.is_none() => Some(Skip::Database(entry.db)),
             Object::Basic(Value::Other(kind)) => Some(Skip::Type(kind)),
             Object::Stream(stream) if self.has_oversized_entry(&entry.key, stream) => {
                 Some(Skip::StreamEntry)
@@ -112,8 +143,8 @@ impl Contents {
                 skip = skip.or(stream.omitted().map(Skip::StreamState));
             }
             if let Some(skip) = skip {
-                entry.key.truncate(KEY_BYTES_SHOWN);
-                let first = || (0, entry.key.escape_ascii().to_string());
+                let (_, name) = Database::split(&entry.key);
+                let first = || (0, name[..name.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string());
                 skipped.entry(skip).or_insert_with(first).0 += 1;
             }
             progress.print(|| format!("validated {count} keys so far"));
@@ -183,8 +214,11 @@ impl Contents {
             Skip::StreamState(state) => format!(
                 "the {state} of {count} streams (first: `{first}`); their entries can be restored"
             ),
+            Skip::Database(number) if self.filter.database.is_some() => {
+                format!("{count} keys in database {number}")
+            }
             Skip::Database(number) => {
-                format!("{count} keys in database {number}; select one database with --database")
+                format!("{count} keys in database {number}; {}", self.filter.database_remedy())
             }
         };
         self.skipped.iter().filter(|(skip, _)| wanted(**skip)).map(line).collect()

@@ -16,6 +16,7 @@ use super::rewrite::{Action, Rewriter};
 use super::spool::{Snapshot, Spool};
 use super::writer::Writer;
 use crate::cli::backup::{Contents, Filter, Progress};
+use crate::database::Database;
 use crate::rdb::Reader;
 use crate::slots::slot_of;
 use crate::sync::lock;
@@ -122,7 +123,7 @@ impl<S: Store> Applier<S> {
             _ => {
                 eprintln!("slots {slots}: deleting the keys from before the snapshot");
                 self.committer.update(|checkpoint| checkpoint.set_stage(shard, Stage::Stale))?;
-                self.clear(shard).map(|()| 0)?
+                self.clear(shard, Database::ALL).map(|()| 0)?
             }
         };
         eprintln!("slots {slots}: loading a snapshot of {total} keys, from key {loaded}");
@@ -143,13 +144,14 @@ impl<S: Store> Applier<S> {
         writer.flush().inspect(|()| eprintln!("slots {slots}: loaded the snapshot"))
     }
 
-    /// Deletes the keys in the slots of a shard.
-    fn clear(&mut self, shard: usize) -> Result<()> {
+    /// Deletes the keys of a database in the slots of a shard.
+    fn clear(&mut self, shard: usize, database: Database) -> Result<()> {
         let (slots, mut cursor) = (self.checkpoint().slots(shard).clone(), b"0".to_vec());
         loop {
             let mut keys;
             (cursor, keys) = self.committer.scan(&cursor)?;
             keys.retain(|key| key != KEY && slots.contains(slot_of(key)));
+            keys.retain(|key| database.name_of(key).is_some());
             if !keys.is_empty() {
                 let mut writer = Writer::new(&mut self.committer);
                 keys.iter().try_for_each(|key| writer.add(&[b"del", key]))?;
@@ -169,10 +171,10 @@ impl<S: Store> Applier<S> {
             match step.action() {
                 Action::Run(more) => commands.append(more),
                 // A flush is repeated after a crash, so nothing later may have been applied.
-                Action::Flush if steps.len() > 1 => {
+                Action::Flush(_) if steps.len() > 1 => {
                     return self.apply_halves(shard, history, steps);
                 }
-                Action::Flush => self.clear(shard)?,
+                Action::Flush(database) => self.clear(shard, *database)?,
                 Action::Unsupported(why) if !self.skip_unsupported => {
                     return Err(ImportError::Unsupported(why.clone()));
                 }

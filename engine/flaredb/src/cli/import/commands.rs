@@ -1,5 +1,6 @@
 //! Encodes and decodes the commands of a transaction. Pure.
 
+use crate::database::Database;
 use crate::rdb::{Object, ObjectEntry, Value};
 use crate::resp::reply::put_command;
 use crate::resp::{ReadError, Reader, Token};
@@ -80,7 +81,12 @@ pub(super) fn create<E>(
 
 /// Quotes a key or another word for a message.
 pub(super) fn quote(word: &[u8]) -> String {
-    format!("`{}`", word[..word.len().min(BYTES_SHOWN)].escape_ascii())
+    let (database, name) = Database::split(word);
+    let name = name[..name.len().min(BYTES_SHOWN)].escape_ascii();
+    match database.number() {
+        0 => format!("`{name}`"),
+        number => format!("`{name}` in database {number}"),
+    }
 }
 
 /// Names a command and its first key, without showing a value.

@@ -21,6 +21,7 @@ use super::state_dir::StateDir;
 use super::target::Target;
 use super::writer::Writer;
 use crate::cli::backup::{Destination, Filter};
+use crate::database::Database;
 use crate::rdb::{Object, ObjectEntry, Reader, Value};
 use crate::slots::{SlotSet, slot_of};
 
@@ -161,7 +162,7 @@ impl<'a, 'f> CutOver<'a, 'f> {
         let (mut comparison, filter) = (Comparison::default(), self.follower.applier().filter());
         self.destination.save(&self.dir.target_snapshot())?;
         for entry in Reader::new(open(&self.dir.target_snapshot())?)?.objects() {
-            comparison.add_target(entry?);
+            comparison.add_target(with_stored_key(entry?));
         }
         for_each_source_key(self.dir, &self.shards, filter, |entry| {
             comparison.add_source(entry);
@@ -216,7 +217,7 @@ pub(super) fn finish(committer: &mut Committer<Target>, dir: &StateDir) -> Resul
     let restored = |stored: Option<u64>| Some(original(stored?)?.to_string().into_bytes());
     let mut writer = Writer::new(committer);
     for entry in Reader::new(open(&dir.target_snapshot())?)?.objects() {
-        let ObjectEntry { key, deadline, object, .. } = entry?;
+        let ObjectEntry { key, deadline, object, .. } = with_stored_key(entry?);
         if let Object::Basic(Value::Hash(fields)) = object {
             for (at, name) in
                 fields.iter().filter_map(|it| Some((restored(it.deadline)?, &it.name)))
@@ -229,6 +230,12 @@ pub(super) fn finish(committer: &mut Committer<Target>, dir: &StateDir) -> Resul
     writer.flush()?;
     committer.remove()?;
     dir.remove()
+}
+
+/// Reverses what a backup does to the keys.
+fn with_stored_key(entry: ObjectEntry) -> ObjectEntry {
+    let database = Database::new(entry.db).unwrap_or_default();
+    ObjectEntry { key: database.qualify(&entry.key).into(), ..entry }
 }
 
 fn failed(why: &str) -> ImportError {

@@ -59,7 +59,7 @@ pub(super) struct ImportOptions {
     /// Directory in which to buffer the source's snapshot and replication stream
     #[arg(long, value_name = "DIR", default_value = ".")]
     state_dir: PathBuf,
-    /// Import this database and ignore the others [default: 0]
+    /// Import only this database, into database 0 [default: all, with their numbers]
     #[arg(long, value_name = "N")]
     database: Option<u64>,
     /// Skip and count unsupported keys and commands instead of stopping
@@ -118,7 +118,8 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
         checkpoint.set_shards(&shards, keys > 0);
         Ok(())
     })?;
-    let filter = Filter::without_expiry(options.database, destination.value_bytes_max()?);
+    let filter = Filter::without_expiry(options.database, destination.value_bytes_max()?)
+        .with_databases(destination.dialer().databases());
     let applier = Applier::new(committer, filter, options.skip_unsupported);
     let mut follower = Follower::new(applier, source, &dir, destination.timeout())?;
     let result = match options.cut_over {

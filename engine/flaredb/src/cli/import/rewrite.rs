@@ -6,6 +6,7 @@ use super::commands::{Commands, create, describe};
 use super::expiry::{postpone, postpone_entry};
 use crate::cli::backup::Filter;
 use crate::command::find;
+use crate::database::Database;
 use crate::rdb::{Object, ObjectEntry, STRING_BYTES_MAX, parse_object_within};
 use crate::resp::number::{parse_i64, parse_u64};
 use crate::slots::{SlotSet, slot_of};
@@ -19,8 +20,8 @@ const EMPTY_DUMP_BYTES: usize = 10;
 pub(super) enum Action {
     /// Run these commands, if there are any.
     Run(Commands),
-    /// Delete all keys of the shard.
-    Flush,
+    /// Delete the shard's keys in a database.
+    Flush(Database),
     /// Count it: FlareDB can hold its result, but the stream does not contain that.
     Skip(String),
     /// Stop, or count it if the user has allowed that.
@@ -44,7 +45,6 @@ impl<'a> Rewriter<'a> {
 
     /// Translates a command that the source ran in database `db`. `name` is in lower case.
     pub(super) fn rewrite(&self, name: &[u8], words: &Words<'_>, db: u64) -> Action {
-        let ours = self.filter.database().unwrap_or(0);
         let number = |at: usize| words.get(at).and_then(|word| parse_u64(word));
         let sub = |name| words.get(1).is_some_and(|word| is(word, name));
         let written_db = match name {
@@ -55,18 +55,22 @@ impl<'a> Rewriter<'a> {
             _ => None,
         };
         let written_db = written_db.unwrap_or(db);
+        let (from, to) = (self.filter.target(db), self.filter.target(written_db));
+        let is_imported = |at| number(at).and_then(|db| self.filter.target(db)).is_some();
         let skip = |why| Action::Skip(format!("{}: {why}", describe(words)));
         let mut out = Commands::default();
         let result = match name {
-            b"flushall" => return Action::Flush,
-            b"flushdb" if db == ours => return Action::Flush,
-            b"swapdb" if [number(1), number(2)].contains(&Some(ours)) => {
+            b"flushall" => return Action::Flush(Database::ALL),
+            b"flushdb" if from.is_some() => return Action::Flush(from.unwrap_or_default()),
+            b"swapdb" if is_imported(1) || is_imported(2) => {
                 return skip("it replaces the database");
             }
             b"trimslots" | b"sflush" => return skip("it deletes slots"),
             b"cluster" if sub("flushslot") => return skip("it deletes slots"),
             b"ping" | b"replconf" | b"select" | b"multi" | b"exec" | b"publish" | b"spublish"
             | b"script" | b"cluster" | b"flushdb" | b"swapdb" => Ok(()),
+            // It only updates the cached cardinality.
+            b"pfcount" => Ok(()),
             b"function" if sub("flush") || sub("delete") => Ok(()),
             // Redis 8 sends its functions with migrating slots, even if it has none.
             b"function"
@@ -76,13 +80,26 @@ impl<'a> Rewriter<'a> {
                 Ok(())
             }
             b"function" => Err("functions are not supported".to_owned()),
-            _ if written_db != ours && self.filter.database().is_none() => {
-                Err(format!("it writes to database {written_db}; select one with --database"))
-            }
-            b"move" if db == ours && words.len() > 1 => self.emit(&[b"del", words[1]], &mut out),
-            _ if written_db != ours => Ok(()),
-            _ if db != ours => return skip("it reads another database"),
-            _ => self.translate(name, words, &mut out),
+            _ => match (from, to, name, words) {
+                (_, None, ..) if self.filter.database().is_none() => Err(format!(
+                    "it writes to database {written_db}; {}",
+                    self.filter.database_remedy()
+                )),
+                (Some(from), None, b"move", [_, key, ..]) => {
+                    self.emit(&[b"del", key], from, &mut out)
+                }
+                (_, None, ..) => Ok(()),
+                (None, ..) => return skip("it reads another database"),
+                (Some(from), Some(to), b"move", [_, key, ..]) => {
+                    let words: &Words<'_> = &[b"rename", &from.qualify(key), &to.qualify(key)];
+                    self.emit(words, Database::ALL, &mut out)
+                }
+                (Some(from), Some(to), b"copy", [_, key, new, ..]) => {
+                    let (key, new) = (from.qualify(key), to.qualify(new));
+                    self.emit(&[b"copy", &key, &new, b"replace"], Database::ALL, &mut out)
+                }
+                (_, Some(to), ..) => self.translate(name, words, (db, to), &mut out),
+            },
         };
         match result {
             Ok(()) => Action::Run(out),
@@ -91,10 +108,10 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Drops the conditions on whole keys: a command is replicated only if it took effect.
-    fn translate(&self, name: &[u8], words: &Words<'_>, out: &mut Commands) -> Result<(), String> {
+    fn translate(&self, name: &[u8], words: &Words<'_>, (db, target): (u64, Database), out: &mut Commands) -> Result<(), String> {
         let mut emit = |head: &Words<'_>, options: &[Cow<'_, [u8]>]| {
             let words = head.iter().copied().chain(options.iter().map(|word| &**word));
-            self.emit(&Vec::from_iter(words), out)
+            self.emit(&Vec::from_iter(words), target, out)
         };
         match (name, &words[1..]) {
             (b"set", [_, _, options @ ..]) => emit(&words[..3], &self.options(options, 0)?),
@@ -121,21 +138,21 @@ impl<'a> Rewriter<'a> {
                 let time = self.deadline(&name[1..], time)?;
                 emit(&[&[&b"hpexpireat"[..], key, &time], rest].concat(), &[])
             }
-            (b"copy", [from, to, ..]) => emit(&[b"copy", from, to, b"replace"], &[]),
             (b"xadd" | b"xtrim", _) => emit(&without_trim_limit(words), &[]),
             (b"restore" | b"restore-asking", [key, time, payload, options @ ..]) => {
                 let is_absolute = options.iter().any(|word| is(word, "absttl"));
                 let base = if is_absolute { 0 } else { self.now_ms };
                 let deadline =
                     parse_u64(time).filter(|ms| *ms > 0).map(|ms| base.saturating_add(ms));
-                create(&self.restored(key, deadline, payload)?, true, |words| emit(words, &[]))
+                let entry = self.restored((db, key), deadline, payload)?;
+                create(&entry, true, |words| self.emit(words, Database::ALL, out))
             }
-            _ => self.emit(words, out),
+            _ => self.emit(words, target, out),
         }
     }
 
     /// Appends a command, unless its key belongs to another shard, as during a slot migration.
-    fn emit(&self, words: &Words<'_>, out: &mut Commands) -> Result<(), String> {
+    fn emit(&self, words: &Words<'_>, database: Database, out: &mut Commands) -> Result<(), String> {
         let spec = find(words[0]).filter(|spec| spec.has(WRITE));
         let spec = spec.ok_or("the command is not supported")?;
         let bytes_max = self.filter.value_bytes_max();
@@ -144,9 +161,11 @@ impl<'a> Rewriter<'a> {
                 "an argument has {bytes} bytes, and value_bytes_max is {bytes_max}"
             ));
         }
-        let key = spec.keys.positions(words.len(), &|at| words[at]).next();
-        if key.is_none_or(|at| self.slots.contains(slot_of(words[at]))) {
-            out.add(words);
+        let keys = spec.keys.positions(words.len(), &|at| words[at]);
+        if keys.clone().next().is_none_or(|at| self.slots.contains(slot_of(words[at]))) {
+            let mut stored = Vec::from_iter(words.iter().map(|word| Cow::from(*word)));
+            keys.for_each(|at| stored[at] = database.qualify(words[at]));
+            out.add(&Vec::from_iter(stored.iter().map(|word| &**word)));
         }
         Ok(())
     }
@@ -190,7 +209,7 @@ impl<'a> Rewriter<'a> {
     /// Decodes the key of a `RESTORE`, which FlareDB does not allow in a transaction.
     fn restored(
         &self,
-        key: &[u8],
+        (db, key): (u64, &[u8]),
         deadline: Option<u64>,
         payload: &[u8],
     ) -> Result<ObjectEntry, String> {
@@ -199,7 +218,6 @@ impl<'a> Rewriter<'a> {
         if let Object::Stream(stream) = &object {
             stream.omitted().map_or(Ok(()), |state| Err(format!("{state} are not supported")))?;
         }
-        let db = self.filter.database().unwrap_or(0);
         let mut entry = ObjectEntry { db, key: key.to_vec(), deadline, object };
         if !self.filter.accepts(&mut entry) {
             return Err("its type is not supported, or an element is above value_bytes_max".into());
@@ -239,10 +257,13 @@ mod tests {
         let slot = slot_of(b"foreign");
         let slots = SlotSet::all().difference(&SlotRange { first: slot, last: slot }.into());
         let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
-        let rewriter = Rewriter::new(Filter::without_expiry(database, 20), &slots, 1000);
+        let rewriter = Rewriter::new(Filter::without_expiry(database, 20).with_databases(Some(3)), &slots, 1000);
         let show = |word: &&[u8]| match parse_u64(word).and_then(super::super::expiry::original) {
             Some(time) => format!("@{time}"),
-            None => word.escape_ascii().to_string(),
+            None => match Database::split(word) {
+                (Database::DEFAULT, _) => word.escape_ascii().to_string(),
+                (database, name) => format!("{}/{}", database.number(), name.escape_ascii()),
+            },
         };
         match rewriter.rewrite(words[0], &words, db) {
             Action::Run(commands) => {
@@ -271,7 +292,8 @@ mod tests {
             ("del foreign", ""),
             ("function RESTORE vvcccccccc REPLACE", ""),
             ("publish channel text", ""),
-            ("setbit k 1 1", "Unsupported(\"SETBIT `k`: the command is not supported\")"),
+            ("pfcount k", ""),
+            ("vadd k 1 1", "Unsupported(\"VADD `k`: the command is not supported\")"),
         ] {
             assert_eq!(rewrite(None, 0, command), expected);
         }
@@ -279,10 +301,14 @@ mod tests {
     }
 
     #[test]
-    fn other_databases_need_a_selection() {
+    fn databases_keep_their_numbers_unless_one_is_selected() {
         for (database, db, command, expected) in [
-            (None, 1, "incr k", "Unsupported"),
-            (None, 0, "move k 1", "Unsupported"),
+            (None, 1, "incr k", "incr 1/k"),
+            (None, 1, "mset a 1 b 2", "mset 1/a 1 1/b 2"),
+            (None, 3, "incr k", "Unsupported"),
+            (None, 0, "move k 1", "rename k 1/k"),
+            (None, 0, "move k 3", "Unsupported"),
+            (None, 2, "copy a b DB 1", "copy 2/a 1/b replace"),
             (None, 1, "flushall", "Flush"),
             (Some(1), 1, "flushdb", "Flush"),
             (Some(1), 0, "flushdb", ""),

@@ -71,6 +71,10 @@ pub(super) const COMBINED_MAIL: u8 = 43;
 pub(super) const USERS: u8 = 44;
 // `STAMPED_MAIL` that announces messages of command version 12.
 pub(super) const GROUPS_MAIL: u8 = 45;
+// One page of a flush of one database. It is not a `Write`.
+pub(super) const FLUSH_DATABASE: u8 = 46;
+// `STAMPED_MAIL` that announces messages of command version 13.
+pub(super) const DATABASES_MAIL: u8 = 47;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -160,6 +160,8 @@ pub(crate) struct NodeOwnership {
     pub(crate) exchange: crate::register::Exchange,
     /// The latest version of the user table that a local replica has applied.
     pub(crate) users_version: Mutex<crate::kv::users::Version>,
+    /// Only for the groups that have keys outside database 0.
+    pub(crate) databases: Mutex<BTreeMap<engine::GroupId, crate::kv::databases::DatabaseTotals>>,
     pub(crate) memory: crate::kv::memory::NodeMemory,
 }
 
@@ -173,6 +175,7 @@ impl NodeOwnership {
             waiters: Arc::default(),
             exchange: Default::default(),
             users_version: Mutex::default(),
+            databases: Mutex::default(),
             memory: Default::default(),
         }
     }

@@ -49,6 +49,8 @@ pub(super) const RELEASE: u8 = 31;
 pub(super) const READ_KEYS_WITHIN: u8 = 32;
 // The user table. It is never logged either.
 pub(super) const USERS: u8 = 33;
+// A query over all keys of a database other than 0.
+pub(super) const IN_DATABASE: u8 = 34;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

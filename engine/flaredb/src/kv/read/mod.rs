@@ -17,7 +17,8 @@ use super::script::ExcerptQuery;
 use super::search::Search;
 use super::types::{Kind, Operation};
 use super::{PLACE_BITS, Partition, WRONG_TYPE};
-use crate::slots::{SlotSet, slot_of};
+use crate::database::Database;
+use crate::slots::{SlotRange, SlotSet, slot_of};
 
 pub(super) const UNKNOWN_QUERY: &str = "ERR the query is of a kind this version does not know";
 
@@ -190,7 +191,8 @@ impl Partition {
             }
             Query::Size => {
                 self.check_clock(times)?;
-                integer(reply, self.count_live(times.clock, &self.descriptor.slots) as i64);
+                let count = self.count_live(Database::DEFAULT, times.clock, &self.descriptor.slots);
+                integer(reply, count as i64);
             }
             Query::Scan { from, count, only, pattern } => {
                 self.check_clock(times)?;
@@ -199,7 +201,8 @@ impl Partition {
             }
             Query::SlotSize(slot) => {
                 self.check_clock(times)?;
-                let size = i64::from(self.slot_size(slot));
+                let slots = SlotRange { first: slot, last: slot }.into();
+                let size = self.database_size_in(Database::DEFAULT, &slots) as i64;
                 integer(reply, size - self.count_expired(times.clock, slot));
             }
             Query::Versions(keys) => {
@@ -210,7 +213,7 @@ impl Partition {
             }
             Query::Random(from) => {
                 self.check_clock(times)?;
-                bulk_or_nil(reply, self.first_live_from(times.clock, from).map(Record::key));
+                bulk_or_nil(reply, self.first_live_from(Database::DEFAULT, times.clock, from));
             }
             // Only by itself.
             Query::Recent(_) => error(reply, UNKNOWN_QUERY),
@@ -240,16 +243,22 @@ impl Partition {
         self.check_clock(times).map_or((times.stamp, true), |()| (times.clock, false))
     }
 
-    /// Counts the unexpired keys in some of its slots.
-    pub(super) fn count_live(&self, clock: u64, slots: &SlotSet) -> usize {
+    /// Counts the unexpired keys of a database in some of its slots.
+    pub(super) fn count_live(&self, database: Database, clock: u64, slots: &SlotSet) -> usize {
         let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline < clock);
-        if self.unowned == 0 && *slots == self.descriptor.slots {
-            return self.table.len().saturating_sub(expired.count());
+        let is_whole = self.unowned == 0 && *slots == self.descriptor.slots;
+        let size = match is_whole {
+            true => self.database_size(database),
+            false => self.database_size_in(database, slots),
+        };
+        if size == 0 || is_whole && size == self.table.len() {
+            return size.saturating_sub(expired.take(size).count());
         }
         let expired = expired.flat_map(|(deadline, place)| {
             self.table.at(*place).filter(|record| record.deadline() == Some(*deadline))
         });
-        self.keys_in(slots) - expired.filter(|r| slots.contains(slot_of(r.key()))).count()
+        let is_counted = |key| database.name_of(key).is_some() && slots.contains(slot_of(key));
+        size - expired.filter(|record| is_counted(record.key())).count()
     }
 
     /// The string at a key.
@@ -269,15 +278,15 @@ impl Partition {
         record.lives_at(clock) && !record.head().is_some_and(dies)
     }
 
-    /// The first live key at or behind a place, else the first of all.
-    pub(super) fn first_live_from(&self, clock: u64, from: u64) -> Option<&Record> {
+    /// The name of a database's first live key at or behind a place, else of its first of all.
+    pub(super) fn first_live_from(&self, database: Database, clock: u64, from: u64) -> Option<&[u8]> {
         let mut found = None;
         for start in [from & ((1 << PLACE_BITS) - 1), 0] {
-            let mut next = Some(start);
+            let mut next = Some(start).filter(|_| self.database_size(database) > 0);
             while let (None, Some(place)) = (found, next) {
                 next = self.table.page(place, SEARCHED_AT_ONCE, |record| {
                     if found.is_none() && self.owns(record) && self.is_live(record, clock) {
-                        found = Some(record);
+                        found = database.name_of(record.key());
                     }
                     found.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()))
                 });
@@ -343,14 +352,14 @@ impl Partition {
         }
     }
 
-    /// Counts the fields of a hash that expired before `clock` and are not removed yet. Visits at
-    /// most `most` expired and `most` unexpired fields; returns `most` if both limits are reached.
+    /// Counts the keys of database 0 in a slot that have expired and are not removed yet.
     fn count_expired(&self, clock: u64, slot: u16) -> i64 {
         let late = self.deadlines.iter().take_while(|(deadline, _)| *deadline < clock);
         let records = late.take(SCAN_COUNT_MAX).flat_map(|(deadline, place)| {
             self.table.at(*place).filter(|record| record.deadline() == Some(*deadline))
         });
-        records.filter(|record| slot_of(record.key()) == slot).count() as i64
+        let names = records.filter_map(|record| Database::DEFAULT.name_of(record.key()));
+        names.filter(|name| slot_of(name) == slot).count() as i64
     }
 
     fn scan(
@@ -363,13 +372,14 @@ impl Partition {
         reply: &mut Vec<u8>,
     ) -> Result<(), Stop> {
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);
+        let (database, pattern) = Database::split(pattern);
         let (mut page, mut search) = (ArrayWriter::page(reply), Search::new(pattern));
         let next = if from >> PLACE_BITS == 0 {
             self.table.page(from, count, |record| {
-                let matching = search.finds(record.key());
+                let name = database.name_of(record.key()).filter(|name| search.finds(name));
                 let fits = check_length(&page).is_ok();
-                if fits && matching && wanted(record) && self.is_live(record, clock) {
-                    page.item(Some(record.key()));
+                if fits && name.is_some() && wanted(record) && self.is_live(record, clock) {
+                    page.item(name);
                 }
                 search.go_on(fits)
             })

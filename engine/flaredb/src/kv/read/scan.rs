@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{PAGE_BYTES, SCAN_COUNT_MAX, TOO_HARD, passes};
+use crate::database::Database;
 use crate::kv::answer::{ArrayWriter, behind, error};
 use crate::kv::query::{Only, Query};
 use crate::kv::routing::{put_covered, put_moved};
@@ -16,11 +17,12 @@ use crate::slots::{SlotSet, slot_of};
 
 /// A page under construction, and the work that it may still take.
 struct Page<'a> {
+    database: Database,
     only: Only,
     search: Search<'a>,
     keys: Vec<&'a [u8]>,
     bytes: usize,
-    /// What is left of `COUNT`. Only the keys of the requested slots use it up.
+    /// What is left of `COUNT`. Only the keys of the requested slots and database use it up.
     count: usize,
     /// How many more records of any slot may be examined.
     visits: usize,
@@ -36,14 +38,16 @@ impl<'a> Page<'a> {
     /// Adds the keys of some slots of a partition. Returns the place at which they continue.
     fn add(&mut self, part: &'a Partition, slots: &SlotSet, time: u64, from: u64) -> Option<u64> {
         let is_whole = part.unowned == 0 && *slots == part.descriptor.slots;
-        if !is_whole && slots.iter().all(|slot| part.slot_size(slot) == 0) {
+        let size = part.database_size(self.database);
+        if size == 0 || !is_whole && slots.iter().all(|slot| part.slot_size(slot) == 0) {
             return None;
         }
-        let visits = if is_whole { self.count.min(self.visits) } else { self.visits };
+        let counts_all = is_whole && size == part.table.len();
+        let visits = if counts_all { self.count.min(self.visits) } else { self.visits };
         part.table.page(from, visits, |record| {
-            let key = record.key();
             self.visits = self.visits.saturating_sub(1);
-            if is_whole || slots.contains(slot_of(key)) {
+            let name = self.database.name_of(record.key());
+            if let Some(key) = name.filter(|key| is_whole || slots.contains(slot_of(key))) {
                 self.count = self.count.saturating_sub(1);
                 if self.search.finds(key) && passes(record, self.only) && part.is_live(record, time)
                 {
@@ -58,7 +62,7 @@ impl<'a> Page<'a> {
 
 impl Kv {
     /// The indexes of the partitions that serve `slots`, up to the first slot that none serves.
-    fn partitions_of(&self, slots: &SlotSet) -> impl Iterator<Item = usize> {
+    pub(in crate::kv) fn partitions_of(&self, slots: &SlotSet) -> impl Iterator<Item = usize> {
         let (mut from, mut seen) = (0, BTreeSet::new());
         let next = move || {
             let slot = slots.range_from(from)?.first;
@@ -81,13 +85,14 @@ impl Kv {
     ) -> Option<()> {
         let Query::Scan { from, count, only, pattern } = query else { return None };
         let count = usize::try_from(count).unwrap_or(usize::MAX).clamp(1, SCAN_COUNT_MAX);
+        let (database, pattern) = Database::split(pattern);
         let (search, visits) = (Search::new(pattern), SCAN_COUNT_MAX);
-        let mut page = Page { only, search, keys: Vec::new(), bytes: 0, count, visits };
+        let mut page = Page { database, only, search, keys: Vec::new(), bytes: 0, count, visits };
         let (mut covered, mut next, mut is_behind) = (Vec::new(), None, false);
         for index in self.partitions_of(slots) {
             let (part, is_first) = (&self.partitions[index], covered.is_empty());
             let own = part.descriptor.slots.intersection(slots);
-            if !is_first && part.keys_in(&own) > page.count {
+            if !is_first && part.database_size_in(database, &own) > page.count {
                 break;
             }
             let (time, lags) = stamp.map_or((part.clock.now, false), |stamp| part.time_for(stamp));

@@ -10,7 +10,9 @@
 //! | request | Its ID (8 bytes), its first key (length-prefixed), the call or enclosing entry |
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
+use crate::database::Database;
 use crate::kv::codec::Operand::{Byte, Fixed, Prefixed, Raw, Varint};
 use crate::kv::codec::{Reader, encode, header, listing};
 use crate::kv::entry::Step;
@@ -21,20 +23,30 @@ const REQUEST: u8 = 255;
 
 const RESP3: u8 = 1;
 const READ_ONLY: u8 = 1 << 1;
+/// The caller may select databases. Earlier versions ignore it.
+const HAS_DATABASES: u8 = 1 << 2;
+/// A database other than 0 is selected. Its number (varint) follows the flags.
+const IS_SELECTED: u8 = 1 << 3;
+/// The arguments are the words of a SORT, which runs in place of a script.
+const SORT: u8 = 1 << 4;
 
 /// Precedes the key count if the caller's name and rules precede the SHA-1. A version without
 /// users takes it for the key count, so it refuses the call as malformed.
 const RESTRICTED: u64 = u32::MAX as u64;
 
 /// One EVAL.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ScriptCall<'a> {
     pub(crate) sha: &'a [u8],
     pub(crate) source: &'a [u8],
+    /// In their stored form.
     pub(crate) keys: Vec<&'a [u8]>,
     pub(crate) args: Vec<&'a [u8]>,
     pub(crate) is_resp3: bool,
     pub(crate) is_read_only: bool,
+    pub(crate) is_sort: bool,
+    pub(crate) has_databases: bool,
+    pub(crate) database: Database,
     /// The name and the permissions of the user, unless it may do everything.
     pub(crate) caller: Option<[&'a [u8]; 2]>,
 }
@@ -42,20 +54,26 @@ pub(crate) struct ScriptCall<'a> {
 impl<'a> ScriptCall<'a> {
     pub(crate) fn encode(&self) -> Bytes {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        let flags = flag(self.is_resp3, RESP3) | flag(self.is_read_only, READ_ONLY);
+        let is_selected = self.database != Database::DEFAULT;
+        let flags = flag(self.is_resp3, RESP3)
+            | flag(self.is_read_only, READ_ONLY)
+            | flag(self.has_databases, HAS_DATABASES)
+            | flag(is_selected, IS_SELECTED)
+            | flag(self.is_sort, SORT);
+        let mut head = SmallVec::<[_; 4]>::from_iter([Byte(flags)]);
+        head.extend(is_selected.then(|| Varint(self.database.number())));
+        head.extend(self.caller.map(|_| Varint(RESTRICTED)));
+        head.push(Varint(self.keys.len() as u64));
         let words = [&self.sha, &self.source].into_iter().chain(&self.keys).chain(&self.args);
-        let (flags, count) = (Byte(flags), Varint(self.keys.len() as u64));
-        let words = self.caller.iter().flatten().chain(words).copied();
-        match self.caller {
-            Some(_) => listing(CALL, 0, &[flags, Varint(RESTRICTED), count], words),
-            None => listing(CALL, 0, &[flags, count], words),
-        }
+        listing(CALL, 0, &head, self.caller.iter().flatten().chain(words).copied())
     }
 
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (CALL, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);
-        let (flags, first) = (reader.u8()?, reader.varint()?);
+        let flags = reader.u8()?;
+        let database = if flags & IS_SELECTED != 0 { reader.varint()? } else { 0 };
+        let first = reader.varint()?;
         let is_restricted = first == RESTRICTED;
         let count = usize::try_from(if is_restricted { reader.varint()? } else { first }).ok()?;
         let head = if is_restricted { 4 } else { 2 };
@@ -69,6 +87,9 @@ impl<'a> ScriptCall<'a> {
             args: words.collect(),
             is_resp3: flags & RESP3 != 0,
             is_read_only: flags & READ_ONLY != 0,
+            is_sort: flags & SORT != 0,
+            has_databases: flags & HAS_DATABASES != 0,
+            database: Database::decode(database)?,
         })
     }
 }
@@ -117,10 +138,8 @@ mod tests {
 
     #[test]
     fn a_restricted_call_has_more_keys_than_words_for_an_earlier_version() {
-        let (keys, args, caller) = (vec![&b"k"[..]], Vec::new(), Some([&b"u"[..], b"+get"]));
-        let (is_resp3, is_read_only) = (false, false);
-        let call =
-            ScriptCall { sha: b"h", source: b"s", keys, args, is_resp3, is_read_only, caller };
+        let (keys, caller) = (vec![&b"k"[..]], Some([&b"u"[..], b"+get"]));
+        let call = ScriptCall { sha: b"h", source: b"s", keys, caller, ..ScriptCall::default() };
         let bytes = call.encode();
         assert_eq!(hex::encode(&bytes[10..]), "00ffffffff0f010175042b67657401680173016b");
         assert_eq!(ScriptCall::decode(&bytes), Some(call));

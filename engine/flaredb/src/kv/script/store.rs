@@ -11,6 +11,7 @@ use super::needs::Parts;
 use super::request::{Request, ScriptCall};
 use super::verdict::{Message, Verdict, put_reference};
 use super::{Context, Runner, replay};
+use crate::database::Database;
 use crate::kv::answer::{ArrayWriter, changed, error, written};
 use crate::kv::checked::{TRANSACTION_TOO_LONG, is_too_long};
 use crate::kv::distributed::run_by_key;
@@ -122,8 +123,10 @@ impl<'a> Store<'a> {
         is_last: bool,
         is_whole: bool,
     ) {
-        keys.retain(|key| {
-            !self.used.contains_key(key) || self.partition.live_record(key).is_some()
+        let (database, _) = Database::split(pattern);
+        let version = |name: &[u8]| self.used.get(&*database.qualify(name));
+        keys.retain(|name| {
+            version(name).is_none() || self.partition.live_record(&database.qualify(name)).is_some()
         });
         let mut answer = Vec::new();
         // The store of a leader has all its keys, and its run is incomplete.
@@ -134,7 +137,7 @@ impl<'a> Store<'a> {
         let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
         // Another client may have created a key since it was listed.
         let is_created =
-            |key: &&[u8]| self.used.get(*key).is_some_and(|v| is_whole || *v == ABSENT);
+            |name: &&[u8]| version(name).is_some_and(|v| is_whole || *v == ABSENT);
         let mut created = BTreeSet::from_iter(items.iter().flatten().filter(is_created));
         keys.iter().for_each(|key| _ = created.remove(&key[..]));
         keys.extend(created.into_iter().map(<[u8]>::to_vec));

@@ -53,7 +53,7 @@ fn call(source: &str, writes: &[Bytes]) -> Bytes {
     let steps = Vec::from_iter(writes.iter().map(|write| Step::Write(write).encode()));
     let (source, args) = (source.as_bytes(), steps.iter().map(Vec::as_slice).collect());
     let keys = vec![&b"{t}"[..]];
-    ScriptCall { sha: b"", source, keys, args, is_resp3: false, is_read_only: false, caller: None }
+    ScriptCall { source, keys, args, ..ScriptCall::default() }
         .encode()
 }
 

@@ -5,6 +5,7 @@
 
 use super::set::combined::Stage;
 use super::{Error, Result};
+use crate::database::Database;
 use crate::kv::answer::{error, written};
 use crate::kv::read::ANSWER_BYTES_MAX;
 use crate::resp::{Version, Writer};
@@ -176,6 +177,11 @@ impl<'a> Reply<'a> {
         }
         self.writer.bulk(bytes);
         Ok(())
+    }
+
+    /// Writes the name of a key, without the prefix of its database.
+    pub(crate) fn key(&mut self, key: &[u8]) -> Result<()> {
+        self.bulk(Database::split(key).1)
     }
 
     delegate! {

@@ -147,11 +147,11 @@ pub struct KeptArgs {
 
 impl KeptArgs {
     /// Copies words whose total size is below 4 GiB.
-    pub(crate) fn from_words<'w>(words: impl Iterator<Item = &'w [u8]>) -> Self {
+    pub(crate) fn from_words(words: impl Iterator<Item: AsRef<[u8]>>) -> Self {
         let (mut bytes, mut places) = (Vec::new(), Vec::with_capacity(words.size_hint().0));
         for word in words {
             let start = bytes.len() as u32;
-            bytes.extend_from_slice(word);
+            bytes.extend_from_slice(word.as_ref());
             places.push((start, bytes.len() as u32));
         }
         Self { bytes, places }

@@ -11,7 +11,7 @@ use crate::kv::later;
 use crate::resp::Args;
 use crate::server::job::FanOut;
 use crate::slots::{Route, SlotRange};
-use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, GROUPS, NO_QUEUE, READ};
+use crate::spec::{BLOCKING, COLLECTIONS, DENY_OOM, NO_QUEUE, READ};
 use crate::state::topology::remote_leader;
 
 /// How the request of a command reaches its keys.
@@ -36,7 +36,14 @@ impl Connection {
         }
         let own = spec.slots(&args);
         self.trace = CommandTrace::new(spec, &args, context.unix_micros());
-        let Some(path) = self.route(spec, self.span_of(spec, own), context) else { return };
+        let span = self.span_of(spec, own);
+        if (span == Span::Many || spec.has(COLLECTIONS))
+            && !(spec.role == Role::Select && args.at(1) == b"0")
+            && self.check_versions(spec, span, context).is_none()
+        {
+            return;
+        }
+        let Some(path) = self.route(spec, span, context) else { return };
         if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(context.view()) {
             self.reject(&CommandError::FULL, context);
         } else if self.session.transaction.is_none() || spec.has(NO_QUEUE) {
@@ -88,9 +95,6 @@ impl Connection {
         span: Span,
         context: &mut ProtocolContext<'_>,
     ) -> Option<Path> {
-        if span == Span::Many || spec.has(COLLECTIONS) {
-            self.check_versions(spec, span, context)?;
-        }
         let (slot, is_redirected) = (span.slot(), span != Span::Many && !self.session.standalone);
         // A script is redirected like other commands, and then runs as a job.
         let is_job = !is_redirected || self.submits_script(spec);
@@ -117,8 +121,8 @@ impl Connection {
             Span::Many => self.server.node_without_transactions(context.view()),
             _ => self.server.node_without_collections(context.view()),
         };
-        if spec.has(GROUPS)
-            && matches!(self.server.node_without_groups(context.view()), Some((_, false)))
+        if spec.version > 0
+            && matches!(self.server.node_without(spec.version, context.view()), Some((_, false)))
             && self.wait_for_version(context)
         {
             return None;

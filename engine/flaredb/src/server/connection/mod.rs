@@ -174,7 +174,7 @@ impl Connection {
     #[must_use]
     pub fn standalone(info: ConnectionInfo, server: Arc<Server>) -> Self {
         let mut connection = Self::new(info, server);
-        connection.session.standalone = true;
+        (connection.session.standalone, connection.session.has_databases) = (true, true);
         connection.session.note(|entry| entry.standalone = true);
         connection
     }

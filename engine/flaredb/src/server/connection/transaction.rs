@@ -69,6 +69,14 @@ impl Connection {
         if let Err(error) = spec.sub(&args.args()) {
             return self.reject(&error, context);
         }
+        // The later commands are encoded before SELECT runs.
+        if spec.role == Role::Select {
+            let (word, refusal) = (args.args().at(1), CommandError::SELECT);
+            let selected = self.session.database_named(word, context.view(), refusal);
+            if let (Some(open), Ok(database)) = (&mut self.session.transaction, selected) {
+                open.database = Some(database);
+            }
+        }
         let bytes = args.size() + REPLY_BYTES;
         self.queue_up(Queued::Command(spec, args), bytes, context);
     }

@@ -53,7 +53,7 @@ impl Request {
 
     /// Requests for `slots`, one per owner.
     pub(crate) fn for_slots(slots: &SlotSet, op: &Op, table: &SlotTable) -> Vec<Self> {
-        let names_slots = matches!(op, Op::Read(_)) || !table.is_initial();
+        let names_slots = !routing::is_plain_clear(op) || !table.is_initial();
         let request = |((group, in_transit), slots)| Self {
             slots,
             names_slots,
@@ -151,10 +151,11 @@ impl FanOut {
         }
     }
 
-    /// Gathers the keys of `slots`.
+    /// Gathers or flushes the keys of `slots`.
     pub(crate) fn of_keys(key_scan: KeyScan, slots: &SlotSet, table: &SlotTable) -> Self {
         let requests = Request::for_slots(slots, &key_scan.page(0), table);
-        Self { key_scan: Some(key_scan), ..Self::new(Merge::Join, requests) }
+        let merge = if key_scan.is_flush { Merge::All } else { Merge::Join };
+        Self { key_scan: Some(key_scan), ..Self::new(merge, requests) }
     }
 
     /// Collects one page of a SCAN.

@@ -29,8 +29,7 @@ impl ListingJob {
                 FanOut::of_page(page, &Op::Read(query), table)
             }
             None => {
-                let (pattern, limit) = (pattern.to_vec(), usize::MAX);
-                let scan = KeyScan { slot: None, pattern, limit, stamp: unix_ms };
+                let scan = KeyScan::matching(pattern.to_vec(), unix_ms);
                 FanOut::of_keys(scan, &SlotSet::all(), table)
             }
         };

@@ -121,7 +121,7 @@ fn pop_first(
     for key in keys {
         let Some(list) = db.open(key, Kind::List)? else { continue };
         reply.array(2);
-        reply.bulk(key)?;
+        reply.key(key)?;
         if take(list, end, count, reply)? == 0 {
             db.delete(key);
         }

@@ -22,6 +22,7 @@ pub use store::StreamFields;
 use self::groups::Group;
 use super::{AcrossSlots, Args, Collection, CollectionMut, Command, Contents, Db, DbMut};
 use super::{Error, ExactForm, Id, Kind, PagesMut, Result};
+use crate::database::Database;
 use crate::rdb::{Consumer, ConsumerGroup, PendingEntry, StreamId};
 use crate::spec::{ALL_GROUPS, BLOCKING, DENY_OOM, FAST, GROUPS, Keys, Meta, RETURNS, tip};
 
@@ -213,13 +214,13 @@ fn quote(argument: &[u8]) -> String {
 
 /// The error for a group whose key may be missing too.
 fn missing_group(key: &[u8], group: &[u8], context: &str) -> Error {
-    let (key, group) = (quote(key), quote(group));
+    let (key, group) = (quote(Database::split(key).1), quote(group));
     format!("NOGROUP No such key '{key}' or consumer group '{group}'{context}").into()
 }
 
 /// The error for a group whose stream exists.
 fn unknown_group(key: &[u8], group: &[u8]) -> Error {
-    let (key, group) = (quote(key), quote(group));
+    let (key, group) = (quote(Database::split(key).1), quote(group));
     format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into()
 }
 

@@ -123,7 +123,7 @@ pub(super) fn put_stream_header(reply: &mut Reply<'_>, key: &[u8], entries: usiz
     if !reply.is_resp3() {
         reply.array(2);
     }
-    reply.bulk(key).map(|()| reply.array(entries))
+    reply.key(key).map(|()| reply.array(entries))
 }
 
 /// Returns the most entries per stream, and the position of the first key.

@@ -78,7 +78,7 @@ pub(super) fn pop_first(
     let ranks = end.ranks(set, 1);
     let (member, score) = set.get(ranks.start).ok_or(Error::NO_SUCH_KEY)?;
     reply.array(3);
-    reply.bulk(key)?;
+    reply.key(key)?;
     reply.bulk(&member)?;
     reply.double(score);
     remove_ranks(db, key, ranks, args.meter())
@@ -120,7 +120,7 @@ pub(super) fn pop_many(
         return Ok(());
     };
     reply.array(2);
-    reply.bulk(key)?;
+    reply.key(key)?;
     let ranks = end.reply(set, count, Layout::Pairs, reply)?;
     remove_ranks(db, key, ranks, args.meter())
 }

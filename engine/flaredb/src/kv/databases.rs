@@ -1,0 +1,221 @@
+//! Counts, lists and flushes the keys of one [`Database`].
+//!
+//! [`Query::Size`] and [`Query::Random`] concern database 0 unless [`in_database`] wraps them. A
+//! scan has its database in its pattern. A flush takes several entries, each of which deletes the
+//! keys of one page.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::answer::ArrayWriter;
+use super::codec::Operand::{Raw, Varint};
+use super::codec::{Reader, encode, header, take_value};
+use super::request::Mutation;
+use super::routing::{put_covered, put_moved};
+use super::{EXPIRED_PER_ENTRY, Kv, Partition, Query, Write, entry, query};
+use crate::database::Database;
+use crate::slots::{SlotSet, slot_of};
+use crate::sync::lock;
+
+/// The keys that one entry of a flush examines. It decides the effect of log entries.
+const FLUSH_PAGE_KEYS: usize = 10_000;
+
+/// The number of keys, and of those with an expiry, in each database but 0.
+pub(crate) type DatabaseTotals = BTreeMap<Database, [u64; 2]>;
+
+/// The keys of one database in a partition, including expired ones.
+#[derive(Debug, Default)]
+struct Size {
+    keys: usize,
+    expiring: usize,
+    /// Indexed like [`Partition::slot_sizes`].
+    by_slot: Vec<u32>,
+}
+
+/// The sizes of a partition's databases other than 0, if they have keys.
+#[derive(Debug, Default)]
+pub(super) struct DatabaseSizes(BTreeMap<Database, Size>);
+
+/// Encodes a query over all keys of a database.
+pub(crate) fn in_database(database: Database, query: Query<'_>, stamp: u64) -> Bytes {
+    let inner = query.encode(stamp);
+    match database {
+        Database::DEFAULT => inner,
+        _ => encode(query::IN_DATABASE, stamp, &[Varint(database.number()), Raw(&inner)]),
+    }
+}
+
+/// The inverse of [`in_database`].
+pub(super) fn decode_query(data: &[u8]) -> Option<(Database, Query<'_>)> {
+    let (query::IN_DATABASE, _, operands) = header(data)? else {
+        return Some((Database::DEFAULT, Query::decode(data)?.1));
+    };
+    let mut reader = Reader(operands);
+    Some((Database::decode(reader.varint()?)?, Query::decode(reader.rest())?.1))
+}
+
+/// Encodes the flush of the page at a place. It must be restricted with
+/// [`for_slots`](super::routing::for_slots). Its reply is that of a scan, without keys.
+pub(crate) fn flush_page(database: Database, from: u64, stamp: u64) -> Bytes {
+    encode(entry::FLUSH_DATABASE, stamp, &[Varint(database.number()), Varint(from)])
+}
+
+impl Partition {
+    /// Counts a key that was added or removed. `index` is that of its slot in `slot_sizes`.
+    #[inline]
+    pub(super) fn count_in_database(&mut self, key: &[u8], index: Option<usize>, is_added: bool) {
+        let (database, _) = Database::split(key);
+        if database == Database::DEFAULT {
+            return;
+        }
+        let new = || Size { by_slot: vec![0; self.slot_sizes.len()], ..Size::default() };
+        let size = self.database_sizes.0.entry(database).or_insert_with(new);
+        size.keys = if is_added { size.keys + 1 } else { size.keys - 1 };
+        if let Some(count) = index.and_then(|index| size.by_slot.get_mut(index)) {
+            *count = if is_added { *count + 1 } else { *count - 1 };
+        }
+        if size.keys == 0 {
+            self.database_sizes.0.remove(&database);
+        }
+    }
+
+    /// Notes that a counted key has gained or lost its expiry.
+    #[inline]
+    pub(super) fn count_expiry(&mut self, key: &[u8], is_gained: bool) {
+        if let Some(size) = self.database_sizes.0.get_mut(&Database::split(key).0) {
+            size.expiring = if is_gained { size.expiring + 1 } else { size.expiring - 1 };
+        }
+    }
+
+    /// The number of a database's keys in all slots, including expired ones.
+    pub(super) fn database_size(&self, database: Database) -> usize {
+        let sizes = &self.database_sizes.0;
+        match database {
+            Database::ALL => self.table.len(),
+            Database::DEFAULT => self.table.len() - sizes.values().map(|s| s.keys).sum::<usize>(),
+            _ => sizes.get(&database).map_or(0, |size| size.keys),
+        }
+    }
+
+    /// Like [`Partition::database_size`], for some slots.
+    pub(super) fn database_size_in(&self, database: Database, slots: &SlotSet) -> usize {
+        let (sizes, first) = (&self.database_sizes.0, self.descriptor.range.first);
+        let count = |size: &Size| {
+            let of_slot = |slot: u16| size.by_slot.get(usize::from(slot.checked_sub(first)?));
+            slots.iter().filter_map(of_slot).map(|count| *count as usize).sum::<usize>()
+        };
+        match database {
+            Database::ALL => self.keys_in(slots),
+            Database::DEFAULT => self.keys_in(slots) - sizes.values().map(count).sum::<usize>(),
+            _ => sizes.get(&database).map_or(0, count),
+        }
+    }
+
+    /// Panics if a size differs from a recount.
+    pub(super) fn assert_database_sizes(&self) {
+        let mut counted = BTreeMap::new();
+        for record in self.table.iter() {
+            let (keys, expiring) = counted.entry(Database::split(record.key()).0).or_default();
+            (*keys, *expiring) = (*keys + 1, *expiring + usize::from(record.deadline().is_some()));
+        }
+        counted.remove(&Database::DEFAULT);
+        let sizes = self.database_sizes.0.iter().map(|(db, it)| (*db, (it.keys, it.expiring)));
+        assert_eq!(BTreeMap::from_iter(sizes), counted, "keys by database");
+    }
+
+    /// Deletes a database's keys in `slots` from a place on, while there are `visits` left. Returns
+    /// the place at which they continue.
+    fn flush(
+        &mut self,
+        (database, slots): (Database, &SlotSet),
+        from: u64,
+        visits: &mut usize,
+        stamp: u64,
+    ) -> Option<u64> {
+        let size = self.database_size(database);
+        if size == 0 {
+            return None;
+        } else if size == self.table.len() && *slots == self.descriptor.slots {
+            self.apply(stamp, Mutation::Write(Write::Clear), EXPIRED_PER_ENTRY, &mut Vec::new());
+            return None;
+        }
+        let mut doomed = Vec::new();
+        let next = self.table.walk(from, |place, record| {
+            let key = record.key();
+            if database.name_of(key).is_some() && slots.contains(slot_of(key)) {
+                doomed.push((place, key.to_vec()));
+            }
+            *visits = visits.saturating_sub(1);
+            if *visits > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        doomed.iter().for_each(|(place, key)| _ = self.take(*place, key));
+        next
+    }
+}
+
+impl Kv {
+    /// Applies a [`flush_page`] to the partition of its first slot. Further partitions follow while
+    /// they fit in the page.
+    pub(super) fn apply_flush(&mut self, data: &[u8], reply: &mut Vec<u8>) -> Option<()> {
+        let (_, stamp, operands) = header(data)?;
+        let (slots, inner) = take_value::<SlotSet>(operands)?;
+        let mut reader = Reader(header(inner)?.2);
+        let (database, from) = (Database::decode(reader.varint()?)?, reader.varint()?);
+        self.advance_clocks(stamp);
+        self.write_index = None;
+        let (mut covered, mut next, mut visits) = (Vec::new(), None, FLUSH_PAGE_KEYS);
+        for index in Vec::from_iter(self.partitions_of(&slots)) {
+            let partition = &mut self.partitions[index];
+            let own = partition.descriptor.slots.intersection(&slots);
+            let place = partition.flush((database, &own), from, &mut visits, stamp);
+            // A place is valid in one partition only.
+            if place.is_some() && !covered.is_empty() {
+                break;
+            }
+            covered.extend(own.ranges());
+            next = place;
+            if from > 0 || visits == 0 {
+                break;
+            }
+        }
+        if covered.is_empty() {
+            put_moved(reply, data);
+        } else {
+            put_covered(reply, &SlotSet::from_iter(covered));
+            ArrayWriter::page(reply).finish_page(next);
+        }
+        Some(())
+    }
+
+    /// Tells the node the sizes of the databases, for INFO.
+    #[inline]
+    pub(super) fn publish_databases(&mut self) {
+        let has_databases = self.partitions.iter().any(|it| !it.database_sizes.0.is_empty());
+        if std::mem::replace(&mut self.had_databases, has_databases) || has_databases {
+            self.publish_database_totals();
+        }
+    }
+
+    #[inline(never)]
+    fn publish_database_totals(&self) {
+        let Some(node) = &self.node else { return };
+        let mut totals = DatabaseTotals::new();
+        for partition in self.serving() {
+            for (database, size) in &partition.database_sizes.0 {
+                let keys = match partition.unowned {
+                    0 => size.keys,
+                    _ => partition.database_size_in(*database, &partition.descriptor.slots),
+                };
+                let [all, expiring] = totals.entry(*database).or_default();
+                (*all, *expiring) = (*all + keys as u64, *expiring + size.expiring.min(keys) as u64);
+            }
+        }
+        let mut by_group = lock(&node.databases);
+        match totals.is_empty() {
+            true => by_group.remove(&self.group),
+            false => by_group.insert(self.group, totals),
+        };
+    }
+}
