@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs client, lock, rate limiter and job queue libraries, unchanged, against three FlareDB nodes
-# and against Redis as the control: `run.sh [SCENARIO...]`, by default all but `bullmq-soak` and
-# the `*-backlog` ones. Prints a line per scenario and server: `ok` or `FAILED`. The `*-cluster`
-# scenarios use the cluster ports and a Redis Cluster; all others use the standalone ports and one
-# Redis.
+# Runs client, cache, session, lock, rate limiter and job queue libraries, unchanged, against three
+# FlareDB nodes and against Redis as the control: `run.sh [SCENARIO...]`, by default all but
+# `bullmq-soak` and the `*-backlog` ones. Prints a line per scenario and server: `ok` or `FAILED`.
+# The `*-cluster` scenarios use the cluster ports and a Redis Cluster; all others use the standalone
+# ports and one Redis.
 #
 # Needs python3, Node.js 20, redis-server 7 and redis-cli. go-redis also needs Go 1.25, the Java
 # libraries need JDK 17 and Maven, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1). The
@@ -24,21 +24,26 @@ port=${PORT:-26400}
 servers=${SERVERS:-redis flaredb}
 
 python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
-    dramatiq==2.2.1 taskiq==0.12.1 taskiq-redis==1.2.2 faststream==0.7.8)
+    dramatiq==2.2.1 taskiq==0.12.1 taskiq-redis==1.2.2 faststream==0.7.8
+    django==5.2.20 django-redis==7.0.0)
 node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
 go_package=github.com/redis/go-redis/v9@v9.24.1
 java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
-    org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36)
-python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery)
+    org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36
+    org.springframework.session:spring-session-data-redis:4.2.0 org.springframework:spring-web:7.1.0
+    jakarta.servlet:jakarta.servlet-api:6.1.0)
+python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery django-redis)
 node_scenarios=(redlock rate-limiter-flexible bullmq socket.io socket.io-sharded)
 uses_streams='taskiq|faststream'
-uses_go=go-redis
-uses_java='jedis|lettuce|redisson'
+uses_go='(^| )go-redis'
+uses_java='jedis|lettuce|redisson|spring-session'
 scenarios=("$@")
 if [ $# -eq 0 ]; then
     scenarios=("${python_scenarios[@]}" taskiq faststream "${node_scenarios[@]}")
     scenarios+=({go-redis,jedis,lettuce,redisson}{,-cluster})
+    # Runs last because it leaves keyspace notifications enabled.
+    scenarios+=(spring-session)
 elif [ "$*" = backlog ]; then
     scenarios=({bullmq,dramatiq,rq,celery,sidekiq}-backlog)
 fi

@@ -131,7 +131,8 @@ def limits():
     storages = [storage_from_string(url) for url in URLS]
     assert all(storage.check() for storage in storages)
     yearly, brief = parse("20/year"), parse("1/second")
-    for name, strategy in STRATEGIES.items():
+
+    def check(name: str, strategy: type) -> None:
         limiters = [strategy(storage) for storage in storages]
         hits = in_threads(6, lambda n: sum(limiters[n % 3].hit(yearly, name) for _ in range(10)))
         equal(sum(hits), 20)
@@ -142,6 +143,9 @@ def limits():
         equal(limiters[1].get_window_stats(yearly, name).remaining, 15)
         wait_for("the limit is reached", lambda: not limiters[0].hit(brief, name))
         wait_for("the window has passed", lambda: limiters[1].hit(brief, name))
+
+    for name, strategy in STRATEGIES.items():
+        check(name, strategy)
     return f"20 of 60 hits allowed by each of {', '.join(STRATEGIES)}"
 
 
@@ -225,5 +229,64 @@ def celery():
     return "2 workers: priorities, chain, group, chord, countdown, retry, failure, ping, revoke"
 
 
-SCENARIOS = [redis_py_lock, redlock_py, limits, limits_reset, rq, celery]
+def django_redis() -> str:
+    """Uses the settings from the README of django-redis, which select database 1."""
+    from django.conf import settings
+    from django.contrib.sessions.backends.cache import SessionStore
+    from django.core.cache import caches
+
+    aliases = ["default", "second", "third"]
+    backend = "django_redis.cache.RedisCache"
+    settings.configure(
+        CACHES={
+            alias: {"BACKEND": backend, "LOCATION": f"redis://127.0.0.1:{port}/1"}
+            for alias, port in zip(aliases, PORTS)
+        },
+        SESSION_ENGINE="django.contrib.sessions.backends.cache",
+        SESSION_CACHE_ALIAS="default",
+    )
+    a, b, c = (caches[alias] for alias in aliases)
+
+    # The key in database 0 has the name that the cache would use in database 1.
+    plain, shared = connect(0), a.make_key("shared")
+    plain.set(shared, "database 0")
+    equal((b.get("shared"), c.keys("*")), (None, []))
+    assert a.add("shared", "database 1") and not b.add("shared", "other")
+    equal(c.get("shared"), "database 1")
+
+    assert a.set("count", 1, timeout=100) and 0 < b.ttl("count") <= 100
+    equal((b.incr("count", 2), c.get("count")), (3, 3))
+    with raises(ValueError):
+        a.incr("missing")
+    assert b.touch("count", 1000) and c.ttl("count") > 100 and not a.touch("missing")
+    a.set("brief", "v", timeout=0.2)
+    wait_for("the key has expired", lambda: b.get("brief") is None)
+
+    pages = {f"page:{n}": {"number": n} for n in range(100)}
+    a.set_many(pages)
+    equal(b.get_many([*pages, "missing"]), pages)
+    equal(sorted(c.keys("page:*")), sorted(pages))
+    equal(set(a.iter_keys("page:*")), set(pages))
+    with a.lock("lock", timeout=100):
+        assert not b.lock("lock").acquire(blocking=False)
+    assert not c.lock("lock").locked()
+
+    session = SessionStore()
+    session["user"] = "alice"
+    session.save()
+    old_key = session.session_key
+    session.cycle_key()
+    equal(SessionStore(session.session_key).get("user"), "alice")
+    assert not session.exists(old_key) and b.ttl(session.cache_key) > 3600
+
+    equal(plain.keys(a.make_key("*")), [shared.encode()])
+    equal(b.delete_pattern("page:*"), len(pages))
+    equal(set(c.keys("*")), {"shared", "count", session.cache_key})
+    a.clear()
+    equal((b.keys("*"), SessionStore(session.session_key).get("user")), ([], None))
+    equal(plain.get(shared), b"database 0")
+    return "cache API, lock, sessions and clear in database 1; database 0 is separate"
+
+
+SCENARIOS = [redis_py_lock, redlock_py, limits, limits_reset, rq, celery, django_redis]
 print({each.__name__.replace("_", "-"): each for each in SCENARIOS}[NAME]())

@@ -41,6 +41,7 @@ final class Scenarios {
       case "jedis" -> JedisScenario.run(ports, isCluster);
       case "lettuce" -> LettuceScenario.run(ports, isCluster);
       case "redisson" -> RedissonScenario.run(ports, isCluster);
+      case "spring-session" -> SpringSessionScenario.run(ports);
       default -> throw new IllegalArgumentException("unknown scenario " + name);
     };
   }
