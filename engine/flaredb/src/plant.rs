@@ -139,6 +139,10 @@ pub(crate) enum PubSubPlant {
     PublishedAfterAbort,
     /// A PUBLISH ignores that an earlier write of its pipeline has failed.
     FailedWriteIgnored,
+    /// Every replica sends the keyspace events of an entry.
+    EventFromEveryReplica,
+    /// A write that is rolled back keeps its keyspace events.
+    EventOfRollback,
 }
 
 /// A deliberate bug that the simulation of the user table's replication, a unit test, must detect.

@@ -79,9 +79,18 @@ impl Messenger {
 
     /// Queues a message for each of [`Messenger::peers`].
     pub fn broadcast(&self, message: &Bytes) {
+        self.send_to_each(message, false);
+    }
+
+    /// Like [`Messenger::broadcast`], and queues it for this node too.
+    pub fn send_to_all(&self, message: &Bytes) {
+        self.send_to_each(message, true);
+    }
+
+    fn send_to_each(&self, message: &Bytes, includes_own: bool) {
         let queues = &mut *self.lock();
-        let own = queues.own();
-        for (_, queue) in queues.by_node.iter_mut().filter(|(node, _)| Some(**node) != own) {
+        let skipped = queues.own().filter(|_| !includes_own);
+        for (_, queue) in queues.by_node.iter_mut().filter(|(node, _)| Some(**node) != skipped) {
             queues.dropped += u64::from(!queue.push(message.clone()));
         }
         queues.wake();

@@ -59,6 +59,10 @@ impl Selector {
         matches!(&self.keys[..], [(pattern, FULL)] if pattern == b"*")
     }
 
+    pub(crate) fn reads_all_keys(&self) -> bool {
+        self.keys.iter().any(|(pattern, has)| has.reads && pattern == b"*")
+    }
+
     pub(crate) fn allows_key(&self, key: &[u8], wanted: KeyAccess) -> bool {
         self.keys.iter().any(|(pattern, has)| {
             has.reads >= wanted.reads && has.writes >= wanted.writes && glob::matches(pattern, key)

@@ -1,10 +1,10 @@
 //! CLIENT: lists, names and closes client connections.
 
 use super::connection::checked_name;
-use super::session::Session;
+use super::session::{Replies, Session};
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::resp::number::parse_i64;
-use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE, tip};
 use crate::state::{ClientEntry, Server};
 
 pub(super) const COMMANDS: &[Spec] =
@@ -47,11 +47,27 @@ const CLIENT: &[Spec] = &[
     Meta::sub("no-touch", 3)
         .docs("{ON | OFF}", "Does nothing; key access times are not tracked.")
         .run(on_or_off),
+    Meta::sub("reply", 3)
+        .with_flags(NO_QUEUE)
+        .docs("{ON | OFF | SKIP}", "Turns the replies to this connection's commands on or off.")
+        .run(client_reply),
     Meta::sub("unblock", -3)
         .with_flags(ADMIN)
         .docs("client-id [TIMEOUT | ERROR]", "Ends the wait of a blocked client.")
         .run(super::unblock::client_unblock),
 ];
+
+fn client_reply(call: &mut Call<'_>) -> CommandResult {
+    call.session.replies = match call.session.replies {
+        _ if call.is(2, "on") => Replies::On,
+        _ if call.is(2, "off") => Replies::Off,
+        _ if !call.is(2, "skip") => return Err(CommandError::SYNTAX),
+        Replies::Off => Replies::Off,
+        _ => Replies::SkipNext,
+    };
+    // The connection drops this reply unless they are on.
+    call.status("OK")
+}
 
 pub(super) fn rename(call: &mut Call<'_>, name: &[u8]) {
     call.session.name = name.to_vec();
@@ -101,6 +117,7 @@ fn line(server: &Server, id: u64, entry: &ClientEntry, now: u64) -> String {
     let (idle, user) = (entry.idle(now), String::from_utf8_lossy(&entry.user));
     let [sub, psub, ssub] = server.pubsub().subscriptions(id);
     let flags = if sub + psub + ssub > 0 { 'P' } else { 'N' };
+    let flags = if server.pubsub().is_monitor(id) { 'O' } else { flags };
     let flags = if server.waiters().is_blocked(id) { 'b' } else { flags };
     format!(
         "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db={db} sub={sub} \

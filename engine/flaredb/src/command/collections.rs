@@ -1,12 +1,15 @@
-//! The commands of lists, sets, sorted sets and streams. Their tables are in `kv::types`.
+//! The commands that are logged as their arguments. Their tables are in `kv::types`.
 
 use engine::Op;
 
+use super::scripts::on_behalf_of;
 use super::{Action, Call, Category, CommandError, CommandResult, Spec};
-use crate::kv::types::{CommandId, Kind, Operation};
+use crate::kv::script::ScriptCall;
+use crate::kv::types::sort::has_lookups;
+use crate::kv::types::{CommandId, Family, Operation};
 use crate::kv::{Answer, BULK_VERSION, GROUPS_VERSION};
-use crate::resp::Version;
-use crate::spec::{BULK, GROUPS, Meta, tip};
+use crate::resp::{Args, Version};
+use crate::spec::{BULK, GROUPS, Keys, Meta, SIZED, tip};
 
 const XINFO: &[Spec] = &[
     Meta::sub("stream", -3).docs("key [FULL [COUNT count]]", "Describes a stream.").run(run),
@@ -41,30 +44,51 @@ const XGROUP: &[Spec] = &[
 
 /// Returns a collection command's category, and its row with the handler that encodes it.
 pub(super) const fn row(id: CommandId) -> (Category, Spec) {
-    let category = match id.kind() {
-        Kind::List => Category::List,
-        Kind::Set => Category::Set,
-        Kind::SortedSet => Category::SortedSet,
-        Kind::Stream => Category::Stream,
+    let category = match id.family() {
+        Family::List => Category::List,
+        Family::Set => Category::Set,
+        Family::SortedSet => Category::SortedSet,
+        Family::Stream => Category::Stream,
+        Family::String => Category::String,
+        Family::Bitmap => Category::Bitmap,
+        Family::HyperLogLog => Category::HyperLogLog,
+        Family::Geo => Category::Geo,
+        Family::Sort => Category::Sort,
     };
     let meta = id.command().meta();
     let mut spec = match meta.name.as_bytes() {
         b"xinfo" => meta.with_subcommands(XINFO),
         b"xgroup" => meta.with_subcommands(XGROUP),
+        b"bitfield" => meta.run(run).key_use_by(bitfield_key_use),
+        b"sort" | b"sort_ro" => meta.run(sort),
         _ => meta.run(run),
     };
     spec.collection = Some(id);
-    if meta.has(GROUPS) {
-        spec.version = GROUPS_VERSION;
-    }
+    spec.version = match id.command().since() {
+        since @ GROUPS_VERSION.. => since,
+        _ if meta.has(GROUPS) => GROUPS_VERSION,
+        _ => 0,
+    };
     (category, spec)
 }
 
 fn run(call: &mut Call<'_>) -> CommandResult {
-    let Some(id) = call.spec.collection else { unreachable!("only collections use this handler") };
+    let Some(mut id) = call.spec.collection else {
+        unreachable!("only collections use this handler")
+    };
     check_versions(call)?;
+    if call.spec.version > GROUPS_VERSION {
+        check_own_version(call)?;
+        let is_storing = matches!(call.spec.keys, Keys::Storing { .. });
+        if is_storing && call.spec.key_positions(&call.args).count() == 1 {
+            id = id.without_store().unwrap_or(id);
+        }
+    }
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
-    let seed = || call.session.next_seed(call.micros);
+    let seed = || match id.command().has(SIZED) {
+        true => call.session.server().settings().value_bytes_max as u64,
+        false => call.session.next_seed(call.micros),
+    };
     let mut data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
     if call.spec.has(BULK) && call.server().command_version(call.view) >= BULK_VERSION {
         data = Operation::with_bulk_limits(data);
@@ -82,6 +106,28 @@ fn run(call: &mut Call<'_>) -> CommandResult {
         return Err(malformed_keys(&data));
     }
     Ok(Action::Keyed(if id.command().writes() { Op::Write(data) } else { Op::Read(data) }))
+}
+
+fn sort(call: &mut Call<'_>) -> CommandResult {
+    if !has_lookups(call.args.len(), &|at| call.args.at(at)) {
+        return run(call);
+    }
+    check_own_version(call)?;
+    let keys = call.spec.key_positions(&call.args).map(|at| call.args.at(at)).collect();
+    let args = call.args.from(1).collect();
+    call.write_encoded(ScriptCall { keys, args, is_sort: true, ..on_behalf_of(call) }.encode())
+}
+
+fn bitfield_key_use(args: &Args<'_>) -> &'static str {
+    let is_change =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"set") || word.eq_ignore_ascii_case(b"incrby");
+    if args.from(2).any(is_change) { "RW access update" } else { "RO access" }
+}
+
+fn check_own_version(call: &Call<'_>) -> Result<(), CommandError> {
+    let outdated = call.server().node_without(call.spec.version, call.view);
+    let name = || call.spec.name.to_ascii_uppercase();
+    outdated.map_or(Ok(()), |outdated| Err(CommandError::unsupported_by(outdated, &name())))
 }
 
 /// Handoffs and transactions can take a collection or query to any node, so all must support them.

@@ -1,15 +1,18 @@
 //! CONFIG: the Redis parameters that apply to FlareDB. A few can be changed at runtime; the rest
 //! are fixed or come from the configuration file.
 
-use super::{Action, Call, CommandError, CommandResult, Spec};
-use crate::config::tuning::Tuning;
+use super::{Action, Call, CommandError, CommandResult, Role, Spec};
+use crate::config::tuning::{Tunable, Tuning};
+use crate::kv::events::Classes;
 use crate::kv::glob::{Pattern, STEPS_MAX};
+use crate::resp::Args;
 use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("config", -2, Keys::None, NO_SCRIPT | LOADING | STALE | ADMIN)
         .summary("Reads and changes this node's runtime parameters.")
-        .with_subcommands(CONFIG)];
+        .with_subcommands(CONFIG)
+        .role(Role::Config)];
 
 const CONFIG: &[Spec] = &[
     Meta::sub("get", -3)
@@ -100,8 +103,22 @@ fn set(call: &mut Call<'_>) -> CommandResult {
     }
     // What is wrong with a value is told if nothing is wrong with the names.
     let changes: Vec<_> = changes.into_iter().collect::<Result<_, _>>()?;
-    changes.into_iter().for_each(|(tunable, value)| call.server().tune(tunable, value));
+    for (tunable, value) in changes {
+        match tunable {
+            Tunable::KeyspaceEvents => {
+                call.server().share_event_classes(Classes::from_bits(value as u16), call.micros);
+            }
+            _ => call.server().tune(tunable, value),
+        }
+    }
     call.status("OK")
+}
+
+/// Whether a command is a CONFIG SET that changes all nodes.
+pub(crate) fn is_shared_change(spec: &Spec, args: &Args<'_>) -> bool {
+    spec.role == Role::Config
+        && args.at(1).eq_ignore_ascii_case(b"set")
+        && args.from(2).step_by(2).any(Tuning::has_letters)
 }
 
 fn resetstat(call: &mut Call<'_>) -> CommandResult {

@@ -79,7 +79,7 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
                 return Err(CommandError::LONG_TRANSACTION);
             }
             let pairs = fields.iter().flat_map(|field| [&field.name[..], &field.value]);
-            steps.push(hash_set(now, key, pairs, HashSet::Status));
+            steps.push(call.ordered(hash_set(now, key, pairs, HashSet::Status)));
             for field in &fields {
                 let Some(at) = field.deadline else { continue };
                 let (at, name) = (Life::At(at as i64), [&field.name[..]].into_iter());

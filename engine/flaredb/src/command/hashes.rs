@@ -80,7 +80,7 @@ fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
     if call.args.len() % 2 == 1 {
         return Err(CommandError::arity(call.spec.name));
     }
-    call.write_encoded(hash_set(call.now, call.args.at(1), call.args.from(2), how))
+    call.write_encoded(call.ordered(hash_set(call.now, call.args.at(1), call.args.from(2), how)))
 }
 
 fn ask_field(call: &mut Call<'_>, ask: FieldAsk) -> CommandResult {
@@ -97,12 +97,13 @@ fn hdel(call: &mut Call<'_>) -> CommandResult {
 
 fn hincrby(call: &mut Call<'_>) -> CommandResult {
     let delta = call.integer(3)?;
-    call.write(&Write::HashAdd { key: call.args.at(1), field: call.args.at(2), delta })
+    let write = Write::HashAdd { key: call.args.at(1), field: call.args.at(2), delta };
+    call.write_encoded(call.ordered(write.encode(call.now)))
 }
 
 fn hincrbyfloat(call: &mut Call<'_>) -> CommandResult {
     let (key, field, delta) = (call.args.at(1), call.args.at(2), call.args.at(3));
-    call.write(&Write::HashAddFloat { key, field, delta })
+    call.write_encoded(call.ordered(Write::HashAddFloat { key, field, delta }.encode(call.now)))
 }
 
 /// HRANDFIELD key [count [WITHVALUES]]; a negative count may give the same field twice.

@@ -40,26 +40,35 @@ pub(super) fn describe(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
 
 /// Writes the key specifications of a command whose keys depend on its arguments.
 fn describe_movable(keys: Keys, uses: &[&str], writer: &mut Writer<'_>) {
-    let has_destination = matches!(keys, Keys::Counted { destination: true, .. });
-    writer.set(1 + usize::from(has_destination));
-    if has_destination {
+    let has_first = keys.fixed().is_some();
+    writer.set(1 + usize::from(has_first));
+    let one_key = [("lastkey", 0), ("keystep", 1), ("limit", 0)];
+    if has_first {
         begin_key_spec(uses[0], writer);
         found_by(writer, "index", &[("index", 1)]);
         writer.bulk(b"find_keys");
-        found_by(writer, "range", &[("lastkey", 0), ("keystep", 1), ("limit", 0)]);
+        found_by(writer, "range", &one_key);
     }
     begin_key_spec(uses[uses.len() - 1], writer);
-    if let Keys::Counted { count_at, .. } = keys {
-        found_by(writer, "index", &[("index", count_at as i64)]);
-        writer.bulk(b"find_keys");
-        found_by(writer, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]);
-    } else {
-        begin_search_spec(writer, "keyword", 2);
-        ["keyword", "STREAMS", "startfrom"].iter().for_each(|word| writer.bulk(word.as_bytes()));
-        writer.integer(if keys == (Keys::Streams { has_group: true }) { 4 } else { 1 });
-        writer.bulk(b"find_keys");
-        found_by(writer, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 2)]);
-    }
+    let (keyword, start, range) = match keys {
+        Keys::Storing { options_from } => ("STORE", options_from, one_key),
+        Keys::Streams { has_group } => {
+            let range = [("lastkey", -1), ("keystep", 1), ("limit", 2)];
+            ("STREAMS", if has_group { 4 } else { 1 }, range)
+        }
+        _ => {
+            let count_at = if let Keys::Counted { count_at, .. } = keys { count_at } else { 1 };
+            found_by(writer, "index", &[("index", count_at as i64)]);
+            writer.bulk(b"find_keys");
+            let found = [("keynumidx", 0), ("firstkey", 1), ("keystep", keys.step() as i64)];
+            return found_by(writer, "keynum", &found);
+        }
+    };
+    begin_search_spec(writer, "keyword", 2);
+    ["keyword", keyword, "startfrom"].iter().for_each(|word| writer.bulk(word.as_bytes()));
+    writer.integer(start as i64);
+    writer.bulk(b"find_keys");
+    found_by(writer, "range", &range);
 }
 
 fn begin_key_spec(flags: &str, writer: &mut Writer<'_>) {

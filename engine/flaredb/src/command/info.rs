@@ -8,9 +8,9 @@ use std::fmt::{Display, Write as _};
 
 use engine::{Counter, Durations, GroupId, LogSync, NodeView, ShardMetrics};
 
-use crate::database::Database;
 use crate::command::SPECS;
 use crate::command::session::Session;
+use crate::database::Database;
 use crate::rdb::REDIS_VERSION;
 use crate::slots::{SlotRange, SlotSet};
 use crate::state::Server;
@@ -133,7 +133,9 @@ impl Page<'_> {
     /// The keys, those with an expiry, and the expired ones.
     fn key_counts(&self) -> [u64; 3] {
         let mut sums = [0; 3];
-        for gauges in self.counted_groups().into_iter().filter_map(|group| self.server.gauges(group)) {
+        for gauges in
+            self.counted_groups().into_iter().filter_map(|group| self.server.gauges(group))
+        {
             let each = [&gauges.keys, &gauges.keys_with_deadline, &gauges.keys_expired];
             for (sum, gauge) in sums.iter_mut().zip(each) {
                 *sum += gauge.read();

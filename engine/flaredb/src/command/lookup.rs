@@ -1,7 +1,7 @@
 //! The table of all commands, and lookup by name.
 
 use super::{Category, Spec, collections};
-use crate::kv::types::{CommandId, Kind};
+use crate::kv::types::{CommandId, Family};
 use crate::state::command_stats::COMMANDS_MAX;
 
 /// The tables of all commands but those of collections.
@@ -44,7 +44,7 @@ pub(crate) static SPECS: [Spec; COUNT] = match all_specs().0.first_chunk() {
 const fn all_specs() -> ([Spec; COMMANDS_MAX], usize) {
     let (mut all, mut count) = ([FAMILIES[0].1[0]; COMMANDS_MAX], 0);
     let (mut family, mut at) = (0, 0);
-    while family < FAMILIES.len() + Kind::ALL.len() {
+    while family < FAMILIES.len() + Family::ALL.len() {
         if let Some((category, spec)) = spec_at(family, at) {
             all[count] = spec;
             (all[count].number, all[count].category) = (count as u16, category);
@@ -56,13 +56,13 @@ const fn all_specs() -> ([Spec; COMMANDS_MAX], usize) {
     (all, count)
 }
 
-/// The collection types count as further families.
+/// The tables in `kv::types` count as further families.
 const fn spec_at(family: usize, at: usize) -> Option<(Category, Spec)> {
     if family < FAMILIES.len() {
         let (category, specs) = FAMILIES[family];
         return if at < specs.len() { Some((category, specs[at])) } else { None };
     }
-    match CommandId::new(Kind::ALL[family - FAMILIES.len()], at as u8) {
+    match CommandId::new(Family::ALL[family - FAMILIES.len()], at as u8) {
         Some(id) => Some(collections::row(id)),
         None => None,
     }

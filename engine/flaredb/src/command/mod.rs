@@ -8,7 +8,7 @@ mod autopilot;
 mod clients;
 mod cluster;
 mod collections;
-mod config;
+pub(crate) mod config;
 mod connection;
 mod databases;
 mod docs;
@@ -44,7 +44,7 @@ use crate::command::session::Session;
 use crate::database::Database;
 use crate::kv::databases::flush_page;
 use crate::kv::query::Only;
-use crate::kv::{Query, Write, names_of, restored};
+use crate::kv::{DATABASES_VERSION, Query, Write, field_order, names_of, restored};
 use crate::resp::number::parse_i64;
 use crate::resp::{Args, Writer};
 use crate::state::Server;
@@ -245,6 +245,12 @@ impl Call<'_> {
 
     pub(crate) fn write_encoded(&self, entry: Bytes) -> CommandResult {
         Ok(Action::Keyed(Op::Write(entry)))
+    }
+
+    /// Returns the form of a hash write that keeps the order of fields, if all nodes have it.
+    pub(crate) fn ordered(&self, entry: Bytes) -> Bytes {
+        let is_supported = self.server().command_version(self.view) >= DATABASES_VERSION;
+        if is_supported { field_order::ordered(entry) } else { entry }
     }
 
     pub(crate) fn read_encoded(&self, query: Bytes) -> CommandResult {

@@ -5,6 +5,7 @@ use super::{Category, CommandError, Role, Spec, clients, find, hints};
 use crate::acl::log::Refusal;
 use crate::acl::{KeyAccess, Permissions, Reason, Selector, Standing};
 use crate::config::tuning::Tunable;
+use crate::kv::types::sort::has_lookups;
 use crate::resp::Args;
 use crate::spec::acl::category;
 use crate::spec::{KEYSPACE, Keys, NO_AUTH, PUBSUB, READ, WRITE};
@@ -112,6 +113,13 @@ fn check_arguments(selector: &Selector, spec: &Spec, args: &Args<'_>) -> Option<
         Role::Subscribe(kind) => (1..args.len(), kind == Kind::Pattern),
         // The keys of the other pub/sub commands are channels, which anybody may leave.
         _ if spec.has(PUBSUB) || selector.allows_all_keys() => return None,
+        // The patterns of SORT can name any key.
+        _ if spec.category == Category::Sort
+            && has_lookups(args.len(), &|at| args.at(at))
+            && !selector.reads_all_keys() =>
+        {
+            return Some(Denial { reason: Reason::Key, position: 1 });
+        }
         _ => {
             let (_, position) = spec.key_positions(args).enumerate().find(|(index, at)| {
                 !selector.allows_key(args.at(*at), key_access(hints::use_of(spec, args, *index)))

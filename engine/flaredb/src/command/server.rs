@@ -5,6 +5,16 @@ use crate::command::info;
 use crate::spec::{ADMIN, DANGEROUS, FAST, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
+    // The connection runs it.
+    Meta::new(
+        "monitor",
+        1,
+        Keys::None,
+        crate::spec::ADMIN | crate::spec::NO_SCRIPT | LOADING | STALE,
+    )
+    .summary("Streams the commands that this node's clients send.")
+    .run(|_| Err(super::CommandError::NOT_IN_MULTI))
+    .role(super::Role::Monitor),
     Meta::new("info", -1, Keys::None, LOADING | STALE | DANGEROUS)
         .docs("[section ...]", "Returns this node's status and statistics.")
         .tips(&[tip::VARIES, tip::ALL_SHARDS, tip::SPECIAL_REPLY])

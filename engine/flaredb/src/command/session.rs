@@ -39,6 +39,7 @@ pub(crate) struct Session {
     /// Whether it may use other databases than 0: on the standalone port, and in its scripts.
     pub(crate) has_databases: bool,
     database: Database,
+    pub(crate) replies: Replies,
     /// What was queued since MULTI.
     pub(crate) transaction: Option<Transaction>,
     /// Keys that the next transaction depends on, and their versions.
@@ -46,6 +47,29 @@ pub(crate) struct Session {
     /// The last result of [`Session::next_seed`].
     seed: u64,
     server: Arc<Server>,
+}
+
+/// The mode of CLIENT REPLY.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replies {
+    On,
+    Off,
+    /// The current command is CLIENT REPLY SKIP.
+    SkipNext,
+    /// The current command follows it.
+    Skip,
+}
+
+impl Replies {
+    /// Returns the mode of the next command.
+    #[inline]
+    pub(crate) fn next(self) -> Self {
+        match self {
+            Self::SkipNext => Self::Skip,
+            Self::Skip => Self::On,
+            lasting => lasting,
+        }
+    }
 }
 
 /// The slots of some keys.
@@ -212,6 +236,7 @@ impl Session {
             standalone: false,
             has_databases: false,
             database: Database::DEFAULT,
+            replies: Replies::On,
             transaction: None,
             watched: Watched::default(),
             seed: id,
@@ -268,7 +293,7 @@ impl Session {
     /// Forgets everything, as RESET does.
     pub(crate) fn reset(&mut self) {
         self.name.clear();
-        self.read_only = false;
+        (self.read_only, self.replies) = (false, Replies::On);
         self.transaction = None;
         self.watched = Watched::default();
         self.note(|entry| entry.name.clear());

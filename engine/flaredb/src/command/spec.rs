@@ -8,7 +8,9 @@ use crate::kv::types::CommandId;
 use crate::resp::Args;
 use crate::slots::slot_of;
 use crate::spec::acl::{Categories, category};
-use crate::spec::{ADMIN, BLOCKING, COLLECTIONS, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT};
+use crate::spec::{
+    ADMIN, BLOCKING, COLLECTIONS, DANGEROUS, DENY_OOM, FAST, KEYSPACE, Meta, NO_SCRIPT,
+};
 use crate::spec::{PUBSUB, READ, RETURNS, WRITE};
 use crate::state::pubsub::Kind;
 
@@ -21,6 +23,10 @@ pub(crate) enum Category {
     Set,
     SortedSet,
     Stream,
+    Bitmap,
+    HyperLogLog,
+    Geo,
+    Sort,
     Scripting,
     PubSub,
     Transactions,
@@ -40,6 +46,12 @@ impl Category {
             Self::Set => ("set", const { category(b"set") }),
             Self::SortedSet => ("sorted-set", const { category(b"sortedset") }),
             Self::Stream => ("stream", const { category(b"stream") }),
+            Self::Bitmap => ("bitmap", const { category(b"bitmap") }),
+            Self::HyperLogLog => ("hyperloglog", const { category(b"hyperloglog") }),
+            Self::Geo => ("geo", const { category(b"geo") }),
+            Self::Sort => {
+                ("generic", const { category(b"list") | category(b"set") | category(b"sortedset") })
+            }
             Self::Scripting => ("scripting", const { category(b"scripting") }),
             Self::PubSub => ("pubsub", const { category(b"pubsub") }),
             Self::Transactions => ("transactions", const { category(b"transaction") }),
@@ -63,6 +75,8 @@ pub(crate) enum Role {
     Subscribe(Kind),
     Unsubscribe(Kind),
     Select,
+    Monitor,
+    Config,
     Ping,
     Reset,
     Quit,
@@ -79,7 +93,7 @@ pub(crate) struct Spec {
     pub(crate) role: Role,
     /// The command version that it may need, if that is 12 or later. Otherwise 0.
     pub(crate) version: u8,
-    /// Set for the commands of lists, sets, sorted sets and streams.
+    /// Set for the commands that are logged as their arguments.
     pub(super) collection: Option<CommandId>,
     pub(super) subs: &'static [Spec],
     pub(super) key_use_by: Option<fn(&Args<'_>) -> &'static str>,

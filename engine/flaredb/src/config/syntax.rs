@@ -142,6 +142,10 @@ pub(super) const fn node_list() -> Syntax<Vec<NodeAddresses>> {
 }
 
 pub(super) const fn tuning() -> Syntax<BTreeMap<String, i64>> {
-    let show = |table: &BTreeMap<String, i64>| values::overrides(table.iter());
+    let show = |table: &BTreeMap<String, i64>| {
+        values::overrides(
+            table.iter().map(|(name, value)| (name, super::tuning::Tuning::text(name, *value))),
+        )
+    };
     Syntax { toml: |from| values::tuning(from).map(Option::unwrap_or_default), ..table(show) }
 }

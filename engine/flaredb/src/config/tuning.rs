@@ -7,6 +7,7 @@ use std::time::Duration;
 use engine::ScrubConfig;
 
 use crate::database::Database;
+use crate::kv::events::Classes;
 use crate::resp::number::parse_i64;
 
 /// A parameter's name, valid range and default.
@@ -41,6 +42,8 @@ parameters! {
     MemoryBytes: "maxmemory" = 0, 0..=i64::MAX;
     /// Number of databases on the standalone port.
     Databases: "databases" = 16, 1..=Database::COUNT_MAX as i64;
+    /// The bits of the keyspace events to send. `CONFIG SET` changes it on all nodes.
+    KeyspaceEvents: "notify-keyspace-events" = 0, 0..=u16::MAX as i64;
     /// Slow log threshold, in microseconds; -1 disables.
     SlowMicros: "slowlog-log-slower-than" = 100_000, -1..=i64::MAX;
     /// Number of slow log entries kept.
@@ -75,7 +78,7 @@ impl Tuning {
         for (name, value) in given {
             // What cannot be used was refused with the configuration.
             if let Some(Ok((tunable, value))) =
-                Self::read(name.as_bytes(), value.to_string().as_bytes())
+                Self::read(name.as_bytes(), Self::text(name, *value).as_bytes())
             {
                 tuning.set(tunable, value);
             }
@@ -97,9 +100,28 @@ impl Tuning {
         ScrubConfig::new(self.get(Tunable::ScrubBytes).unsigned_abs(), Duration::from_secs(seconds))
     }
 
+    pub(crate) fn event_classes(&self) -> Classes {
+        Classes::from_bits(self.get(Tunable::KeyspaceEvents) as u16)
+    }
+
+    /// Whether the parameter with this name is written as the letters of [`Classes`].
+    pub(crate) fn has_letters(name: &[u8]) -> bool {
+        name.eq_ignore_ascii_case(PARAMETERS[Tunable::KeyspaceEvents as usize].name.as_bytes())
+    }
+
+    /// Returns a value as `CONFIG SET` takes it.
+    pub(super) fn text(name: &str, value: i64) -> String {
+        match Self::has_letters(name.as_bytes()) {
+            true => Classes::from_bits(value as u16).to_string(),
+            false => value.to_string(),
+        }
+    }
+
     /// All settings by name.
     pub(crate) fn each(&self) -> impl Iterator<Item = (&'static str, String)> {
-        PARAMETERS.iter().map(|parameter| (parameter.name, self.get(parameter.tunable).to_string()))
+        PARAMETERS.iter().map(|parameter| {
+            (parameter.name, Self::text(parameter.name, self.get(parameter.tunable)))
+        })
     }
 
     /// Whether the parameter with this name is a number of bytes, which may have a unit.
@@ -112,6 +134,10 @@ impl Tuning {
     /// that can be changed.
     pub(crate) fn read(name: &[u8], word: &[u8]) -> Option<Result<(Tunable, i64), ValueError>> {
         let parameter = PARAMETERS.iter().find(|r| name.eq_ignore_ascii_case(r.name.as_bytes()))?;
+        if Self::has_letters(name) {
+            let classes = Classes::parse(word).map_err(ValueError::from);
+            return Some(classes.map(|classes| (parameter.tunable, classes.bits().into())));
+        }
         let memory = Self::is_size(parameter.name);
         let text = String::from_utf8_lossy(word);
         let value = if memory { bytes(&text) } else { parse_i64(word) };

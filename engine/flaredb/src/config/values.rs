@@ -11,6 +11,7 @@ use server_common::values::parse_number;
 
 use super::{ConfigError, NodeEntry, NumberOrWord};
 use crate::config::tuning::{Tunable, Tuning};
+use crate::kv::events::Classes;
 
 const EXPECTED_ADDRESS: &str = "expected IP:port";
 
@@ -34,7 +35,13 @@ pub(super) fn tuning<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<BTreeMap<String, i64>>, D::Error> {
     let parse = |(name, value): (String, toml::Value)| {
-        let number = match super::tuning::Tuning::is_size(&name) {
+        if Tuning::has_letters(name.as_bytes()) {
+            let classes = value.as_str().ok_or("expected a string of letters such as \"Ex\"");
+            let classes = classes.and_then(|letters| Classes::parse(letters.as_bytes()));
+            let invalid = |why| serde::de::Error::custom(format!("`{name}`: {why}"));
+            return Ok((name.clone(), classes.map_err(invalid)?.bits().into()));
+        }
+        let number = match Tuning::is_size(&name) {
             true => server_common::values::size(value),
             false => server_common::values::number(value),
         };
@@ -137,7 +144,7 @@ pub(super) fn port_per_core(given: &str) -> Result<bool, ConfigError> {
 /// Whether CONFIG SET would take all of these.
 pub(super) fn check_tuning(tuning: &BTreeMap<String, i64>) -> Result<(), ConfigError> {
     for (name, value) in tuning {
-        let why = match Tuning::read(name.as_bytes(), value.to_string().as_bytes()) {
+        let why = match Tuning::read(name.as_bytes(), Tuning::text(name, *value).as_bytes()) {
             Some(Ok((Tunable::MemoryBytes, _))) => "use the top-level memory_bytes_max instead",
             Some(Ok(_)) => continue,
             Some(Err(_)) => "the number is out of range",

@@ -116,7 +116,20 @@ impl Partition {
     /// Applies one mutation at the group clock.
     #[inline]
     pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
+        match self.events {
+            None => self.mutate_unobserved(mutation, reply),
+            Some(_) => self.mutate_observed(mutation, reply),
+        }
+    }
+
+    #[inline]
+    pub(super) fn mutate_unobserved(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match mutation {
+            Mutation::Ordered(write) => {
+                self.with_field_order(mutation.keys().first().unwrap_or_default(), |partition| {
+                    partition.write(write, reply).unwrap_or_else(|text| error(reply, text));
+                });
+            }
             Mutation::Write(write) => self.write(write, reply).unwrap_or_else(|e| error(reply, e)),
             Mutation::Checked(write, work_max) => self.write_checked(write, work_max, reply),
             Mutation::Collection(operation) => operation.apply(self, reply),
@@ -198,8 +211,7 @@ impl Partition {
                 let (deadline, has_head) = (record.deadline(), record.has_head());
                 return Lookup { key, place, location: Some(location), deadline, has_head };
             }
-            self.take(place, key);
-            self.expired += 1;
+            self.take_expired(place, key);
         }
         Lookup { key, place, location: None, deadline: None, has_head: false }
     }

@@ -209,7 +209,8 @@ impl Kv {
                     _ => partition.database_size_in(*database, &partition.descriptor.slots),
                 };
                 let [all, expiring] = totals.entry(*database).or_default();
-                (*all, *expiring) = (*all + keys as u64, *expiring + size.expiring.min(keys) as u64);
+                (*all, *expiring) =
+                    (*all + keys as u64, *expiring + size.expiring.min(keys) as u64);
             }
         }
         let mut by_group = lock(&node.databases);

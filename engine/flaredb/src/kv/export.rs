@@ -113,7 +113,7 @@ impl Partition {
         let Some(head) = record.head() else {
             return Held::String(record.value());
         };
-        let fields = self.fields.of(head.hash);
+        let fields = self.listed_fields(record);
         if head.has_ttl {
             let live = fields.filter(|f| f.lives_at(now));
             return Held::Fading(live.map(|f| (field(f), f.value(), self.date(f))).collect());

@@ -33,6 +33,7 @@ impl Partition {
         }
         if head.fields < before {
             self.put_head(found.place, key, head);
+            self.note_expired_fields(key, head.fields == 0);
         }
         Ok((found.place, Some(head).filter(|head| head.fields > 0)))
     }

@@ -32,7 +32,9 @@ impl<'a> Mutation<'a> {
     #[inline]
     pub(super) fn keys(self) -> Keys<'a> {
         match self {
-            Self::Write(write) | Self::Checked(write, _) => Keys::of_write(write),
+            Self::Write(write) | Self::Checked(write, _) | Self::Ordered(write) => {
+                Keys::of_write(write)
+            }
             Self::Collection(operation) => Decoded::Collection(operation).keys(),
         }
     }

@@ -124,33 +124,35 @@ fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
 pub(super) fn grows(entry: &[u8]) -> bool {
     has_command(entry, &|command| match command {
         Mutation::Collection(operation) => operation.command().has(DENY_OOM),
-        Mutation::Write(write) | Mutation::Checked(write, _) => match write {
-            Write::Set { .. }
-            | Write::SetMany { .. }
-            | Write::SetRange { .. }
-            | Write::Append { .. }
-            | Write::Add { .. }
-            | Write::AddFloat { .. }
-            | Write::Copy { .. }
-            | Write::HashSet { .. }
-            | Write::HashSetFor { .. }
-            | Write::HashAdd { .. }
-            | Write::HashAddFloat { .. } => true,
-            Write::AdvanceClock
-            | Write::Clear
-            | Write::Delete(_)
-            | Write::DeleteIf { .. }
-            | Write::Take(_)
-            | Write::Expire { .. }
-            | Write::GetExpire { .. }
-            | Write::Persist(_)
-            | Write::Rename { .. }
-            | Write::HashExpire { .. }
-            | Write::HashRemove { .. }
-            | Write::Transaction { .. }
-            | Write::Once { .. }
-            | Write::Forget(_) => false,
-        },
+        Mutation::Write(write) | Mutation::Checked(write, _) | Mutation::Ordered(write) => {
+            match write {
+                Write::Set { .. }
+                | Write::SetMany { .. }
+                | Write::SetRange { .. }
+                | Write::Append { .. }
+                | Write::Add { .. }
+                | Write::AddFloat { .. }
+                | Write::Copy { .. }
+                | Write::HashSet { .. }
+                | Write::HashSetFor { .. }
+                | Write::HashAdd { .. }
+                | Write::HashAddFloat { .. } => true,
+                Write::AdvanceClock
+                | Write::Clear
+                | Write::Delete(_)
+                | Write::DeleteIf { .. }
+                | Write::Take(_)
+                | Write::Expire { .. }
+                | Write::GetExpire { .. }
+                | Write::Persist(_)
+                | Write::Rename { .. }
+                | Write::HashExpire { .. }
+                | Write::HashRemove { .. }
+                | Write::Transaction { .. }
+                | Write::Once { .. }
+                | Write::Forget(_) => false,
+            }
+        }
     })
 }
 
@@ -187,7 +189,7 @@ impl Kv {
                 let moves_to_full = |command: Mutation<'_>| {
                     let is_move = match command {
                         Mutation::Write(write) => matches!(write, Write::Rename { .. }),
-                        Mutation::Checked(..) => false,
+                        Mutation::Checked(..) | Mutation::Ordered(_) => false,
                         Mutation::Collection(operation) => {
                             operation.command().across_slots == AcrossSlots::MoveMember
                         }

@@ -32,8 +32,10 @@ mod cursor;
 pub(crate) mod databases;
 pub(crate) mod distributed;
 pub mod entry;
+pub(crate) mod events;
 mod expiry;
 mod export;
+pub(crate) mod field_order;
 mod fields;
 mod float;
 pub mod glob;
@@ -98,8 +100,8 @@ pub(crate) use transaction::{ABSENT, restored};
 pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
-    BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, DATABASES_VERSION, EXCERPT_VERSION, GROUPS_VERSION,
-    HANDOFF_VERSION, TRANSACTION_VERSION, USERS_VERSION, WORK_VERSION,
+    BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, DATABASES_VERSION, EXCERPT_VERSION,
+    GROUPS_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION, USERS_VERSION, WORK_VERSION,
 };
 
 use crate::plant::Plant;
@@ -167,6 +169,8 @@ pub struct Kv {
     published: TransactionStats,
     /// The last applied entry. Zero if there is none since the creation or the restore.
     applied: Index,
+    /// The term of the last entry that this replica has proposed.
+    proposed_term: engine::Term,
     /// The index of the partition that has a [`types::Preparation`] for the next entry.
     preparing: Option<usize>,
     write_index: Option<Box<WriteIndex>>,
@@ -257,6 +261,7 @@ impl Kv {
             has_transacted: false,
             published: TransactionStats::default(),
             applied: Index(0),
+            proposed_term: engine::Term(0),
             preparing: None,
             write_index: None,
             waiters: None,
@@ -339,6 +344,7 @@ impl Drop for Kv {
 
 impl StateMachine for Kv {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        let wanted_events = self.wanted_events();
         for nth in 0.. {
             if nth % LOOK_AHEAD == 0 && batch.remaining() > 1 {
                 let upcoming = batch.upcoming().take(LOOK_AHEAD);
@@ -352,6 +358,9 @@ impl StateMachine for Kv {
             if let Some(index) = &mut self.write_index {
                 index.begin_entry(id.index);
             }
+            if let Some(classes) = wanted_events {
+                self.record_events(id, classes);
+            }
             self.apply_entry(id, data, reply);
             self.end_preparation();
         }
@@ -359,6 +368,9 @@ impl StateMachine for Kv {
             transactions.end_batch(batch);
         }
         self.write_index.take_if(|index| index.is_unused());
+        if wanted_events.is_some() {
+            self.send_events();
+        }
         self.wake_waiters();
         self.free_removed();
         self.publish();
@@ -439,6 +451,7 @@ impl StateMachine for Kv {
     }
 
     fn proposed(&mut self, id: LogId, command: &Bytes) {
+        self.proposed_term = id.term;
         self.claim_locks(id, command);
     }
 

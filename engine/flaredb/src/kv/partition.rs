@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Lookup;
 use super::databases::DatabaseSizes;
+use super::events::Events;
+use super::field_order::AddedFields;
 use super::fields::Fields;
 use super::handoff::Tracker;
 use super::pins::Pins;
@@ -70,6 +72,9 @@ pub(super) struct Partition {
     pub(super) record_bytes: usize,
     /// Hash fields that the current entry has copied.
     pub(super) copied: u64,
+    pub(super) added_fields: AddedFields,
+    /// Set while keyspace events are recorded. They are not replicated.
+    pub(super) events: Option<Box<Events>>,
     /// The [work](super::work) that commands have reported. Only differences are replicated.
     pub(super) work: engine::Counter,
     pub(super) preparation: Option<Box<Preparation>>,
@@ -99,6 +104,8 @@ impl Partition {
             unowned: 0,
             record_bytes: 0,
             copied: 0,
+            added_fields: AddedFields::default(),
+            events: None,
             work: engine::Counter::default(),
             preparation: None,
             expired: 0,
@@ -202,7 +209,11 @@ impl Partition {
         deadline: Option<u64>,
     ) -> bool {
         self.track(|tracker| tracker.field_written(hash, field));
-        self.fields.set(hash, field, value, deadline)
+        let is_new = self.fields.set(hash, field, value, deadline);
+        if is_new {
+            self.added_fields.note(field);
+        }
+        is_new
     }
 
     /// Removes a hash field. Returns whether it existed.
@@ -283,6 +294,15 @@ impl Partition {
         Some(record)
     }
 
+    /// Removes a key that has expired, or a hash whose fields all have.
+    pub(super) fn take_expired(&mut self, place: u64, key: &[u8]) {
+        match self.take(place, key).is_some_and(|record| record.lives_at(self.clock.now)) {
+            true => self.note_expired_fields(key, true),
+            false => self.note_expired(key),
+        }
+        self.expired += 1;
+    }
+
     /// Takes a key out; if it is a hash its fields stay.
     pub(super) fn detach(&mut self, place: u64, key: &[u8]) -> Option<Record> {
         let record = self.table.remove(place, key)?;
@@ -299,7 +319,12 @@ impl Partition {
     }
 
     /// Notes that a record's deadline, if it had one, gave way to another, if it has one now.
-    pub(super) fn index_deadline(&mut self, (place, key): (u64, &[u8]), before: Option<u64>, after: Option<u64>) {
+    pub(super) fn index_deadline(
+        &mut self,
+        (place, key): (u64, &[u8]),
+        before: Option<u64>,
+        after: Option<u64>,
+    ) {
         if before == after {
             return;
         } else if before.is_some() != after.is_some() {
@@ -340,10 +365,7 @@ impl Partition {
             }
             let key = self.table.at(place).find(|r| r.deadline() == Some(deadline));
             match key.map(|record| record.key().to_vec()) {
-                Some(key) => {
-                    self.take(place, &key);
-                    self.expired += 1;
-                }
+                Some(key) => self.take_expired(place, &key),
                 None => {
                     self.deadlines.remove(&(deadline, place));
                 }
@@ -370,6 +392,7 @@ impl Partition {
             if let Some((key, Some(head))) = owner {
                 self.track(|tracker| tracker.field_expired(&key, &name));
                 self.put_head(place, &key, Head { fields: head.fields - 1, ..head });
+                self.note_expired_fields(&key, head.fields == 1);
             }
         }
     }

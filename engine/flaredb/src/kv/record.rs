@@ -2,14 +2,15 @@
 //!
 //! Layout: a header byte (bit 0: has a deadline; bits 1..8: key length, or 127 if a 4-byte length
 //! follows), the optional deadline, the key, the value. The top bit of the 4-byte length marks the
-//! value as starting with a [`Head`]. A hash has only that, and its fields are stored separately.
-//! For a collection, see `types/pages.rs`.
+//! value as starting with a [`Head`]. A hash has that and perhaps its [`field_order`], and its
+//! fields are stored separately. For a collection, see `types/pages.rs`.
 //!
 //! Large records are shared with replies without copying. Later writes do not affect those replies.
 
 use bytes::Bytes;
 use engine::Prefetcher;
 
+use super::field_order;
 use super::types::{Kind, PREFIX_BYTES};
 
 const LONG_KEY: usize = 127;
@@ -98,7 +99,7 @@ impl Record {
         Self::pack(key, &head.to_bytes(), b"", deadline, true)
     }
 
-    /// A collection. `inline` is the rest of the value.
+    /// A collection, or a hash with its order. `inline` is the rest of the value.
     pub(crate) fn collection(key: &[u8], head: Head, inline: &[u8], deadline: Option<u64>) -> Self {
         Self::pack(key, &head.to_bytes(), inline, deadline, true)
     }
@@ -291,6 +292,7 @@ const fn is_shared(length: usize, hash: bool) -> bool {
 
 fn is_hash_or_collection(value: &[u8]) -> bool {
     match value.get(Head::BYTES..) {
+        Some([field_order::MARKER, order @ ..]) => order.len() % 4 == 0,
         Some(inline @ [kind, ..]) => {
             inline.len() >= PREFIX_BYTES && Kind::from_number(*kind).is_some()
         }

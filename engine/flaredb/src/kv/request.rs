@@ -10,6 +10,7 @@ use super::checked::is_checked;
 use super::entry::{
     CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, ONCE, Step, TRANSACTION,
 };
+use super::field_order::is_ordered;
 use super::keys::Keys;
 use super::script::{ExcerptQuery, ScriptCall, is_call, is_verdict};
 use super::sessions::Numbered;
@@ -26,6 +27,8 @@ pub(super) enum Mutation<'a> {
     /// A transaction or a session's write in the form of [`super::checked`], and its limit if it is
     /// [metered](super::work).
     Checked(Write<'a>, Option<u32>),
+    /// A hash write in the form of [`super::field_order`].
+    Ordered(Write<'a>),
     Collection(Operation<'a>),
 }
 
@@ -37,6 +40,7 @@ impl<'a> Mutation<'a> {
             Some((stamp, write)) if is_checked(data) => {
                 Some((stamp, Self::Checked(write, work_limit(data))))
             }
+            Some((stamp, write)) if is_ordered(data) => Some((stamp, Self::Ordered(write))),
             Some((stamp, write)) => Some((stamp, Self::Write(write))),
             None => Operation::of_entry(data).map(|(stamp, it)| (stamp, Self::Collection(it))),
         }

@@ -373,7 +373,8 @@ impl Kv {
         }
         match query {
             Query::Size => {
-                let sizes = parts.iter().map(|(p, slots, time)| p.count_live(database, *time, slots));
+                let sizes =
+                    parts.iter().map(|(p, slots, time)| p.count_live(database, *time, slots));
                 integer(reply, sizes.sum::<usize>() as i64);
             }
             Query::Random(from) => {
@@ -381,7 +382,9 @@ impl Kv {
                 let found = rotated
                     .take(parts.len())
                     .filter(|(partition, ..)| partition.keys() > 0)
-                    .find_map(|(partition, _, time)| partition.first_live_from(database, *time, from));
+                    .find_map(|(partition, _, time)| {
+                        partition.first_live_from(database, *time, from)
+                    });
                 bulk_or_nil(reply, found);
             }
             _ => error(reply, UNKNOWN_QUERY),

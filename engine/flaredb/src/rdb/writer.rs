@@ -49,7 +49,15 @@ impl<W: Write> Writer<W> {
     pub(super) fn bare(out: W) -> Self {
         let (buffer, checksum) = (Vec::new(), None);
         let field_ttl = FieldTtl::Redis;
-        Self { out, buffer, checksum, field_ttl, hashes_with_field_ttls: 0, newest_stream_type: 0, database: Database::DEFAULT }
+        Self {
+            out,
+            buffer,
+            checksum,
+            field_ttl,
+            hashes_with_field_ttls: 0,
+            newest_stream_type: 0,
+            database: Database::DEFAULT,
+        }
     }
 
     /// Returns the underlying writer, without writing the end marker or a checksum.

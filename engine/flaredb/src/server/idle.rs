@@ -24,7 +24,11 @@ pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Periodic> {
 fn idle(server: &Server, now: u64) -> Vec<u64> {
     let limit = server.tuning().get(Tunable::IdleSeconds).unsigned_abs();
     let timed_out = |id: u64, entry: &ClientEntry| {
-        let is_exempt = || server.pubsub().is_subscriber(id) || server.waiters().is_blocked(id);
+        let is_exempt = || {
+            server.pubsub().is_subscriber(id)
+                || server.pubsub().is_monitor(id)
+                || server.waiters().is_blocked(id)
+        };
         limit > 0 && entry.idle(now) > limit && !is_exempt()
             || !entry.known && entry.since.elapsed().as_secs() > LOGIN_SECONDS
     };

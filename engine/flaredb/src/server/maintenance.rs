@@ -72,6 +72,7 @@ impl Maintenance {
         }
         // A node may be added before any command here has asked for the version.
         server.note_command_version(view);
+        server.repeat_event_classes();
         let mut wanted = Vec::new();
         if let Some(group) = self.next_gossip(server, view, now_ms) {
             wanted.push((Purpose::Gossip, group, Op::Read(Inspect::SlotTable.encode())));

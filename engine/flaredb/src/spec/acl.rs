@@ -3,7 +3,7 @@
 /// A set of categories. Bit `n` stands for `NAMES[n]`.
 pub(crate) type Categories = u32;
 
-/// The categories of Redis, in its order. `bitmap`, `hyperloglog` and `geo` are empty.
+/// The categories of Redis, in its order.
 pub(crate) const NAMES: [&str; 21] = [
     "keyspace",
     "read",

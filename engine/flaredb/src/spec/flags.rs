@@ -37,6 +37,8 @@ pub(crate) const BULK: Flags = 1 << 18;
 pub(crate) const GROUPS: Flags = 1 << 20;
 /// May search all consumer groups of a stream, so it counts as slow although it is `FAST`.
 pub(crate) const ALL_GROUPS: Flags = 1 << 21;
+/// May lengthen a string, so its entry carries the limit.
+pub(crate) const SIZED: Flags = 1 << 22;
 
 /// The flags that COMMAND shows, in the order Redis shows them.
 pub(crate) const FLAG_NAMES: [(Flags, &str); 12] = [

@@ -22,6 +22,12 @@ pub(crate) enum Keys {
         destination: bool,
         count_at: usize,
     },
+    /// Every other word from word 2, as many as word 1 says.
+    CountedPairs,
+    /// Word 1, and the word after the last `STORE` or `STOREDIST` option.
+    Storing {
+        options_from: usize,
+    },
     /// The first half of the words after `STREAMS`.
     Streams {
         has_group: bool,
@@ -44,7 +50,7 @@ impl Keys {
 
     /// Whether the positions depend on the contents of the words.
     pub(crate) const fn are_movable(self) -> bool {
-        matches!(self, Self::Counted { .. } | Self::Streams { .. })
+        !matches!(self, Self::None | Self::Range { .. } | Self::Pairs)
     }
 
     /// The first, last and step of the keys at fixed positions, as COMMAND reports them.
@@ -52,8 +58,8 @@ impl Keys {
         match self {
             Self::Range { first, last } => Some((first, last, 1)),
             Self::Pairs => Some((1, -1, 2)),
-            Self::Counted { destination: true, .. } => Some((1, 1, 1)),
-            Self::None | Self::Counted { .. } | Self::Streams { .. } => None,
+            Self::Counted { destination: true, .. } | Self::Storing { .. } => Some((1, 1, 1)),
+            Self::None | Self::Counted { .. } | Self::CountedPairs | Self::Streams { .. } => None,
         }
     }
 
@@ -67,7 +73,7 @@ impl Keys {
 
     /// The distance from one key to the next.
     pub(crate) fn step(self) -> usize {
-        if self == Self::Pairs { 2 } else { 1 }
+        if matches!(self, Self::Pairs | Self::CountedPairs) { 2 } else { 1 }
     }
 
     /// The ascending positions of the keys among `len` words. None if the words are malformed.
@@ -78,8 +84,9 @@ impl Keys {
     ) -> impl Iterator<Item = usize> + Clone + use<> {
         let range = self.range(len, word).filter(|range| range.end <= len).unwrap_or_default();
         let has_destination = matches!(self, Self::Counted { destination: true, .. });
-        let destination = (has_destination && !range.is_empty()).then_some(1);
-        destination.into_iter().chain(range.step_by(self.step()))
+        let is_storing = matches!(self, Self::Storing { .. }) && len > 1;
+        let first = (has_destination && !range.is_empty() || is_storing).then_some(1);
+        first.into_iter().chain(range.step_by(self.step()))
     }
 
     fn range<'a>(self, len: usize, word: &dyn Fn(usize) -> &'a [u8]) -> Option<Range<usize>> {
@@ -88,6 +95,17 @@ impl Keys {
             Self::Counted { count_at, .. } => {
                 let count = (count_at < len).then(|| parse_i64(word(count_at)))??;
                 Some(count_at + 1..(count_at + 1).checked_add(usize::try_from(count).ok()?)?)
+            }
+            Self::CountedPairs => {
+                let count = usize::try_from((len > 1).then(|| parse_i64(word(1)))??).ok()?;
+                Some(2..count.checked_mul(2)?.checked_add(2)?)
+            }
+            Self::Storing { options_from } => {
+                let names = [&b"store"[..], b"storedist"];
+                let is_store =
+                    |at: &usize| names.iter().any(|it| word(*at).eq_ignore_ascii_case(it));
+                let at = sort_options(options_from, len, word).filter(is_store).last()?;
+                Some(at + 1..at + 2)
             }
             Self::Streams { has_group } => {
                 let last = stream_options(has_group, len, word).pop();
@@ -116,4 +134,24 @@ pub(crate) fn stream_options<'a>(
         };
     }
     all
+}
+
+/// Returns the positions of the options of SORT or GEORADIUS that have a value.
+pub(crate) fn sort_options<'a>(
+    mut at: usize,
+    len: usize,
+    word: &dyn Fn(usize) -> &'a [u8],
+) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        while at + 1 < len {
+            let (option, is) = (at, |name: &&str| word(at).eq_ignore_ascii_case(name.as_bytes()));
+            let has_value = ["by", "get", "count", "store", "storedist"].iter().any(is);
+            let values = if is(&"limit") { 2 } else { usize::from(has_value) };
+            at += 1 + values;
+            if values > 0 {
+                return Some(option);
+            }
+        }
+        None
+    })
 }

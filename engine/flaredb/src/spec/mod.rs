@@ -8,7 +8,7 @@ mod keys;
 pub(crate) mod tip;
 
 pub(crate) use flags::*;
-pub(crate) use keys::{Keys, stream_options};
+pub(crate) use keys::{Keys, sort_options, stream_options};
 
 /// Everything about a command or subcommand but its implementation.
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,7 @@ pub(crate) mod loading;
 pub(crate) mod memory;
 pub(crate) mod metrics;
 mod node_messages;
+mod notifications;
 mod per_core;
 pub(crate) mod process;
 pub(crate) mod pubsub;
@@ -138,6 +139,7 @@ pub struct Server {
     sessions: AtomicU64,
     /// The local replicas may not have replayed their handoffs yet.
     is_starting: AtomicBool,
+    shared_classes: Mutex<notifications::SharedClasses>,
     /// The highest command version that this process has seen on all nodes, from 12 on.
     highest_common_version: std::sync::atomic::AtomicU8,
     /// An engine will connect the peers to the messenger.
@@ -154,7 +156,9 @@ impl Server {
         let messenger = engine::Messenger::default();
         let ownership = Arc::new(NodeOwnership::new(slots));
         ownership.waiters().connect(messenger.clone());
+        ownership.events.connect(messenger.clone());
         let tuning = Tuning::new(settings.memory_bytes_max, &settings.tuning);
+        ownership.events.set_classes(tuning.event_classes());
         ownership.memory.set_limit(tuning.get(Tunable::MemoryBytes).unsigned_abs());
         Arc::new(Self {
             slots,
@@ -181,6 +185,7 @@ impl Server {
             announced_full_ms: Mutex::default(),
             sessions: AtomicU64::new(0),
             is_starting: AtomicBool::new(true),
+            shared_classes: Mutex::default(),
             highest_common_version: 0.into(),
             expects_peers: AtomicBool::new(false),
             peers_awaited_ms: OnceLock::new(),
@@ -322,6 +327,9 @@ impl Server {
             self.ownership.memory.set_limit(value.unsigned_abs());
             self.exchange_memory_state();
         }
+        if tunable == Tunable::KeyspaceEvents {
+            self.ownership.events.set_classes(self.tuning.event_classes());
+        }
         if matches!(tunable, Tunable::ScrubBytes | Tunable::ScrubSeconds) {
             self.restart_scrub();
         }
@@ -330,7 +338,9 @@ impl Server {
     /// Adds up the sizes of the databases other than 0 in some local replicas.
     pub(crate) fn database_totals(&self, groups: &[GroupId]) -> DatabaseTotals {
         let (by_group, mut sums) = (lock(&self.ownership.databases), DatabaseTotals::new());
-        for (database, [keys, expiring]) in groups.iter().filter_map(|it| by_group.get(it)).flatten() {
+        for (database, [keys, expiring]) in
+            groups.iter().filter_map(|it| by_group.get(it)).flatten()
+        {
             let sum = sums.entry(*database).or_default();
             *sum = [sum[0] + keys, sum[1] + expiring];
         }

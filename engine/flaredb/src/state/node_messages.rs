@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use engine::{Messenger, NodeId, NodeView};
 
-use super::{Server, memory, pubsub, scripts, users};
-use crate::kv::blocking;
+use super::{Server, memory, notifications, pubsub, scripts, users};
+use crate::kv::{blocking, events};
 
 /// How long a peer that is up may take to connect to a node that has started. Covers a redial.
 const FIRST_CONNECTION_MS: u64 = 2000;
@@ -48,6 +48,8 @@ impl Server {
             Some(&memory::TAG) => self.receive_memory_state(from, &message[1..]),
             Some(&scripts::TAG) => self.receive_scripts(from, &message[1..]),
             Some(&users::TAG) => self.receive_user_report(from, &message[1..]),
+            Some(&events::TAG) => _ = self.receive_events(message),
+            Some(&notifications::TAG) => _ = self.receive_event_classes(&message[1..]),
             kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
         }
     }

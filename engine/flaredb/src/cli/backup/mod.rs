@@ -246,7 +246,10 @@ fn dialer_for_all(connect: &ConnectOptions) -> Result<Dialer, BackupError> {
     }
 }
 
-fn discover(connect: &ConnectOptions, dialer: Dialer) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
+fn discover(
+    connect: &ConnectOptions,
+    dialer: Dialer,
+) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
     let cluster = Cluster::find(connect.at, dialer.clone())?;
     let groups = usize::try_from(cluster.who(connect.at)?.groups).unwrap_or(0);
     if groups == 0 {

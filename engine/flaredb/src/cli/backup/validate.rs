@@ -144,7 +144,8 @@ impl Contents {
             }
             if let Some(skip) = skip {
                 let (_, name) = Database::split(&entry.key);
-                let first = || (0, name[..name.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string());
+                let first =
+                    || (0, name[..name.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string());
                 skipped.entry(skip).or_insert_with(first).0 += 1;
             }
             progress.print(|| format!("validated {count} keys so far"));

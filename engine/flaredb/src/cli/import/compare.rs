@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use super::checkpoint::KEY;
 use super::commands::quote;
+use crate::kv::types::hyperloglog;
 use crate::rdb::{Object, ObjectEntry, StreamMetadata, Value};
 
 /// The most keys that a report names.
@@ -62,7 +63,11 @@ impl Comparison {
     fn digest(&self, entry: &ObjectEntry) -> Digest {
         let (hasher, mut expiry) = (&self.hasher, self.hasher.hash_one(entry.deadline));
         let (kind, value) = match &entry.object {
-            Object::Basic(Value::String(value)) => ("string", hasher.hash_one(value)),
+            // The cached cardinality of a HyperLogLog changes when Redis reads it.
+            Object::Basic(Value::String(value)) => match hyperloglog::registers_of(value) {
+                Some(registers) => ("hyperloglog", hasher.hash_one(registers)),
+                None => ("string", hasher.hash_one(value)),
+            },
             Object::Basic(Value::Other(kind)) => (*kind, 0),
             Object::Basic(Value::Hash(fields)) => {
                 expiry ^= self.sum(fields.iter().map(|field| (&field.name, field.deadline)));

@@ -108,7 +108,13 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Drops the conditions on whole keys: a command is replicated only if it took effect.
-    fn translate(&self, name: &[u8], words: &Words<'_>, (db, target): (u64, Database), out: &mut Commands) -> Result<(), String> {
+    fn translate(
+        &self,
+        name: &[u8],
+        words: &Words<'_>,
+        (db, target): (u64, Database),
+        out: &mut Commands,
+    ) -> Result<(), String> {
         let mut emit = |head: &Words<'_>, options: &[Cow<'_, [u8]>]| {
             let words = head.iter().copied().chain(options.iter().map(|word| &**word));
             self.emit(&Vec::from_iter(words), target, out)
@@ -152,7 +158,12 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Appends a command, unless its key belongs to another shard, as during a slot migration.
-    fn emit(&self, words: &Words<'_>, database: Database, out: &mut Commands) -> Result<(), String> {
+    fn emit(
+        &self,
+        words: &Words<'_>,
+        database: Database,
+        out: &mut Commands,
+    ) -> Result<(), String> {
         let spec = find(words[0]).filter(|spec| spec.has(WRITE));
         let spec = spec.ok_or("the command is not supported")?;
         let bytes_max = self.filter.value_bytes_max();
@@ -257,7 +268,11 @@ mod tests {
         let slot = slot_of(b"foreign");
         let slots = SlotSet::all().difference(&SlotRange { first: slot, last: slot }.into());
         let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
-        let rewriter = Rewriter::new(Filter::without_expiry(database, 20).with_databases(Some(3)), &slots, 1000);
+        let rewriter = Rewriter::new(
+            Filter::without_expiry(database, 20).with_databases(Some(3)),
+            &slots,
+            1000,
+        );
         let show = |word: &&[u8]| match parse_u64(word).and_then(super::super::expiry::original) {
             Some(time) => format!("@{time}"),
             None => match Database::split(word) {

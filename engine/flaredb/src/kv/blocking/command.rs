@@ -48,7 +48,7 @@ impl BlockingCommand {
             Keys::Range { last: 2, .. } => positions.truncate(1),
             _ => {}
         }
-        let wanted = match operation.id().kind() {
+        let wanted = match operation.id().family().kind()? {
             Kind::List => Wanted::List,
             Kind::SortedSet => Wanted::SortedSet,
             Kind::Stream if has_group => Wanted::Group(operation.group_name()?.to_vec()),
@@ -143,12 +143,12 @@ impl BlockingCommand {
 /// counts as 0; the command itself reports it.
 fn timeout_of(operation: &Operation<'_>, args: &Args<'_>) -> Option<u64> {
     let position = match operation.command().keys {
-        Keys::None | Keys::Range { .. } | Keys::Pairs => args.len() - 1,
         Keys::Counted { .. } => 1,
         Keys::Streams { .. } => {
             let position = operation.stream_option("block")?;
             return Some(args.integer(position).map_or(0, i64::unsigned_abs));
         }
+        _ => args.len() - 1,
     };
     Some(args.timeout(position).unwrap_or(0))
 }

@@ -39,6 +39,7 @@ impl<'a> Fetched<'a> {
             fetched.push((*key, shift, image));
         }
         let mut scratch = Partition::scratch(own.descriptor.seed, earliest);
+        scratch.record_events_like(own);
         let originals = fetched.into_iter().map(|(key, shift, image)| {
             scratch.store_image(key, image, shift);
             Original { key, shift, image: scratch.image(key, earliest, -shift, usize::MAX) }

@@ -3,12 +3,14 @@
 //! An absent key has an empty image. Any other starts with the key's deadline. A string follows as
 //! `0` and the value. A hash follows as `1` and the deadline, name and value of each field. A
 //! collection follows as `2`, its version as a varint, the length-prefixed rest of its key's value,
-//! and its pages in the form of fields.
+//! and its pages in the form of fields. A hash that keeps its order follows as `3`, the
+//! length-prefixed rest of its key's value, and its fields.
 //! Deadlines are varints: Unix milliseconds plus one, or 0 for none.
 
 use std::sync::Arc;
 
 use crate::kv::codec::{Reader, put_bytes, put_varint};
+use crate::kv::field_order::order_of;
 use crate::kv::fields::field;
 use crate::kv::partition::{Descriptor, Partition};
 use crate::kv::record::{Head, Record};
@@ -17,14 +19,17 @@ use crate::slots::{SlotRange, SlotSet};
 const STRING: u8 = 0;
 const HASH: u8 = 1;
 const COLLECTION: u8 = 2;
+const ORDERED_HASH: u8 = 3;
 /// Later than any deadline that a command can set.
 const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
 /// Returns the number of fields in the image of a hash, and 0 for any other image.
 pub(in crate::kv) fn image_fields(image: &[u8]) -> usize {
     let mut reader = Reader(image);
-    if reader.varint().and_then(|_| reader.u8()) != Some(HASH) {
-        return 0;
+    match reader.varint().and_then(|_| reader.u8()) {
+        Some(HASH) => {}
+        Some(ORDERED_HASH) => _ = reader.bytes(),
+        _ => return 0,
     }
     std::iter::from_fn(|| Some((reader.varint()?, reader.bytes()?, reader.bytes()?))).count()
 }
@@ -91,6 +96,9 @@ impl Partition {
             if out.len() > bytes_max {
                 return None;
             }
+        } else if order_of(record).is_some() {
+            out.push(ORDERED_HASH);
+            put_bytes(&mut out, &record.value()[Head::BYTES..]);
         } else {
             out.push(HASH);
         }
@@ -151,6 +159,8 @@ impl Partition {
         let mut inline = None;
         if kind == COLLECTION {
             (head.version, inline) = (reader.varint()?, Some(reader.bytes()?));
+        } else if kind == ORDERED_HASH {
+            inline = Some(reader.bytes()?);
         }
         while !reader.is_empty() {
             let (deadline, name, value) =
@@ -158,10 +168,8 @@ impl Partition {
             head.fields += u64::from(self.put_field(head.hash, name, value, deadline));
             head.has_ttl |= deadline.is_some();
         }
-        if let Some(inline) = inline {
-            self.add(place, Record::collection(key, head, inline, deadline));
-        } else if head.fields > 0 {
-            self.add(place, Record::hash(key, head, deadline));
+        if kind == COLLECTION || head.fields > 0 {
+            self.add(place, Record::collection(key, head, inline.unwrap_or_default(), deadline));
         }
         Some(())
     }

@@ -308,6 +308,9 @@ impl Data<'_> {
         } else if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
             return Err(FETCHED_TOO_MUCH);
         }
+        if let Some((fetched, key)) = fetched.as_mut().zip(plan.first_key()) {
+            self.partition_of(key).into_iter().for_each(|it| it.adopt_events(fetched.partition()));
+        }
         let reply = known.map(|all| plan.merge(&Vec::from_iter(all.iter().map(|a| Some(&a[..])))));
         Ok((work.into_iter().map(Bytes::from).collect(), reply))
     }

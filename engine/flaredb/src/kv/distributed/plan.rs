@@ -221,6 +221,7 @@ impl<'a> Plan<'a> {
     fn add_command(&mut self, command: Step<'a>, encoded: Option<&'a [u8]>) -> Option<()> {
         let write = |entry: Bytes| Step::Write(&entry).encode();
         let read = |query: Bytes| Step::Read(&query).encode();
+        let whole = || encoded.map_or_else(|| command.encode().into(), Cow::from);
         match Decoded::of(command)? {
             Decoded::Known(reply) => self.commands.push((Merge::Known(reply), 0)),
             Decoded::Write(Write::Transaction { .. } | Write::Once { .. }) => return None,
@@ -237,9 +238,15 @@ impl<'a> Plan<'a> {
             Decoded::Query(Query::Versions(keys)) => {
                 self.add_each(Merge::Concatenate, keys, |key| read(query::versions(0, once(key))));
             }
-            decoded => {
-                self.add_whole(encoded.map_or_else(|| command.encode().into(), Cow::from), decoded)?
-            }
+            decoded @ Decoded::Collection(operation) => match operation.divided_by_key() {
+                Some(parts) => {
+                    let step = |(key, entry)| KeyStep::new(key, write(entry), false);
+                    self.commands.push((Merge::First, parts.len()));
+                    self.steps.extend(parts.into_iter().map(step));
+                }
+                None => self.add_whole(whole(), decoded)?,
+            },
+            decoded => self.add_whole(whole(), decoded)?,
         }
         Some(())
     }

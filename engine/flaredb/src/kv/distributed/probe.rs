@@ -70,7 +70,7 @@ enum Shape {
 fn shape_of<'a>(step: &KeyStep<'a>) -> Option<(Shape, Operation<'a>)> {
     let Some(Keys::Operation(operation)) = step.several else { return None };
     let shape = match operation.command().across_slots {
-        AcrossSlots::Copy => return None,
+        AcrossSlots::Copy | AcrossSlots::SetEach => return None,
         AcrossSlots::ReadEach => Shape::Read,
         AcrossSlots::Deliver => Shape::Deliver,
         AcrossSlots::Pop => Shape::Pop,
@@ -298,7 +298,8 @@ impl<'v> Decider<'v> {
         if matches!(Answer::decode(&unmoved), Some(Answer::Error(_))) || types[0].is_none() {
             return (unmoved, Vec::new());
         }
-        if types.iter().flatten().any(|name| *name != operation.id().kind().name().as_bytes()) {
+        let wanted = operation.id().family().kind().map(|kind| kind.name().as_bytes());
+        if types.iter().flatten().any(|name| Some(*name) != wanted) {
             unmoved.clear();
             error(&mut unmoved, WRONG_TYPE);
             return (unmoved, Vec::new());

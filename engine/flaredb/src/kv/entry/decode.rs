@@ -7,6 +7,7 @@ use super::{
     PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
 };
 use crate::kv::codec::{Reader, header};
+use crate::kv::field_order::plain_operation;
 
 #[inline(always)]
 fn life(reader: &mut Reader<'_>) -> Option<Life> {
@@ -147,7 +148,7 @@ impl<'a> Write<'a> {
                 let whole = watched.len() % 2 == 0;
                 whole.then_some(Self::Transaction { watched, steps })?
             }
-            _ => return None,
+            _ => return Self::decode_operation(plain_operation(operation)?, reader),
         })
     }
 }

@@ -25,14 +25,14 @@ const CLEAR: u8 = 9;
 const SET_RANGE: u8 = 10;
 const GET_EXPIRE: u8 = 11;
 const RENAME: u8 = 12;
-const HASH_SET: u8 = 13;
+pub(super) const HASH_SET: u8 = 13;
 const HASH_REMOVE: u8 = 14;
-const HASH_ADD: u8 = 15;
+pub(super) const HASH_ADD: u8 = 15;
 pub(super) const TRANSACTION: u8 = 16;
 pub(super) const ONCE: u8 = 17;
 const FORGET: u8 = 18;
 const ADD_FLOAT: u8 = 19;
-const HASH_ADD_FLOAT: u8 = 20;
+pub(super) const HASH_ADD_FLOAT: u8 = 20;
 const COPY: u8 = 21;
 pub(super) const DELETE_IF: u8 = 22;
 const HASH_EXPIRE: u8 = 23;
@@ -73,8 +73,10 @@ pub(super) const USERS: u8 = 44;
 pub(super) const GROUPS_MAIL: u8 = 45;
 // One page of a flush of one database. It is not a `Write`.
 pub(super) const FLUSH_DATABASE: u8 = 46;
+// The first of the four forms of hash writes in `field_order.rs`. They decode to the same `Write`.
+pub(super) const ORDERED_HASH_WRITES: u8 = 47;
 // `STAMPED_MAIL` that announces messages of command version 13.
-pub(super) const DATABASES_MAIL: u8 = 47;
+pub(super) const DATABASES_MAIL: u8 = 51;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -162,6 +162,7 @@ pub(crate) struct NodeOwnership {
     pub(crate) users_version: Mutex<crate::kv::users::Version>,
     /// Only for the groups that have keys outside database 0.
     pub(crate) databases: Mutex<BTreeMap<engine::GroupId, crate::kv::databases::DatabaseTotals>>,
+    pub(crate) events: crate::kv::events::NodeEvents,
     pub(crate) memory: crate::kv::memory::NodeMemory,
 }
 
@@ -176,6 +177,7 @@ impl NodeOwnership {
             exchange: Default::default(),
             users_version: Mutex::default(),
             databases: Mutex::default(),
+            events: Default::default(),
             memory: Default::default(),
         }
     }

@@ -59,11 +59,11 @@ impl Partition {
                 }
             }
             Query::HashAll { key, part } => {
-                let head = self.head_at(times, key)?;
+                let hash = self.hash_at(times, key)?;
                 let both = part == HashPart::Both;
                 let mut array =
                     if both { ArrayWriter::map(reply) } else { ArrayWriter::array(reply) };
-                let all = head.into_iter().flat_map(|head| self.fields.of(head.hash));
+                let all = hash.into_iter().flat_map(|hash| self.listed_fields(hash));
                 for record in all.filter(|record| record.lives_at(times.clock)) {
                     put_field(&mut array, part, record);
                     check_length(&array)?;
@@ -107,20 +107,31 @@ impl Partition {
                 }
             }
             Query::HashScan { key, from, count, pattern } => {
-                let head = self.head_at(times, key)?;
+                let hash = self.hash_at(times, key)?;
+                let head = hash.and_then(Record::head);
                 let few = head.is_some_and(|head| head.fields <= FIELDS_AT_ONCE);
                 let count = if few { count.max(FIELDS_AT_ONCE) } else { count };
                 let count = usize::try_from(count).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);
                 let (mut page, mut search) = (ArrayWriter::page(reply), Search::new(pattern));
-                let next = head.and_then(|head| {
-                    self.fields.page(head.hash, from, count, |record| {
-                        if record.lives_at(times.clock) && search.finds(field(record)) {
-                            page.item(Some(field(record)));
-                            page.item(Some(record.value()));
-                        }
-                        search.go_on(page.bytes() <= PAGE_BYTES)
-                    })
+                let mut visit = |record: &Record| {
+                    if record.lives_at(times.clock) && search.finds(field(record)) {
+                        page.item(Some(field(record)));
+                        page.item(Some(record.value()));
+                    }
+                    search.go_on(page.bytes() <= PAGE_BYTES)
+                };
+                // An order has no cursor, so it is used only if the hash fits in one page.
+                let ordered = hash.filter(|_| from == 0).and_then(|it| self.fields_in_order(it));
+                let ordered = ordered.map(Vec::from_iter).filter(|all| {
+                    all.iter().map(|it| it.packed().len()).sum::<usize>() <= PAGE_BYTES / 16
                 });
+                let next = match ordered {
+                    Some(all) => {
+                        all.into_iter().for_each(|record| _ = visit(record));
+                        None
+                    }
+                    None => head.and_then(|head| self.fields.page(head.hash, from, count, visit)),
+                };
                 self.work.add(search.work());
                 search.end().ok_or(Stop::TooHard)?;
                 page.finish_page(next);
@@ -132,9 +143,13 @@ impl Partition {
 
     /// The head of the hash at a key.
     pub(super) fn head_at(&self, times: Times, key: &[u8]) -> Result<Option<Head>, Stop> {
+        Ok(self.hash_at(times, key)?.and_then(Record::head))
+    }
+
+    fn hash_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         match self.live_at(times, key)? {
             Some(record) if !record.has_head() || record.kind().is_some() => Err(Stop::WrongType),
-            found => Ok(found.and_then(Record::head)),
+            found => Ok(found),
         }
     }
 

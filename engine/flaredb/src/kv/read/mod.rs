@@ -279,7 +279,12 @@ impl Partition {
     }
 
     /// The name of a database's first live key at or behind a place, else of its first of all.
-    pub(super) fn first_live_from(&self, database: Database, clock: u64, from: u64) -> Option<&[u8]> {
+    pub(super) fn first_live_from(
+        &self,
+        database: Database,
+        clock: u64,
+        from: u64,
+    ) -> Option<&[u8]> {
         let mut found = None;
         for start in [from & ((1 << PLACE_BITS) - 1), 0] {
             let mut next = Some(start).filter(|_| self.database_size(database) > 0);

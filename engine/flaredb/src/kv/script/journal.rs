@@ -37,6 +37,7 @@ pub(in crate::kv) struct Savepoint {
     expired: u64,
     unowned: usize,
     had_collections: bool,
+    event_position: usize,
     /// A handoff must not see speculative changes.
     tracker: Option<Box<Tracker>>,
 }
@@ -53,6 +54,7 @@ impl Partition {
             expired: self.expired,
             unowned: self.unowned,
             had_collections: self.had_collections,
+            event_position: self.event_position(),
             tracker: self.descriptor.tracker.take(),
         }
     }
@@ -94,6 +96,7 @@ impl Partition {
         (self.clock, self.expired) = (savepoint.clock, savepoint.expired);
         self.unowned = savepoint.unowned;
         self.had_collections = savepoint.had_collections;
+        self.discard_events(savepoint.event_position);
         self.descriptor.tracker = savepoint.tracker;
     }
 }

@@ -20,6 +20,7 @@ mod replay;
 mod request;
 mod reservations;
 mod scratch;
+mod sort;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -38,6 +38,9 @@ impl<'a> Need<'a> {
     fn of(command: Decoded<'a>, key: &[u8]) -> Self {
         let nothing = Self::Whole(Types::NONE);
         match command {
+            Decoded::Collection(it) if it.id().family().kind().is_none() => {
+                Self::Whole(Types::STRING)
+            }
             Decoded::Collection(it)
                 if CAN_STOP && it.keys().all(|k| slot_of(k) == slot_of(key)) =>
             {

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire};
+use crate::kv::field_order::{is_ordered, ordered};
 use crate::kv::partition::Partition;
 use crate::kv::types::{CommandId, ExactForm, Operation};
 use crate::kv::{Answer, Write};
@@ -25,7 +26,8 @@ pub(super) fn exact_form(
     is_copy: bool,
 ) -> Option<Bytes> {
     let Some((stamp, operation)) = Operation::of_entry(entry) else {
-        return exact_expiry(Write::decode(entry)?.1, answer, unix_ms);
+        let exact = exact_expiry(Write::decode(entry)?.1, answer, unix_ms)?;
+        return Some(if is_ordered(entry) { ordered(exact) } else { exact });
     };
     let form = operation.command().exact_form?;
     if matches!(form, ExactForm::WithTime) {
@@ -93,7 +95,7 @@ fn id_position(args: &[&[u8]]) -> usize {
 }
 
 /// The bulk strings of a RESP reply that is one, or a list of them.
-fn strings(reply: &[u8]) -> Vec<&[u8]> {
+pub(super) fn strings(reply: &[u8]) -> Vec<&[u8]> {
     let (mut reader, mut all) = (Reader::new(reply), Vec::new());
     while let Ok(token) = reader.read() {
         if let Token::Bulk(bytes) = token {

@@ -27,7 +27,7 @@ const READ_ONLY: u8 = 1 << 1;
 const HAS_DATABASES: u8 = 1 << 2;
 /// A database other than 0 is selected. Its number (varint) follows the flags.
 const IS_SELECTED: u8 = 1 << 3;
-/// The arguments are the words of a SORT, which runs in place of a script.
+/// The arguments are the key and options of a SORT, which runs in place of a script.
 const SORT: u8 = 1 << 4;
 
 /// Precedes the key count if the caller's name and rules precede the SHA-1. A version without

@@ -231,7 +231,11 @@ fn words_of(step: Step<'_>) -> usize {
     let Step::Write(entry) = step else { return 0 };
     match Mutation::decode(entry) {
         Some((_, Mutation::Collection(operation))) => operation.args().len(),
-        Some((_, Mutation::Write(Write::HashSet { pairs, .. }))) => pairs.len(),
+        Some((
+            _,
+            Mutation::Write(Write::HashSet { pairs, .. })
+            | Mutation::Ordered(Write::HashSet { pairs, .. }),
+        )) => pairs.len(),
         _ => 1,
     }
 }

@@ -136,8 +136,7 @@ impl<'a> Store<'a> {
         }
         let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
         // Another client may have created a key since it was listed.
-        let is_created =
-            |name: &&[u8]| version(name).is_some_and(|v| is_whole || *v == ABSENT);
+        let is_created = |name: &&[u8]| version(name).is_some_and(|v| is_whole || *v == ABSENT);
         let mut created = BTreeSet::from_iter(items.iter().flatten().filter(is_created));
         keys.iter().for_each(|key| _ = created.remove(&key[..]));
         keys.extend(created.into_iter().map(<[u8]>::to_vec));
@@ -159,6 +158,11 @@ impl<'a> Store<'a> {
 
     /// Runs a query or a write, and appends its answer.
     pub(crate) fn execute(&mut self, step: Step<'_>, answer: &mut Vec<u8>) {
+        if let Step::Write(entry) = step {
+            if let Some(call) = ScriptCall::decode(entry).filter(|call| call.is_sort) {
+                return self.sort(&call, answer);
+            }
+        }
         let keys = Keys::of(step);
         if matches!(keys, Keys::ReadsAll | Keys::WritesAll) {
             return error(answer, WHOLE_KEYSPACE);
@@ -226,13 +230,10 @@ impl<'a> Store<'a> {
         let (start, before) = (answer.len(), self.partition.bytes());
         self.apply(Step::Write(entry), answer, |it, out| it.write_speculatively(entry, out));
         self.grown_bytes += self.partition.bytes().saturating_sub(before);
-        self.answer_bytes += answer.len() - start;
+        self.count_returned(answer.len() - start);
         // The effects entry must stay clear of the limit at which a transaction skips writes.
         if self.grown_bytes > GROWTH_MAX / 2 {
             self.failure = Some(GROWS_TOO_MUCH);
-        }
-        if self.answer_bytes > RETURNED_BYTES_MAX {
-            self.failure = Some(RETURNS_TOO_MUCH);
         }
         // It had no effect, and would make a checked entry fail.
         if is_too_long(&answer[start..]) {
@@ -250,6 +251,18 @@ impl<'a> Store<'a> {
             None => {}
         }
         self.record(step);
+    }
+
+    pub(super) fn count_returned(&mut self, bytes: usize) {
+        self.answer_bytes += bytes;
+        if self.answer_bytes > RETURNED_BYTES_MAX {
+            self.failure = Some(RETURNS_TOO_MUCH);
+        }
+    }
+
+    /// Fails if the request has exceeded a limit.
+    pub(super) fn check_limits(&self) -> Result<(), &'static str> {
+        self.failure.map_or(Ok(()), Err)
     }
 
     fn record(&mut self, step: Step<'_>) {
@@ -421,6 +434,15 @@ impl<'a> Store<'a> {
             error(answer, MALFORMED);
             return false;
         };
+        if call.is_sort {
+            // Only a destination can take memory.
+            if runner.is_full(context.view, &mut call.keys.iter().skip(1).map(|key| slot_of(key))) {
+                error(answer, memory::OUT_OF_MEMORY);
+                return false;
+            }
+            self.sort(&call, answer);
+            return true;
+        }
         let mut reply = Vec::new();
         let is_finished = runner.run(&call, context, self, &mut reply);
         match &reply[..] {

@@ -53,8 +53,7 @@ fn call(source: &str, writes: &[Bytes]) -> Bytes {
     let steps = Vec::from_iter(writes.iter().map(|write| Step::Write(write).encode()));
     let (source, args) = (source.as_bytes(), steps.iter().map(Vec::as_slice).collect());
     let keys = vec![&b"{t}"[..]];
-    ScriptCall { source, keys, args, ..ScriptCall::default() }
-        .encode()
+    ScriptCall { source, keys, args, ..ScriptCall::default() }.encode()
 }
 
 fn request(entry: &[u8]) -> Bytes {

@@ -8,6 +8,9 @@ use crate::resp::number::parse_i64;
 /// Longer timeouts would overflow a deadline in Unix milliseconds.
 const TIMEOUT_MS_MAX: f64 = 9e18;
 
+/// Above every valid `value_bytes_max`.
+const STRING_BYTES_MAX: u64 = 4 << 20;
+
 /// The words of a command. Position 0 is its name in lower case.
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
@@ -74,6 +77,11 @@ impl<'a> Args<'a> {
     /// The only source of randomness, equal on all replicas. Zero without the `RANDOM` flag.
     pub(crate) fn seed(&self) -> u64 {
         self.context.seed
+    }
+
+    /// The length to which a command with the `SIZED` flag may extend a string.
+    pub(super) fn string_bytes_max(&self) -> u64 {
+        self.context.seed.min(STRING_BYTES_MAX)
     }
 
     /// The time of a write with [`ExactForm::WithTime`](super::ExactForm), given the group clock.

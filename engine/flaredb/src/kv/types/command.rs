@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use super::draft::Removal;
 use super::{Args, Collection, Db, DbMut, Kind, Reply, Result};
+use super::{bits, hyperloglog, list, set, sort, stream, strings, zset};
 use crate::kv::{COLLECTION_VERSION, COMMAND_VERSION};
 use crate::spec::{COLLECTIONS, Meta, READ, WRITE};
 
@@ -18,6 +19,60 @@ pub(super) enum Run {
     Write(WriteFn),
 }
 
+/// A table of commands. The numbers are part of the log format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Family {
+    List = 0,
+    Set = 1,
+    SortedSet = 2,
+    Stream = 3,
+    String = 4,
+    Bitmap = 5,
+    HyperLogLog = 6,
+    Geo = 7,
+    Sort = 8,
+}
+
+impl Family {
+    pub(crate) const ALL: [Self; 9] = [
+        Self::List,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+        Self::String,
+        Self::Bitmap,
+        Self::HyperLogLog,
+        Self::Geo,
+        Self::Sort,
+    ];
+
+    /// Its commands, by number.
+    pub(crate) const fn commands(self) -> &'static [Command] {
+        match self {
+            Self::List => list::COMMANDS,
+            Self::Set => set::COMMANDS,
+            Self::SortedSet => zset::COMMANDS,
+            Self::Stream => stream::COMMANDS,
+            Self::String => strings::COMMANDS,
+            Self::Bitmap => bits::COMMANDS,
+            Self::HyperLogLog => hyperloglog::COMMANDS,
+            Self::Geo => zset::geo::COMMANDS,
+            Self::Sort => sort::COMMANDS,
+        }
+    }
+
+    /// The type of collection that its commands write. `None` if they work on strings.
+    pub(crate) const fn kind(self) -> Option<Kind> {
+        match self {
+            Self::List | Self::Sort => Some(Kind::List),
+            Self::Set => Some(Kind::Set),
+            Self::SortedSet | Self::Geo => Some(Kind::SortedSet),
+            Self::Stream => Some(Kind::Stream),
+            Self::String | Self::Bitmap | Self::HyperLogLog => None,
+        }
+    }
+}
+
 /// How a command is logged. Neither value may change once it is released.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Id {
@@ -26,7 +81,7 @@ pub(super) struct Id {
 }
 
 impl Id {
-    /// Takes the command's number within its type, and the command version that introduced it.
+    /// Takes the command's number within its family, and the command version that introduced it.
     pub(super) const fn new(number: u8, since: u8) -> Self {
         Self { number, since }
     }
@@ -34,16 +89,16 @@ impl Id {
 
 // Decoding indexes a table by number.
 const _: () = {
-    let mut kind = 0;
-    while kind < Kind::ALL.len() {
-        let (commands, mut at) = (Kind::ALL[kind].commands(), 0);
+    let mut family = 0;
+    while family < Family::ALL.len() {
+        let (commands, mut at) = (Family::ALL[family].commands(), 0);
         while at < commands.len() {
             let Id { number, since } = commands[at].id;
             assert!(number as usize == at, "rows must be in the order of their numbers, from 0");
             assert!(COLLECTION_VERSION <= since && since <= COMMAND_VERSION, "unknown version");
             at += 1;
         }
-        kind += 1;
+        family += 1;
     }
 };
 
@@ -56,6 +111,8 @@ pub(crate) enum AcrossSlots {
     ReadEach,
     /// It delivers from each stream separately, if none of them makes it fail.
     Deliver,
+    /// It sets each key separately, unless it has a condition.
+    SetEach,
     /// It pops from the first key that exists.
     Pop,
     /// It moves a member of a set.
@@ -154,28 +211,36 @@ impl Command {
     }
 }
 
-/// Names a command in the log: a type, and a number within it.
+/// Names a command in the log: a family, and a number within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CommandId {
-    kind: Kind,
+    family: Family,
     number: u8,
 }
 
 impl CommandId {
-    pub(crate) const fn new(kind: Kind, number: u8) -> Option<Self> {
-        if (number as usize) < kind.commands().len() { Some(Self { kind, number }) } else { None }
+    pub(crate) const fn new(family: Family, number: u8) -> Option<Self> {
+        let exists = (number as usize) < family.commands().len();
+        if exists { Some(Self { family, number }) } else { None }
     }
 
     /// The command with this lower-case name. Searches all tables.
     pub(crate) fn named(name: &str) -> Option<Self> {
-        Kind::ALL.into_iter().find_map(|kind| {
-            let number = kind.commands().iter().position(|command| command.name == name)?;
-            Self::new(kind, number as u8)
+        Family::ALL.into_iter().find_map(|family| {
+            let number = family.commands().iter().position(|command| command.name == name)?;
+            Self::new(family, number as u8)
         })
     }
 
-    pub(crate) const fn kind(self) -> Kind {
-        self.kind
+    /// The read-only form of a command that writes only if it has a STORE option.
+    pub(crate) fn without_store(self) -> Option<Self> {
+        let name = self.command().name;
+        let is_twin = |other: &Command| other.name.strip_suffix("_ro") == Some(name);
+        Self::new(self.family, self.family.commands().iter().position(is_twin)? as u8)
+    }
+
+    pub(crate) const fn family(self) -> Family {
+        self.family
     }
 
     pub(super) const fn number(self) -> u8 {
@@ -183,6 +248,6 @@ impl CommandId {
     }
 
     pub(crate) const fn command(self) -> &'static Command {
-        &self.kind.commands()[self.number as usize]
+        &self.family.commands()[self.number as usize]
     }
 }

@@ -1,7 +1,9 @@
-//! The keys that a collection command sees.
+//! The keys that an [`Operation`](super::Operation) sees.
 
 use super::{Collection, CollectionMut, Error, Kind, Result};
 use crate::kv::Partition;
+use crate::kv::entry::Life;
+use crate::kv::record::Record;
 use crate::kv::table::Location;
 
 /// Read access to a partition at one time.
@@ -29,7 +31,20 @@ impl<'a> Db<'a> {
         Ok(self.get_any(key)?.map(Collection::kind))
     }
 
-    fn get_any(&self, key: &[u8]) -> Result<Option<Collection<'a>>> {
+    /// The string at a key. Fails if the key has another type.
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&'a [u8]>> {
+        match self.partition.record_at(key, self.time) {
+            Some(record) if record.has_head() => Err(Error::WRONG_TYPE),
+            found => Ok(found.map(Record::value)),
+        }
+    }
+
+    pub(crate) fn exists(&self, key: &[u8]) -> bool {
+        self.partition.record_at(key, self.time).is_some()
+    }
+
+    /// The collection at a key. Fails if the key is a string or a hash.
+    pub(super) fn get_any(&self, key: &[u8]) -> Result<Option<Collection<'a>>> {
         let record = self.partition.record_at(key, self.time);
         record.map(|record| self.partition.collection(record).ok_or(Error::WRONG_TYPE)).transpose()
     }
@@ -87,6 +102,30 @@ impl<'a> DbMut<'a> {
         self.delete(key);
         let place = self.0.table.place(key);
         CollectionMut::create(self.0, place, key, kind)
+    }
+
+    /// Creates or resizes the string at a key, and returns it. The prefix and the expiry are kept,
+    /// and new bytes are zero. The key must not have another type.
+    pub(crate) fn edit_string(&mut self, key: &[u8], len: usize) -> &mut [u8] {
+        let mut found = self.0.lookup(key);
+        if !found.exists() {
+            self.0.put_at(found, b"", None);
+            found = self.0.lookup(key);
+        }
+        self.0.track(|tracker| tracker.key_changed(found.place, key));
+        self.0.note_string_edit();
+        let Partition { table, record_bytes, .. } = &mut *self.0;
+        let record = table.get_mut(found.location.unwrap_or_else(|| unreachable!("just added")));
+        debug_assert!(!record.has_head(), "the caller has checked the type");
+        *record_bytes = *record_bytes - record.value().len() + len;
+        record.resize_value(len)
+    }
+
+    /// Replaces the key's value with a string.
+    pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], life: Life) {
+        let found = self.0.lookup(key);
+        self.0.put_at(found, value, self.0.deadline(life, found.deadline));
+        self.0.note_string_edit();
     }
 
     /// Deletes a key of any type. Returns whether it existed.

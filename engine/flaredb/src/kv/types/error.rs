@@ -17,6 +17,7 @@ impl Error {
         Self::new("ERR value is not an integer or out of range");
     pub(crate) const WRONG_TYPE: Self = Self::new(WRONG_TYPE);
     pub(crate) const NO_SUCH_KEY: Self = Self::new("ERR no such key");
+    pub(crate) const NOT_A_FLOAT: Self = Self::new("ERR value is not a valid float");
     pub(crate) const TOO_LONG: Self = Self::new(TOO_LONG);
 
     pub(crate) const fn new(text: &'static str) -> Self {

@@ -1,4 +1,5 @@
-//! Collections: lists, sets, sorted sets and streams.
+//! Collections (lists, sets, sorted sets and streams), and the string commands that are logged like
+//! theirs.
 //!
 //! A collection is a set of numbered byte pages (`pages`). Snapshots, the digest, handoffs, memory
 //! accounting, expiry and deletion work on pages, so a type supplies only its commands and a way to
@@ -8,12 +9,15 @@
 //! requires a new command number and a new command version.
 
 mod args;
+mod bits;
 mod command;
 mod contents;
 mod db;
 pub(crate) mod double;
 mod draft;
 mod error;
+pub(crate) mod hyperloglog;
+mod lcs;
 mod list;
 mod meter;
 mod operation;
@@ -22,13 +26,15 @@ mod preparation;
 mod reply;
 mod rewrite;
 mod set;
+pub(crate) mod sort;
 mod stream;
+mod strings;
 mod tree;
 mod zset;
 
 pub(crate) use args::Args;
 use command::Id;
-pub(crate) use command::{AcrossSlots, Command, CommandId, ExactForm};
+pub(crate) use command::{AcrossSlots, Command, CommandId, ExactForm, Family};
 pub use contents::Contents;
 pub(crate) use db::{Db, DbMut};
 pub(crate) use error::{Error, Result};
@@ -65,16 +71,6 @@ impl Kind {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::Stream => "stream",
-        }
-    }
-
-    /// The type's commands, by number.
-    pub(crate) const fn commands(self) -> &'static [Command] {
-        match self {
-            Self::List => list::COMMANDS,
-            Self::Set => set::COMMANDS,
-            Self::SortedSet => zset::COMMANDS,
-            Self::Stream => stream::COMMANDS,
         }
     }
 }

@@ -1,13 +1,15 @@
 //! A collection command as a log entry or a query.
 //!
-//! Operands, with sizes in bytes: type (1), command number (1), RESP version (1), random seed
-//! (varint), then the length-prefixed arguments without the command's name.
+//! Operands, with sizes in bytes: family (1), command number (1), RESP version (1), a parameter
+//! (varint), then the length-prefixed arguments without the command's name. The parameter is the
+//! seed of a `RANDOM` command, the string limit of a `SIZED` one, or the time of an exact form.
 //!
-//! Since command version 9, the top bit of the type selects [`Limits::BULK`]. Earlier versions do
-//! not know such a type, so their replicas stop there. Version 8 added 4 to the RESP version for
+//! Since command version 9, the top bit of the family selects [`Limits::BULK`]. Earlier versions do
+//! not know such a family, so their replicas stop there. Version 8 added 4 to the RESP version for
 //! [`Limits::RAISED`]. That form is only read, because earlier versions would skip the entry.
 //!
-//! Since version 12, the second bit of the type makes an older stream command see consumer groups.
+//! Since version 12, the second bit of the family makes an older stream command see consumer
+//! groups.
 
 use std::iter::once;
 
@@ -15,17 +17,17 @@ use bytes::Bytes;
 
 use super::args::Context;
 use super::command::Run;
-use super::{Args, Command, CommandId, Db, DbMut, Error, Kind, Limits, Reply, Suspended};
+use super::{Args, Command, CommandId, Db, DbMut, Error, Family, Limits, Reply, Suspended};
 use crate::kv::codec::{HEADER_BYTES, Reader, bytes_size, header, put_bytes, put_varint, start};
 use crate::kv::{BULK_VERSION, COLLECTION_VERSION, GROUPS_VERSION, WORK_VERSION};
 use crate::kv::{List, Partition, entry, query};
-use crate::spec::{Keys, RANDOM};
+use crate::spec::{Keys, RANDOM, SIZED};
 
 /// The flag of command version 8, in the RESP version.
 const RAISED: u8 = 4;
-/// The flag of command version 9, in the type.
+/// The flag of command version 9, in the family.
 const BULK: u8 = 0x80;
-/// The flag of command version 12, in the type.
+/// The flag of command version 12, in the family.
 const SEES_GROUPS: u8 = 0x40;
 
 /// A decoded collection command.
@@ -47,7 +49,7 @@ impl<'a> Operation<'a> {
         stamp: u64,
         args: impl Iterator<Item = &'w [u8]> + Clone,
     ) -> Bytes {
-        let seed = if id.command().has(RANDOM) { seed() } else { 0 };
+        let seed = if id.command().has(RANDOM | SIZED) { seed() } else { 0 };
         Self::encode_in(Context { stamp, seed, sees_groups: false }, id, is_resp3, args)
     }
 
@@ -60,7 +62,7 @@ impl<'a> Operation<'a> {
         let operation = if id.command().writes() { entry::COLLECTION } else { query::COLLECTION };
         let size = 3 + if seed > 0 { 10 } else { 1 } + args.clone().map(bytes_size).sum::<usize>();
         let mut out = start(operation, stamp, size);
-        let kind = id.kind() as u8 | if sees_groups { SEES_GROUPS } else { 0 };
+        let kind = id.family() as u8 | if sees_groups { SEES_GROUPS } else { 0 };
         out.extend_from_slice(&[kind, id.number(), 2 + u8::from(is_resp3)]);
         put_varint(&mut out, seed);
         args.for_each(|arg| put_bytes(&mut out, arg));
@@ -244,5 +246,5 @@ fn limits_of(kind: u8, resp: u8) -> (u8, &'static Limits) {
 }
 
 fn id_of(kind: u8, number: u8) -> Option<CommandId> {
-    CommandId::new(Kind::from_number(kind & !(BULK | SEES_GROUPS))?, number)
+    CommandId::new(*Family::ALL.get(usize::from(kind & !(BULK | SEES_GROUPS)))?, number)
 }

@@ -69,7 +69,9 @@ impl Kv {
         let index = self.owner(slot_of(key))?;
         let partition = &mut self.partitions[index];
         let record = partition.live_record(key)?;
-        let pages = partition.collection(record).filter(|it| it.kind() == operation.id().kind())?;
+        let pages = partition
+            .collection(record)
+            .filter(|it| Some(it.kind()) == operation.id().family().kind())?;
         let removal = operation.command().large_removal?(pages, &operation.args())?;
         let head = record.head()?;
         partition.preparation = Some(Box::new(Preparation {
@@ -107,7 +109,8 @@ impl Preparation {
         Operation::of_entry(&self.command).filter(|(_, own)| own.has_same_effect(operation))?;
         let (Step::Removed(count), key) = (self.step, operation.only_key()?) else { return None };
         partition.live_record(key).filter(|record| record.head() == Some(self.head))?;
-        self.changes.store(&mut DbMut::new(partition).open(key, operation.id().kind()).ok()??);
+        self.changes
+            .store(&mut DbMut::new(partition).open(key, operation.id().family().kind()?).ok()??);
         partition.work.add(self.work);
         Some(count)
     }

@@ -170,6 +170,10 @@ impl<'a> Reply<'a> {
         self.writer.status("OK");
     }
 
+    pub(crate) fn status(&mut self, word: &str) {
+        self.writer.status(word);
+    }
+
     /// Fails if the whole reply would exceed 32 MiB.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<()> {
         if self.writer.out.len() - self.start + bytes.len() > self.bytes_max {
@@ -177,6 +181,23 @@ impl<'a> Reply<'a> {
         }
         self.writer.bulk(bytes);
         Ok(())
+    }
+
+    pub(crate) fn bulk_or_nil(&mut self, bytes: Option<&[u8]>) -> Result<()> {
+        let Some(bytes) = bytes else {
+            self.nil();
+            return self.check_size();
+        };
+        self.bulk(bytes)
+    }
+
+    /// Fails if the reply so far exceeds the limit.
+    pub(crate) fn check_size(&self) -> Result<()> {
+        if self.writer.out.len() - self.start > self.bytes_max {
+            Err(Error::TOO_LONG)
+        } else {
+            Ok(())
+        }
     }
 
     /// Writes the name of a key, without the prefix of its database.

@@ -37,6 +37,15 @@ impl<'a> Operation<'a> {
         self.stream_option("group").map(|at| self.args().at(at))
     }
 
+    /// The group in which a command may create or remove a consumer.
+    pub(in crate::kv) fn consumer_group(&self) -> Option<&'a [u8]> {
+        match self.command().name {
+            "xgroup" => Some(self.args().at(3)),
+            "xclaim" | "xautoclaim" => Some(self.args().at(2)),
+            _ => self.group_name(),
+        }
+    }
+
     /// Encodes a query that fails exactly if XREADGROUP fails because of this key, group or ID.
     pub(in crate::kv) fn delivery_probe(key: &[u8], group: &[u8], id: &[u8]) -> Bytes {
         let start: &[u8] = if stream::parse_delivery_id(id).is_ok() { b"-" } else { b"invalid" };
@@ -72,6 +81,11 @@ impl Collection<'_> {
     /// The argument that replaces `$` for this stream.
     pub(in crate::kv) fn last_stream_id(self) -> String {
         stream::last_id(self).to_string()
+    }
+
+    /// The entries of a stream, and the consumers of one of its groups.
+    pub(in crate::kv) fn stream_counts(self, group: Option<&[u8]>) -> Option<(u64, u64)> {
+        (self.kind() == super::Kind::Stream).then(|| stream::counts(self, group))
     }
 
     /// The entries that a consumer group of this stream has yet to deliver, if it exists.

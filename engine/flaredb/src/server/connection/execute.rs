@@ -5,7 +5,7 @@ use engine::{Op, ProtocolContext, RequestError};
 use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
-use crate::command::session::Span;
+use crate::command::session::{Replies, Span};
 use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, Transform};
 use crate::kv::later;
 use crate::resp::Args;
@@ -31,7 +31,7 @@ impl Connection {
         }
         self.now = later(self.now, context.unix_ms());
         let Some((spec, once)) = self.admit(&mut args, context) else { return };
-        if self.awaits_script_caches(spec, &args, context) {
+        if self.awaits_peers(spec, &args, context) {
             return self.order.drain();
         }
         let own = spec.slots(&args);
@@ -193,11 +193,15 @@ impl Connection {
         let (now, micros, view) = (self.now, context.unix_micros(), context.view());
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
+        let start = out.len();
         let mut call = Call { args, spec, now, micros, view, session: &mut self.session, out };
         let executed = call.invoke().and_then(|action| match once {
             Some(once) => once.wrap(action, &call),
             None => Ok(action),
         });
+        if call.session.replies != Replies::On {
+            call.out.truncate(start);
+        }
         if spec.has(BLOCKING)
             && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
         {

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use engine::{ConnectionInfo, Op, Outcome, PipelineId, Protocol, ProtocolContext, Ticket};
 
 use crate::command::CommandError;
-use crate::command::session::{Session, is_local};
+use crate::command::session::{Replies, Session, is_local};
 use crate::resp::parser::Discard;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
 use crate::server::job::FanOut;
@@ -31,6 +31,7 @@ use timing::CommandTrace;
 use transaction::PendingWatch;
 
 mod access;
+mod barrier;
 mod batch_queue;
 mod batches;
 mod blocking;
@@ -39,13 +40,13 @@ mod clock;
 mod execute;
 mod forward;
 mod keyspace;
+mod monitor;
 mod order;
 mod oversized;
 mod pubsub;
 mod reply_queue;
 mod routing;
 mod runner;
-mod scripts;
 mod stale;
 mod timing;
 mod transaction;
@@ -72,8 +73,8 @@ pub struct Connection {
     front: u64,
     order: Order,
     pubsub: pubsub::PubSub,
-    /// The wait of the current command for the script caches of the peers.
-    script_barrier: Option<scripts::Barrier>,
+    /// The wait of the current command for the peers.
+    barrier: Option<barrier::Barrier>,
     routing: Routing,
     jobs: Jobs,
     forwarded: Forwarded,
@@ -112,6 +113,8 @@ struct Pending {
     keys: u32,
     /// Whether it is a write to the group of `slot`.
     writes: bool,
+    /// Its reply is dropped, because of CLIENT REPLY.
+    is_muted: bool,
     state: State,
 }
 
@@ -149,7 +152,7 @@ impl Connection {
             front: 0,
             order: Order::default(),
             pubsub: pubsub::PubSub::default(),
-            script_barrier: None,
+            barrier: None,
             routing: Routing::default(),
             jobs: Jobs::default(),
             forwarded: Forwarded::default(),
@@ -213,8 +216,22 @@ impl Connection {
     fn push(&mut self, slot: u16, route: Route, keys: usize, writes: bool, state: State) {
         let (version, keys) = (self.session.version, u32::try_from(keys).unwrap_or(u32::MAX));
         self.budget.add(keys);
-        let trace = self.trace;
-        self.queue.push_back(Pending { trace, slot, route, version, keys, writes, state });
+        let (trace, is_muted) = (self.trace, self.is_muted());
+        self.queue.push_back(Pending {
+            trace,
+            slot,
+            route,
+            version,
+            keys,
+            writes,
+            is_muted,
+            state,
+        });
+    }
+
+    #[inline]
+    fn is_muted(&self) -> bool {
+        self.session.replies != Replies::On
     }
 
     /// Writes a reply in its turn.
@@ -225,9 +242,23 @@ impl Connection {
     ) {
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
-        let mut writer = Writer::new(out, self.session.version);
-        write(&mut writer, self.server.door(self.shard));
+        let start = out.len();
+        write(&mut Writer::new(out, self.session.version), self.server.door(self.shard));
+        if self.session.replies != Replies::On {
+            out.truncate(start);
+        }
         self.queue_scratch(direct);
+    }
+
+    /// Like [`Connection::reply`], for pub/sub output, which CLIENT REPLY does not affect.
+    fn push_message(
+        &mut self,
+        context: &mut ProtocolContext<'_>,
+        write: impl FnOnce(&mut Writer<'_>, &DoorCounters),
+    ) {
+        let replies = std::mem::replace(&mut self.session.replies, Replies::On);
+        self.reply(context, write);
+        self.session.replies = replies;
     }
 
     /// Queues what was written to the scratch buffer, unless it was written to the output.
@@ -236,7 +267,9 @@ impl Connection {
             return;
         }
         self.waiting_bytes += self.scratch.len();
-        if let Some(Pending { state: State::Written(bytes), .. }) = self.queue.back_mut() {
+        if let Some(Pending { state: State::Written(bytes), is_muted: false, .. }) =
+            self.queue.back_mut()
+        {
             bytes.append(&mut self.scratch);
             return;
         }
@@ -301,7 +334,7 @@ impl Connection {
         self.pubsub.settle(ticket, pending.writes, &outcome);
         let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
-        if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
+        if place == 0 && length <= LONG_BYTES_MIN && !pending.is_muted && !is_behind(context) {
             // The fast path: nothing waits before it.
             let counters = self.server.door(self.shard);
             let view = context.view();
@@ -333,7 +366,7 @@ impl Protocol for Connection {
         self.finish_draining();
         self.refresh_routes();
         let mut taken = self.skip_oversized(input, context);
-        let mut commands = 0;
+        let (mut commands, is_monitored) = (0, self.server.pubsub().has_monitors());
         // The arguments of a command borrow the parser.
         let mut parser = std::mem::take(&mut self.parser);
         while !self.closing && commands < COMMANDS_MAX && !self.is_full(context) {
@@ -347,6 +380,10 @@ impl Protocol for Connection {
                     if self.order.is_draining() {
                         break;
                     }
+                    if is_monitored {
+                        self.feed_monitors(&parser.args(&input[taken..]), context);
+                    }
+                    self.session.replies = self.session.replies.next();
                     commands += 1;
                     taken += length;
                 }
@@ -421,6 +458,6 @@ impl Protocol for Connection {
     fn kept_bytes(&self) -> usize {
         self.held_back_bytes()
             + self.pubsub.kept_bytes()
-            + usize::from(self.script_barrier.is_some() || self.access.is_changing_users())
+            + usize::from(self.barrier.is_some() || self.access.is_changing_users())
     }
 }

@@ -64,6 +64,9 @@ impl Connection {
             let mut writer = Writer::new(context.output(), pending.version);
             match &mut pending.state {
                 State::Outstanding | State::Stalled(_) | State::Moved(_) => break,
+                State::Known(Ok(bytes)) if pending.is_muted => self.waiting_bytes -= bytes.len(),
+                State::Written(bytes) if pending.is_muted => self.waiting_bytes -= bytes.len(),
+                _ if pending.is_muted => {}
                 State::Merged(fan_out) => {
                     render::merged(fan_out, view, &mut writer, counters);
                 }

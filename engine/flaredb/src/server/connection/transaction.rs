@@ -5,11 +5,12 @@ use engine::{Op, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::command::session::{Queued, Span, Transaction, Watched};
-use crate::command::{Action, CommandError, CommandResult, Role, Spec};
+use crate::command::{Action, Category, CommandError, CommandResult, Role, Spec};
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::kv::script::is_call;
 use crate::resp::{KeptArgs, Writer};
+use crate::spec::NO_QUEUE;
 
 /// The reply to a command that is executed later is taken to have so many bytes. So there are not
 /// more of them than can be executed in one go.
@@ -66,8 +67,12 @@ impl Connection {
         args: KeptArgs,
         context: &mut ProtocolContext<'_>,
     ) {
-        if let Err(error) = spec.sub(&args.args()) {
-            return self.reject(&error, context);
+        match spec.sub(&args.args()) {
+            Err(error) => return self.reject(&error, context),
+            Ok(Some(sub)) if sub.has(NO_QUEUE) => {
+                return self.reject(&CommandError::NOT_IN_MULTI, context);
+            }
+            Ok(_) => {}
         }
         // The later commands are encoded before SELECT runs.
         if spec.role == Role::Select {
@@ -122,11 +127,11 @@ impl Connection {
         }
     }
 
-    /// Whether a command submits a script: EVAL, or the EXEC of a transaction that has one.
+    /// Whether a command may submit a script: EVAL, SORT, or the EXEC of a transaction that has one.
     #[inline]
     pub(super) fn submits_script(&self, spec: &Spec) -> bool {
         match &self.session.transaction {
-            None => spec.role == Role::Script,
+            None => spec.role == Role::Script || spec.category == Category::Sort,
             Some(open) => spec.role == Role::Exec && open.steps.iter().any(is_script),
         }
     }

@@ -21,7 +21,7 @@ const OVERHEAD_BYTES: usize = 64;
 /// A rendered message, shared by its receivers.
 #[derive(Debug)]
 pub(super) struct Frame {
-    /// A RESP2 array.
+    /// A RESP2 array, or a line of MONITOR.
     bytes: Vec<u8>,
     node_bytes: Arc<AtomicUsize>,
 }
@@ -33,6 +33,10 @@ impl Frame {
         let mut writer = Writer::new(&mut bytes, Version::Two);
         writer.array(words.len());
         words.iter().for_each(|word| writer.bulk(word));
+        Self::rendered(bytes, node_bytes)
+    }
+
+    pub(super) fn rendered(bytes: Vec<u8>, node_bytes: &Arc<AtomicUsize>) -> Arc<Self> {
         let frame = Self { bytes, node_bytes: Arc::clone(node_bytes) };
         node_bytes.fetch_add(frame.size(), Ordering::Relaxed);
         Arc::new(frame)
@@ -71,7 +75,7 @@ impl Drop for Entry {
 
 /// Turns the array that begins at `start` into a push if the client speaks RESP3.
 pub(super) fn mark_as_push(writer: &mut Writer<'_>, start: usize) {
-    if writer.version == Version::Three {
+    if writer.version == Version::Three && writer.out[start] == b'*' {
         writer.out[start] = b'>';
     }
 }

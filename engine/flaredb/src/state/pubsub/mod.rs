@@ -12,7 +12,8 @@ mod survey;
 mod tests;
 mod wire;
 
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use engine::{ConnectionWaker, Messenger, NodeId};
@@ -38,6 +39,7 @@ pub(crate) struct PubSub {
     messenger: Messenger,
     registry: Mutex<Registry>,
     surveys: Mutex<Surveys>,
+    has_monitors: AtomicBool,
 }
 
 /// The pub/sub statistics of a node.
@@ -78,7 +80,12 @@ pub(crate) fn channel_kind(sharded: bool) -> Kind {
 
 impl PubSub {
     pub(super) fn new(messenger: Messenger) -> Self {
-        Self { messenger, registry: Mutex::default(), surveys: Mutex::default() }
+        Self {
+            messenger,
+            registry: Mutex::default(),
+            surveys: Mutex::default(),
+            has_monitors: false.into(),
+        }
     }
 
     /// Carries out a request on this node only.
@@ -145,6 +152,29 @@ impl PubSub {
 
     pub(crate) fn is_subscriber(&self, client: u64) -> bool {
         self.subscriptions(client) != [0; 3]
+    }
+
+    pub(crate) fn has_subscribers(&self) -> bool {
+        lock(&self.registry).clients() > 0
+    }
+
+    fn set_monitor(&self, client: u64, inbox: Option<&Arc<inbox::Inbox>>) {
+        let mut registry = lock(&self.registry);
+        self.has_monitors.store(registry.set_monitor(client, inbox), Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn has_monitors(&self) -> bool {
+        self.has_monitors.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_monitor(&self, client: u64) -> bool {
+        self.has_monitors() && lock(&self.registry).is_monitor(client)
+    }
+
+    /// Sends a RESP status line to the MONITOR clients.
+    pub(crate) fn feed_monitors(&self, line: Vec<u8>) {
+        lock(&self.registry).feed_monitors(line);
     }
 
     pub(crate) fn stats(&self) -> Stats {

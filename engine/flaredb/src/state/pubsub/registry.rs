@@ -22,6 +22,7 @@ pub(super) struct Registry {
     names: [BTreeMap<Vec<u8>, Inboxes>; 3],
     /// The number of subscriptions of each kind, for each connection that has any.
     clients: BTreeMap<u64, [usize; 3]>,
+    monitors: Inboxes,
     /// The memory of the messages in all inboxes.
     waiting_bytes: Arc<AtomicUsize>,
     /// The work done so far, in steps of a pattern match.
@@ -51,6 +52,24 @@ impl Registry {
         if *counts == [0; 3] {
             self.clients.remove(&client);
         }
+    }
+
+    /// Adds or removes a MONITOR client. Returns whether there are any.
+    pub(super) fn set_monitor(&mut self, client: u64, inbox: Option<&Arc<Inbox>>) -> bool {
+        match inbox {
+            Some(inbox) => self.monitors.insert(client, Arc::clone(inbox)),
+            None => self.monitors.remove(&client),
+        };
+        !self.monitors.is_empty()
+    }
+
+    pub(super) fn is_monitor(&self, client: u64) -> bool {
+        self.monitors.contains_key(&client)
+    }
+
+    pub(super) fn feed_monitors(&self, line: Vec<u8>) {
+        let frame = Frame::rendered(line, &self.waiting_bytes);
+        self.monitors.values().for_each(|inbox| _ = inbox.push(&frame));
     }
 
     pub(super) fn subscriptions(&self, client: u64) -> [usize; 3] {

@@ -26,11 +26,18 @@ pub(crate) struct Subscriber {
     /// Indexed by [`Kind`].
     names: [BTreeSet<Vec<u8>>; 3],
     bytes: usize,
+    is_monitor: bool,
 }
 
 impl Subscriber {
     pub(crate) fn new(client: u64, waker: ConnectionWaker) -> Self {
-        Self { client, inbox: Arc::new(Inbox::new(waker)), names: Default::default(), bytes: 0 }
+        Self {
+            client,
+            inbox: Arc::new(Inbox::new(waker)),
+            names: Default::default(),
+            bytes: 0,
+            is_monitor: false,
+        }
     }
 
     pub(crate) fn is_subscribed(&self) -> bool {
@@ -109,8 +116,17 @@ impl Subscriber {
         }
     }
 
-    /// Ends all subscriptions without confirmation.
+    /// Starts receiving the commands of this node's clients.
+    pub(crate) fn monitor(&mut self, pubsub: &PubSub) {
+        self.is_monitor = true;
+        pubsub.set_monitor(self.client, Some(&self.inbox));
+    }
+
+    /// Ends all subscriptions and MONITOR, without confirmation.
     pub(crate) fn clear(&mut self, pubsub: &PubSub) {
+        if std::mem::take(&mut self.is_monitor) {
+            pubsub.set_monitor(self.client, None);
+        }
         for kind in Kind::ALL {
             for name in std::mem::take(&mut self.names[kind as usize]) {
                 lock(&pubsub.registry).remove(kind, &name, self.client);

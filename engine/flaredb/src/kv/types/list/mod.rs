@@ -162,3 +162,8 @@ fn remove_ranges(
     }
     Ok(())
 }
+
+/// Appends elements to a list.
+pub(super) fn fill(list: &mut impl super::PagesMut, elements: &[Vec<u8>]) {
+    elements.iter().for_each(|element| TREE.insert_at(list, u64::MAX, element));
+}

@@ -192,6 +192,12 @@ pub(super) fn undelivered(stream: Collection<'_>, group: &[u8]) -> Option<u64> {
     Some(store::len(stream) - store::rank_after(stream, Group::get(stream, group)?.last_id))
 }
 
+/// Returns the number of entries, and that of the consumers of a group.
+pub(super) fn counts(stream: Collection<'_>, group: Option<&[u8]>) -> (u64, u64) {
+    let group = group.and_then(|name| Group::get(stream, name));
+    (store::len(stream), group.map_or(0, |group| group.consumer_count(stream)))
+}
+
 fn get_group<'a>(db: &Db<'a>, key: &[u8], name: &[u8]) -> Result<(Collection<'a>, Group)> {
     let found = db.get(key, Kind::Stream)?.and_then(|it| Some((it, Group::get(it, name)?)));
     found.ok_or_else(|| missing_group(key, name, ""))

@@ -14,10 +14,21 @@ pub(super) fn get<'a>(db: &Db<'a>, key: &[u8]) -> Result<Option<SortedSet<'a>>> 
 
 /// Replaces the destination with distinct members in their order, and replies with their number.
 pub(super) fn store(db: &mut DbMut<'_>, args: &Args<'_>, batch: &Batch, reply: &mut Reply<'_>) {
+    store_at(db, args.at(1), batch, args.meter(), reply);
+}
+
+/// Like [`store`], for a destination that is not the first argument.
+pub(super) fn store_at(
+    db: &mut DbMut<'_>,
+    key: &[u8],
+    batch: &Batch,
+    meter: &Meter,
+    reply: &mut Reply<'_>,
+) {
     if batch.len() == 0 {
-        db.delete(args.at(1));
+        db.delete(key);
     } else {
-        storage::fill(&mut db.replace(args.at(1), Kind::SortedSet), batch, args.meter());
+        storage::fill(&mut db.replace(key, Kind::SortedSet), batch, meter);
     }
     reply.integer(batch.len() as i64);
 }

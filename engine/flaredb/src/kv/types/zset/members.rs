@@ -10,7 +10,7 @@ use crate::kv::types::{Args, Db, DbMut, Error, Kind, PagesMut, Reply, Result, do
 
 /// The options of ZADD.
 #[derive(Clone, Copy, Default)]
-struct AddOptions {
+pub(super) struct AddOptions {
     only_new: bool,
     only_existing: bool,
     only_greater: bool,
@@ -20,6 +20,11 @@ struct AddOptions {
 }
 
 impl AddOptions {
+    /// The options NX, XX and CH.
+    pub(super) fn new([only_new, only_existing, count_changed]: [bool; 3]) -> Self {
+        Self { only_new, only_existing, count_changed, ..Self::default() }
+    }
+
     /// Adds the options that follow the key. Returns the scores and members after them.
     fn parse<'a>(&mut self, args: &'a Args<'_>) -> Result<&'a [&'a [u8]]> {
         let mut at = 2;
@@ -79,16 +84,26 @@ pub(super) fn add(
     let pairs = options.parse(args)?.chunks_exact(2);
     let mut scores = SmallVec::<[f64; 16]>::new();
     for pair in pairs.clone() {
-        scores.push(double::parse(pair[0]).ok_or(Error::new("ERR value is not a valid float"))?);
+        scores.push(double::parse(pair[0]).ok_or(Error::NOT_A_FLOAT)?);
     }
+    add_scored(options, db, args.at(1), pairs.map(|pair| pair[1]).zip(scores), reply)
+}
+
+#[inline]
+pub(super) fn add_scored<'m>(
+    options: AddOptions,
+    db: &mut DbMut<'_>,
+    key: &[u8],
+    members: impl Iterator<Item = (&'m [u8], f64)>,
+    reply: &mut Reply<'_>,
+) -> Result<()> {
     let pages = match options.only_existing {
-        true => db.open(args.at(1), Kind::SortedSet)?,
-        false => Some(db.open_or_create(args.at(1), Kind::SortedSet)?),
+        true => db.open(key, Kind::SortedSet)?,
+        false => Some(db.open_or_create(key, Kind::SortedSet)?),
     };
     let (mut counted, mut last_score) = (0, None);
     if let Some(mut pages) = pages {
-        for (pair, given) in pairs.zip(scores) {
-            let member = pair[1];
+        for (member, given) in members {
             let old = SortedSet::new(pages.view()).score(member);
             // Only an increment can fail, and it has a single member.
             last_score = options.new_score(old, given)?;

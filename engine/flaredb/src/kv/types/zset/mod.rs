@@ -5,6 +5,7 @@
 mod access;
 mod bounds;
 mod combine;
+pub(super) mod geo;
 mod members;
 mod pop;
 mod ranges;

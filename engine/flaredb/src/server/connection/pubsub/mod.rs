@@ -74,7 +74,7 @@ impl PubSub {
     /// Whether [`Connection::execute_pubsub`] must see a command.
     #[inline]
     pub(super) fn concerns(&self, spec: &Spec) -> bool {
-        self.active.is_some() || spec.category == Category::PubSub
+        self.active.is_some() || spec.category == Category::PubSub || spec.role == Role::Monitor
     }
 
     /// Returns each subscribed name, and whether it is a pattern.
@@ -152,15 +152,20 @@ impl Connection {
                     return Err(CommandError::NOT_IN_MULTI);
                 }
                 let (names, mut result) = (Vec::from_iter(args.from(1)), Ok(()));
-                self.reply_to(spec, context, |writer| match spec.role {
-                    Role::Unsubscribe(_) => subscriber.unsubscribe(pubsub, kind, &names, writer),
-                    _ => result = subscriber.subscribe(pubsub, kind, &names, writer),
+                self.push_message(context, |writer, counters| {
+                    counters.times.record(spec.number, 0);
+                    match spec.role {
+                        Role::Unsubscribe(_) => {
+                            subscriber.unsubscribe(pubsub, kind, &names, writer)
+                        }
+                        _ => result = subscriber.subscribe(pubsub, kind, &names, writer),
+                    }
                 });
                 result.map_err(CommandError::of)?;
             }
             Role::Reset => {
                 subscriber.clear(pubsub);
-                self.reply(context, |writer, _| {
+                self.push_message(context, |writer, _| {
                     subscriber.write_messages(writer, usize::MAX);
                 });
                 return Ok(false);
@@ -175,6 +180,12 @@ impl Connection {
                 writer.bulk(args.at(1));
             }),
             _ if is_restricted => return Err(restricted(spec, args)?),
+            Role::Monitor if in_transaction => return Err(CommandError::NOT_IN_MULTI),
+            Role::Monitor if is_once => return Err(CommandError::NOT_ONCE),
+            Role::Monitor => {
+                subscriber.monitor(pubsub);
+                self.reply_to(spec, context, |writer| writer.status("OK"));
+            }
             Role::Exec => return self.prepare_exec(active, is_once, context),
             _ if spec.category != Category::PubSub => return Ok(false),
             _ if in_transaction => self.defer_until_exec(spec, args.keep(), context),
@@ -240,7 +251,7 @@ impl Connection {
             true => 0,
             false => OUTPUT_BYTES_MAX.saturating_sub(context.output().len() + self.waiting_bytes),
         };
-        self.reply(context, |writer, _| {
+        self.push_message(context, |writer, _| {
             active.has_backlog = active.subscriber.write_messages(writer, room);
         });
     }

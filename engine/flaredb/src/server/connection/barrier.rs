@@ -1,4 +1,5 @@
-//! Holds back a command until the peers have processed its messages about the script cache.
+//! Holds back a command until the peers have processed its messages about the script cache, or
+//! about keyspace notifications.
 //!
 //! The command stays in the input meanwhile, so the connection's commands keep their order.
 
@@ -7,9 +8,10 @@ use std::sync::Arc;
 use engine::ProtocolContext;
 
 use super::Connection;
+use crate::command::config::is_shared_change;
 use crate::command::scripts::{digest_of, notify_peers};
 use crate::command::session::Queued;
-use crate::command::{Category, Role, Spec};
+use crate::command::{Call, Category, Role, Spec};
 use crate::resp::Args;
 use crate::state::Server;
 use crate::state::pubsub::{SURVEY_POLL_INTERVAL, SURVEY_TIMEOUT_MS};
@@ -32,37 +34,50 @@ impl Drop for Barrier {
 impl Connection {
     /// Returns whether the current command must wait. The connection is then woken later.
     #[inline]
-    pub(super) fn awaits_script_caches(
+    pub(super) fn awaits_peers(
         &mut self,
-        spec: &Spec,
+        spec: &'static Spec,
         args: &Args<'_>,
         context: &mut ProtocolContext<'_>,
     ) -> bool {
-        if spec.category != Category::Scripting && spec.role != Role::Exec {
+        if spec.category != Category::Scripting && !matches!(spec.role, Role::Exec | Role::Config) {
             return false;
         }
-        let (server, now_ms) = (&self.server, context.unix_ms());
-        if self.script_barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
+        let (server, now_ms) = (&Arc::clone(&self.server), context.unix_ms());
+        if self.barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
             let is_starting = server.awaits_first_connections(context.view(), now_ms);
-            self.script_barrier = self.notify_peers(spec, args, context).then(|| Barrier {
+            self.barrier = self.notify_peers(spec, args, context).then(|| Barrier {
                 server: Arc::clone(server),
                 survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),
                 started_ms: now_ms,
             });
         }
-        self.script_barrier.take_if(|barrier| {
+        self.barrier.take_if(|barrier| {
             let is_overdue = now_ms.abs_diff(barrier.started_ms) >= SURVEY_TIMEOUT_MS;
             barrier.survey.is_some_and(|id| server.pubsub().poll_survey(id, is_overdue).is_some())
                 || digest_of(spec, args).is_some_and(|sha| server.scripts().get(sha).is_some())
         });
-        if self.script_barrier.is_some() {
+        if self.barrier.is_some() {
             context.wake_after(SURVEY_POLL_INTERVAL);
         }
-        self.script_barrier.is_some()
+        self.barrier.is_some()
     }
 
     /// Sends the messages of a command. Returns whether it has any.
-    fn notify_peers(&self, spec: &Spec, args: &Args<'_>, context: &ProtocolContext<'_>) -> bool {
+    fn notify_peers(
+        &mut self,
+        spec: &'static Spec,
+        args: &Args<'_>,
+        context: &ProtocolContext<'_>,
+    ) -> bool {
+        if spec.role == Role::Config {
+            // The handler sends the message. Running it again after the wait changes nothing.
+            let (now, micros, view) = (self.now, context.unix_micros(), context.view());
+            let (args, session, out) = (*args, &mut self.session, &mut Vec::new());
+            return session.transaction.is_none()
+                && is_shared_change(spec, &args)
+                && Call { args, spec, now, micros, view, session, out }.invoke().is_ok();
+        }
         let notify = |spec: &Spec, args: &Args<'_>| {
             notify_peers(&self.server, spec, args, context.unix_micros())
         };

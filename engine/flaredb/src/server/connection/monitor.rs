@@ -1,0 +1,51 @@
+//! Shows a connection's commands to the MONITOR clients of this node.
+
+use std::io::Write;
+
+use engine::ProtocolContext;
+
+use super::Connection;
+use crate::command::{self, Once};
+use crate::resp::Args;
+use crate::spec::{ADMIN, NO_AUTH};
+
+impl Connection {
+    /// Reports a command that has been taken from the input. Administrative ones are left out.
+    #[cold]
+    pub(super) fn feed_monitors(&self, words: &Args<'_>, context: &ProtocolContext<'_>) {
+        let mut args = *words;
+        let spec = Once::strip(&mut args).ok().and_then(|_| command::find(args.at(0)));
+        let Some(spec) = spec.filter(|spec| spec.allows(args.len())) else { return };
+        let is_admin = spec.has(ADMIN)
+            || spec.sub(&args).map_or(true, |it| it.is_some_and(|it| it.has(ADMIN)));
+        if is_admin || !self.session.is_authenticated() {
+            return;
+        }
+        let (micros, mut line) = (context.unix_micros(), Vec::new());
+        let (seconds, fraction) = (micros / 1_000_000, micros % 1_000_000);
+        let (database, addr) = (self.session.database().number(), self.session.addr);
+        // Writing to memory does not fail.
+        let _ = write!(line, "+{seconds}.{fraction:06} [{database} {addr}]");
+        let is_auth = |at: usize| args.at(at).eq_ignore_ascii_case(b"auth");
+        for (at, word) in args.from(0).enumerate() {
+            let is_secret = spec.has(NO_AUTH)
+                && (at > 0 && is_auth(0) || (at.saturating_sub(2)..at).any(is_auth));
+            put_quoted(&mut line, if is_secret { b"(redacted)" } else { word });
+        }
+        line.extend_from_slice(b"\r\n");
+        self.server.pubsub().feed_monitors(line);
+    }
+}
+
+fn put_quoted(line: &mut Vec<u8>, word: &[u8]) {
+    line.extend_from_slice(b" \"");
+    for &byte in word {
+        match byte {
+            b'\'' => line.push(byte),
+            7 => line.extend_from_slice(b"\\a"),
+            8 => line.extend_from_slice(b"\\b"),
+            _ => line.extend(byte.escape_ascii()),
+        }
+    }
+    line.push(b'"');
+}
