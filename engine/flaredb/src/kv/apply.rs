@@ -118,12 +118,14 @@ impl Partition {
     pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match self.events {
             None => self.mutate_unobserved(mutation, reply),
-            Some(_) => self.mutate_observed(mutation, reply),
+            Some(_) => {
+                self.observe(mutation, reply, &|it, out| it.mutate_unobserved(mutation, out))
+            }
         }
     }
 
     #[inline]
-    pub(super) fn mutate_unobserved(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
+    fn mutate_unobserved(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match mutation {
             Mutation::Ordered(write) => {
                 self.with_field_order(mutation.keys().first().unwrap_or_default(), |partition| {

@@ -303,7 +303,7 @@ fn the_leader_runs_a_script_whose_keys_are_in_one_group() {
     assert_eq!(session.call("SMEMBERS taken"), "['job4999']");
     assert_eq!(session.call("LRANGE b 0 -1"), "['job4999']");
     let many = "for i = 1, 6000 do redis.call('set', i, i) end";
-    assert!(session.eval(many, "a").contains("exceed 10000; nothing was changed"));
+    assert!(session.eval(many, "a").contains("10000 across slots; nothing was changed"));
     assert_eq!(session.call("DBSIZE"), ":3");
 }
 

@@ -2,10 +2,12 @@
 //! and compares the replies and the data.
 //!
 //! A seed also selects the protocol, keys in one slot or in many, and small or multi-page
-//! collections; eight consecutive seeds cover all combinations. `DIFFERENTIAL_SEEDS=8..200` runs
-//! other seeds, each for longer.
+//! collections; eight consecutive seeds cover all combinations. With Redis 8, every third seed
+//! compares keyspace notifications too. `DIFFERENTIAL_SEEDS=8..200` runs other seeds, each for
+//! longer.
 
 mod compare;
+mod events;
 mod grammar;
 mod wire;
 
@@ -15,6 +17,7 @@ use std::path::Path;
 use std::process;
 
 use self::compare::{as_number, difference, normalize, shape};
+use self::events::Subscribers;
 use self::grammar::{Command, Grammar};
 use self::wire::{Value, Wire};
 use crate::support::chaos::Rng;
@@ -41,6 +44,9 @@ struct Run {
     ours: Wire,
     theirs: Wire,
     is_newer: bool,
+    subscribers: Option<Subscribers>,
+    /// The last commands, whose surplus events show with those of the next.
+    previous: String,
     commands: usize,
     /// The first difference. After it the data may differ, so later ones say nothing.
     difference: Option<String>,
@@ -65,6 +71,8 @@ impl Run {
             }
             9..=11 => self.single("(<blocking>|<blocking>|<blocking-read>)"),
             12..=14 => self.single("<exact>"),
+            // These send other commands to Redis, or have other events.
+            15..=16 | 18 if self.subscribers.is_some() => {}
             15..=16 => self.random(),
             17 => self.scan(),
             18 => self.dump_and_restore(),
@@ -131,7 +139,9 @@ impl Run {
         let keys: BTreeSet<_> = keys.map(|(_, key)| key.clone()).collect();
         let mut call = vec!["EVAL".to_owned(), SCRIPT.to_owned(), keys.len().to_string()];
         call.extend(keys);
-        call.extend(self.grammar.command("(2|2|3)"));
+        // The order of a map in Lua depends on all its keys.
+        let has_map = steps.iter().any(|step| ["XINFO", "HGETALL"].contains(&&step[0][..]));
+        call.extend(self.grammar.command(if has_map { "2" } else { "(2|2|3)" }));
         call.extend(steps.iter().flat_map(|step| [step.clone(), words(";")].concat()));
         if self.grammar.below(4) > 0 {
             return self.batch("EVAL ", &steps, &[call]);
@@ -218,7 +228,7 @@ impl Run {
     }
 
     fn compare_key(&mut self, context: &str, key: &str) {
-        let reads = ["LRANGE 0 -1", "SMEMBERS", "ZRANGE 0 -1 WITHSCORES", "XRANGE - +"];
+        let reads = ["LRANGE 0 -1", "SMEMBERS", "ZRANGE 0 -1 WITHSCORES", "XRANGE - +", "HGETALL"];
         let read = |text: &str| {
             let mut command = words(text);
             command.insert(1, key.to_owned());
@@ -239,9 +249,24 @@ impl Run {
         }
     }
 
-    fn send(&mut self, commands: &[Command]) -> (Vec<Value>, Vec<Value>) {
-        let commands: Vec<_> = commands.iter().map(|command| bytes(command)).collect();
-        (self.ours.pipeline(&commands), self.theirs.pipeline(&commands))
+    fn send(&mut self, sent: &[Command]) -> (Vec<Value>, Vec<Value>) {
+        let commands: Vec<_> = sent.iter().map(|command| bytes(command)).collect();
+        let replies = (self.ours.pipeline(&commands), self.theirs.pipeline(&commands));
+        if let Some([ours, theirs]) = self.subscribers.as_mut().map(Subscribers::take) {
+            let sent = sent.join(&";".to_owned());
+            self.check(
+                &format!("after {:.1500}, events of ", self.previous),
+                &sent,
+                &ours,
+                &theirs,
+            );
+            if !theirs.items().is_empty() {
+                self.previous.clear();
+            }
+            self.previous.extend(sent.iter().map(|word| format!("{word:.20} ")));
+            self.subscribers.take_if(|_| self.difference.is_some());
+        }
+        replies
     }
 
     fn check_batch(&mut self, context: &str, steps: &[Command], ours: &Value, theirs: &Value) {
@@ -282,7 +307,7 @@ fn start_redis(directory: &Path, address: SocketAddr) -> Process {
 }
 
 #[test]
-fn random_commands_on_collections_get_the_replies_of_redis() {
+fn random_commands_get_the_replies_of_redis() {
     let Ok(version) = process::Command::new("redis-server").arg("--version").output() else {
         test_support::skip("redis-server is not installed");
         return;
@@ -311,17 +336,28 @@ fn random_commands_on_collections_get_the_replies_of_redis() {
             ours: Wire::open(cluster.standalone_addr(1 + seed as usize % 3)),
             theirs: Wire::open(redis),
             is_newer,
+            subscribers: None,
+            previous: String::new(),
             commands: 0,
             difference: None,
         };
-        run.send(&[words(if seed & 1 == 0 { "HELLO 2" } else { "HELLO 3" })]);
-        run.pipeline(&[words("FLUSHALL")]);
+        let protocol = if seed & 1 == 0 { "2" } else { "3" };
+        run.send(&[words(&format!("HELLO {protocol}"))]);
+        let has_events = is_newer && seed % 3 == 2;
+        let mut configure = words("CONFIG SET notify-keyspace-events");
+        configure.push(if has_events { "KEA" } else { "" }.to_owned());
+        run.pipeline(&[words("FLUSHALL"), configure]);
+        let addresses = [cluster.standalone_addr(1), redis];
+        run.subscribers = has_events.then(|| Subscribers::new(addresses, protocol));
         for _ in 0..steps {
             if run.difference.is_none() {
                 run.step();
             }
         }
-        run.compare_all_keys();
+        for database in ["SELECT 0", "SELECT 1"] {
+            run.pipeline(&[words(database)]);
+            run.compare_all_keys();
+        }
         commands += run.commands;
         differences.extend(run.difference);
     }

@@ -3,7 +3,7 @@
 # has. The tests left out, each with its reason, are in excluded.txt.
 # Needs Debian 12, tclsh, redis-cli and FLAREDB=path or target/release/flaredb.
 # The tests use the cluster port of one node with one group. STANDALONE=1 selects the standalone
-# port, three nodes and six groups.
+# port, three nodes and six groups; the tests then run in database 9.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 top=$(cd "$here/../../../.." && pwd)
@@ -15,7 +15,8 @@ if [ ${#units[@]} -eq 0 ]; then
     units=(unit/type/string unit/type/incr unit/type/hash unit/keyspace unit/expire unit/scan
         unit/multi unit/dump unit/type/list unit/type/list-2 unit/type/list-3 unit/type/set
         unit/type/zset unit/type/stream unit/type/stream-cgroups unit/scripting unit/pubsub
-        unit/pubsubshard unit/acl unit/acl-v2 unit/auth)
+        unit/pubsubshard unit/acl unit/acl-v2 unit/auth unit/bitops unit/bitfield
+        unit/hyperloglog unit/geo unit/sort unit/introspection)
 fi
 
 version=7.0.15
@@ -69,11 +70,11 @@ sed -i '1s/ external:skip//' tests/unit/pubsubshard.tcl
 # The same for the ACL units. Their other parts test ACL files and users in redis.conf.
 for name in acl acl-v2; do sed -i '1s/ external:skip//; /^}/q' "tests/unit/$name.tcl"; done
 # A rule must name a command that exists, so others replace DEBUG, MEMORY STATS and MEMORY DOCTOR.
-# Single assertions about FUNCTION, FCALL_RO, MIGRATE, SORT, GEORADIUS and PFCOUNT are removed.
+# Single assertions about FUNCTION, FCALL_RO and MIGRATE are removed.
 sed -i -E '/all DEBUG subcommands/,/^    \}/! s/debug/echo/g; /"function\|list"|fcall_ro/d
     s/memory\|doctor/pubsub|numpat/; s/MEMORY DOCTOR/PUBSUB NUMPAT/; s/([+-])memory/\1pubsub/
     s/memory\|stats/pubsub|channels/; s/MEMORY STATS/PUBSUB CHANNELS/' tests/unit/acl.tcl
-sed -i -E '/DRYRUN command-test (MIGRATE|SORT|GEORADIUS|PFCOUNT)/d' tests/unit/acl-v2.tcl
+sed -i -E '/DRYRUN command-test MIGRATE/d' tests/unit/acl-v2.tcl
 # There is no requirepass, so each part of this unit sets the default user's password instead.
 # Nodes replicate by Raft, so there is no masterauth.
 sed -i -E 's/ external:skip//; s/r config set requirepass "/r acl setuser default resetpass ">/
@@ -87,10 +88,12 @@ sed -E '/^#/d; /^$/d' "$here/excluded.txt" > excluded
 groups=1
 nodes=(1)
 tested_port=$port
+mode=(--cluster-mode)
 if [ -n "${STANDALONE:-}" ]; then
     groups=6
     nodes=(1 2 3)
     tested_port=$((port + 2))
+    mode=()
 fi
 # Each node has a client, a peer and a standalone port.
 for node in "${nodes[@]}"; do
@@ -119,9 +122,12 @@ run_unit() (
         if [[ $(redis-cli -p "$port" cluster info 2>&1) == *cluster_state:ok* ]]; then break; fi
         sleep 0.1
     done
+    # The rest of this unit is about CLIENT LIST's buffers and about Redis's configuration.
+    only=()
+    if [ "$1" = unit/introspection ]; then only=(--only '/^(MONITOR|CLIENT REPLY)'); fi
     TERM=dumb ./runtest --host 127.0.0.1 --port "$tested_port" --baseport $((port + 100)) \
-        --durable --cluster-mode --ignore-encoding --ignore-digest --skipfile excluded \
-        --timeout "${TIMEOUT:-600}" --tags "-needs:debug -needs:repl" --single "$1"
+        --durable "${mode[@]}" --ignore-encoding --ignore-digest --skipfile excluded \
+        --timeout "${TIMEOUT:-600}" --tags "-needs:debug -needs:repl" --single "$1" "${only[@]}"
 )
 
 status=0

@@ -20,6 +20,7 @@ use crate::kv::entry::Step;
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::read::TOO_LONG;
+use crate::kv::request::Mutation;
 use crate::kv::script::is_check;
 use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
 use crate::kv::types::Operation;
@@ -133,7 +134,9 @@ impl Runner {
         self.answer.clear();
         partition.clock.now = partition.pins.time_of(key).unwrap_or(now).min(now);
         let room = RESULT_BYTES_MAX.saturating_sub(self.read_bytes);
-        pop.apply_within(partition, room, &mut self.answer);
+        let apply =
+            |partition: &mut Partition, out: &mut Vec<u8>| pop.apply_within(partition, room, out);
+        partition.observe(Mutation::Collection(pop), &mut self.answer, &apply);
         partition.clock.now = now;
         if is_error(&self.answer, TOO_LONG) {
             self.answer.clear();

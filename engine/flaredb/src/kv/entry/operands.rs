@@ -71,6 +71,8 @@ impl ExpireIf {
     pub const GT: u8 = 4;
     /// Only if the new expiry is earlier; no expiry counts as the latest.
     pub const LT: u8 = 8;
+    /// No condition: a script repeats an expiry that it has set, which sends no keyspace event.
+    pub(in crate::kv) const REPEATED: u8 = 0x80;
 
     /// Parses `NX`, `XX`, `GT` or `LT`, ignoring case.
     #[must_use]

@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 use super::Classes;
 use crate::database::Database;
-use crate::kv::entry::{FieldAnswer, Life, Presence, SetAnswer};
+use crate::kv::entry::{ExpireIf, FieldAnswer, Life, Presence, SetAnswer};
 use crate::kv::request::Mutation;
 use crate::kv::types::{Family, Operation, first_token};
 use crate::kv::{Answer, Partition, Write};
@@ -46,14 +46,22 @@ impl Key<'_> {
 }
 
 impl Partition {
-    /// Applies a mutation, and records its events. The steps of a transaction have their own.
+    /// Calls `apply` for a mutation, and records its events. The steps of a transaction have their own.
     #[inline(never)]
-    pub(in crate::kv) fn mutate_observed(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
-        if matches!(
-            mutation,
-            Mutation::Checked(..) | Mutation::Write(Write::Transaction { .. } | Write::Once { .. })
-        ) {
-            return self.mutate_unobserved(mutation, reply);
+    pub(in crate::kv) fn observe(
+        &mut self,
+        mutation: Mutation<'_>,
+        reply: &mut Vec<u8>,
+        apply: &dyn Fn(&mut Self, &mut Vec<u8>),
+    ) {
+        if self.events.is_none()
+            || matches!(
+                mutation,
+                Mutation::Checked(..)
+                    | Mutation::Write(Write::Transaction { .. } | Write::Once { .. })
+            )
+        {
+            return apply(self, reply);
         }
         let operation = if let Mutation::Collection(it) = mutation { Some(it) } else { None };
         let group = operation.and_then(|operation| operation.consumer_group());
@@ -63,7 +71,7 @@ impl Partition {
         });
         let edits = |partition: &Self| partition.events.as_ref().map(|it| it.string_edits);
         let (start, edits_before) = (reply.len(), edits(self));
-        self.mutate_unobserved(mutation, reply);
+        apply(self, reply);
         let reply = &reply[start..];
         let mut seen = std::collections::BTreeSet::new();
         let has_several = keys.len() > 1;
@@ -109,14 +117,6 @@ impl Partition {
         }
     }
 
-    /// Records the events of a string that was set with this expiry.
-    fn notify_set(&mut self, key: &[u8], has_expiry: bool) {
-        self.notify(Classes::STRING, "set", key);
-        if has_expiry {
-            self.notify(Classes::GENERIC, "expire", key);
-        }
-    }
-
     fn notify_deletions(&mut self, keys: &[Key<'_>]) {
         for key in keys.iter().filter(|key| key.is_deleted()) {
             self.notify(Classes::GENERIC, "del", key.name);
@@ -136,18 +136,23 @@ impl Partition {
                     Presence::Equal(old) if form == SetAnswer::Old => answer == Answer::Bulk(old),
                     Presence::Equal(_) => !is_refused,
                 };
-                if is_set {
-                    self.notify_set(key.name, is_timed(life));
+                if !is_set {
+                    return;
+                } else if !is_timed(life) {
+                    (Classes::STRING, "set")
+                } else {
+                    self.notify(Classes::STRING, "set", key.name);
+                    return self.notify(Classes::GENERIC, "expire", key.name);
                 }
-                return;
             }
             Write::SetMany { .. } if !is_refused => {
-                return keys.iter().for_each(|key| self.notify_set(key.name, false));
+                return keys.iter().for_each(|key| self.notify(Classes::STRING, "set", key.name));
             }
             Write::Add { .. } => (Classes::STRING, "incrby"),
             Write::AddFloat { .. } => (Classes::STRING, "incrbyfloat"),
             Write::Append { .. } => (Classes::STRING, "append"),
             Write::SetRange { part: [_, ..], .. } => (Classes::STRING, "setrange"),
+            Write::Expire { when, .. } if when.has(ExpireIf::REPEATED) => return,
             Write::Expire { life, .. } | Write::GetExpire { life, .. }
                 if !is_refused && key.after.is_some() && is_timed(life) =>
             {
@@ -198,7 +203,12 @@ impl Partition {
             _ if !is_edited => return self.notify_deletions(keys),
             "msetex" => {
                 let has_expiry = operation.sets_expiry();
-                return keys.iter().for_each(|key| self.notify_set(key.name, has_expiry));
+                return keys.iter().for_each(|key| {
+                    if has_expiry {
+                        self.notify(Classes::GENERIC, "expire", key.name);
+                    }
+                    self.notify(Classes::STRING, "set", key.name);
+                });
             }
             "setbit" | "bitfield" => "setbit",
             "bitop" => "set",
@@ -216,7 +226,9 @@ impl Partition {
             Family::Stream => return self.observe_streams(operation, keys, reply),
             _ => Classes::SORTED_SET,
         };
-        let Some(&key) = keys.iter().find(|key| key.is_changed()) else { return };
+        let is_reported =
+            |key: &&Key<'_>| key.is_changed() || command == "ltrim" && key.after.is_some();
+        let Some(&key) = keys.iter().find(is_reported) else { return };
         let choose = |at, word, [first, second]: [&'static str; 2]| {
             if args.is(at, word) { first } else { second }
         };

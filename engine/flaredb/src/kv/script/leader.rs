@@ -13,7 +13,7 @@ use super::journal::Savepoint;
 use super::request::{Request, is_evaluated};
 use super::store::{Scope, Store, TOO_LARGE};
 use super::verdict::Verdict;
-use super::{NAMED_KEYS_MAX, Runner};
+use super::{KeyLimit, Runner};
 use crate::kv::checked::ReplyLimit;
 use crate::kv::codec::header;
 use crate::kv::distributed::Plan;
@@ -27,8 +27,6 @@ use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
 const NO_RUNNER: &str = "ERR this server was built without a script runner";
-const MANY_KEYS: &str = "ERR the keys of a script across slots and those that its writes name \
-                         exceed 10000; nothing was changed. Give the keys one hash tag";
 
 /// What a batch has changed.
 #[derive(Debug, Default)]
@@ -138,7 +136,7 @@ impl Kv {
         let (entry, is_exact) = match is_in_slot {
             true => (entry, true),
             false => self
-                .across_slots(entry, batch)
+                .across_slots(entry, KeyLimit::of(request.entry), batch)
                 .unwrap_or_else(|error| (encode(&Verdict::aborted(error)), false)),
         };
         batch.replace(entry);
@@ -150,13 +148,14 @@ impl Kv {
     fn across_slots(
         &self,
         effects: Bytes,
+        limit: KeyLimit,
         batch: &EvaluationBatch<'_>,
     ) -> Result<(Bytes, bool), &'static str> {
         let (keys, slots) = Envelope::of_entry(&effects).slots();
         if slots.len() == 1 {
             return Ok((effects, true));
-        } else if keys > NAMED_KEYS_MAX {
-            return Err(MANY_KEYS);
+        } else if keys > limit.named {
+            return Err(limit.refusal);
         }
         let op = Op::Write(effects);
         let routes = Vec::from_iter(slots.iter().map(|slot| (*slot, self.group)));

@@ -123,5 +123,5 @@ pub(super) fn final_expiry(partition: &Partition, key: &[u8]) -> Option<Bytes> {
     let clock = partition.clock;
     let deadline = partition.record_at(key, clock.now)?.deadline().filter(|at| *at > clock.now)?;
     let life = Life::At(i64::try_from(clock.date_of(deadline)).ok()?);
-    Some(Write::Expire { key, life, when: ExpireIf::default() }.encode(0))
+    Some(Write::Expire { key, life, when: ExpireIf(ExpireIf::REPEATED) }.encode(0))
 }

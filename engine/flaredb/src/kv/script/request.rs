@@ -105,6 +105,38 @@ pub(in crate::kv) fn is_evaluated(entry: &[u8]) -> bool {
     entry.get(1) == Some(&REQUEST)
 }
 
+/// The limit on the keys of a request across slots.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyLimit {
+    /// The most keys that its effects entry may name, counting repetitions.
+    pub(crate) named: usize,
+    pub(crate) refusal: &'static str,
+}
+
+impl KeyLimit {
+    const SCRIPT: Self = Self {
+        named: 10_000,
+        refusal: "ERR a script may use 2500 keys across groups, and name 10000 across slots; \
+                  nothing was changed. Give the keys one hash tag",
+    };
+    /// SORT only reads the keys of its patterns, so each takes less time.
+    const SORT: Self = Self {
+        named: 100_000,
+        refusal: "ERR SORT may read 25000 keys across groups, or 100000 across slots; nothing was \
+                  changed. Give the keys one hash tag",
+    };
+
+    pub(crate) fn of(entry: &[u8]) -> Self {
+        let is_lua = |step| matches!(step, Step::Write(call) if ScriptCall::decode(call).is_some_and(|it| !it.is_sort));
+        if Envelope::of_entry(entry).steps().any(is_lua) { Self::SCRIPT } else { Self::SORT }
+    }
+
+    /// The most keys that are copied. Each takes up to three steps of a distributed read.
+    pub(crate) fn copied(self) -> usize {
+        self.named / 4
+    }
+}
+
 /// A script call, or a transaction with script calls, possibly under `FLARE.ONCE`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request<'a> {

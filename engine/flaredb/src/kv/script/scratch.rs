@@ -21,10 +21,6 @@ use crate::kv::query::{self, LifeUnit};
 use crate::kv::request::{Envelope, Mutation};
 use crate::kv::{Answer, Query, Write, restored};
 
-/// The most keys that are copied. Each takes up to three steps of a distributed read.
-pub(crate) const KEYS_MAX: usize = NAMED_KEYS_MAX / 4;
-/// The most keys that the effects entry of a script across slots may name, counting repetitions.
-pub(crate) const NAMED_KEYS_MAX: usize = 10_000;
 /// The size of all DUMP payloads.
 const COPIED_BYTES_MAX: usize = 4 << 20;
 /// The elements, scores, field names and values of all copies.

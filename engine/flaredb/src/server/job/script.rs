@@ -23,7 +23,7 @@ use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
 use crate::kv::script::{
-    Evaluated, KEYS_MAX, Message, NAMED_KEYS_MAX, Needs, Request, Scratch, Verdict, is_reserved,
+    Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, is_reserved,
 };
 use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION};
 use crate::server::script_runner::ScriptRunner;
@@ -43,8 +43,6 @@ const UNSTABLE_RUNS: u64 = 2;
 const WIDENING_RUNS: u64 = 6;
 
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
-const MANY_KEYS: &str = "ERR a script across slots may use at most 2500 keys, and its writes may \
-                         name at most 7500; nothing was changed. Give the keys one hash tag";
 const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
                             elements; nothing was changed. Give the keys one hash tag";
 const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 12 MiB of data or 100000 \
@@ -108,6 +106,7 @@ pub(crate) struct ScriptJob {
     incomplete_runs: u64,
     /// The time that the last run has seen, in Unix milliseconds.
     clock_ms: u64,
+    key_limit: KeyLimit,
 }
 
 impl ScriptJob {
@@ -137,6 +136,7 @@ impl ScriptJob {
             keys,
             needs: Needs::new(small_bytes),
             slots: BTreeSet::from_iter(slots),
+            key_limit: KeyLimit::of(&entry),
             entry,
             id,
             is_batch,
@@ -182,8 +182,8 @@ impl ScriptJob {
         if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
             let error = CommandError::cross_slot(node, is_known);
             self.conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster)
-        } else if self.keys.len() > KEYS_MAX {
-            self.abort(MANY_KEYS, cluster)
+        } else if self.keys.len() > self.key_limit.copied() {
+            self.abort(self.key_limit.refusal, cluster)
         } else if self.keys.is_empty() {
             self.evaluate_without_keys(cluster)
         } else {
@@ -390,8 +390,8 @@ impl ScriptJob {
             Evaluated::Commit { entry, .. } => Op::Write(entry),
         };
         match Envelope::of_op(&op).slots() {
-            (keys, slots) if keys <= NAMED_KEYS_MAX => self.commit(op, slots, cluster),
-            _ => self.abort(MANY_KEYS, cluster),
+            (keys, slots) if keys <= self.key_limit.named => self.commit(op, slots, cluster),
+            _ => self.abort(self.key_limit.refusal, cluster),
         }
     }
 

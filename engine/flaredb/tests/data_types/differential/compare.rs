@@ -3,7 +3,7 @@
 use super::wire::Value;
 
 /// Commands whose elements come in any order.
-const UNORDERED: [&str; 4] = ["SMEMBERS", "SINTER", "SUNION", "SDIFF"];
+const UNORDERED: [&str; 5] = ["KEYS", "SMEMBERS", "SINTER", "SUNION", "SDIFF"];
 
 /// The fields of XINFO that describe Redis's storage or features that FlareDB lacks.
 const FOREIGN_FIELDS: [&str; 5] = ["radix-tree-", "idmp-", "pids-", "iids-", "nacked-"];

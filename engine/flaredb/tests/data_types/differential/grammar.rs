@@ -40,7 +40,9 @@ impl Grammar {
         let mut text = String::new();
         self.expand(pattern, &mut text);
         let mut words: Command = text.split_whitespace().map(unescape).collect();
-        if let Some(at) = words.iter().position(|word| word == "#") {
+        if let Some(at) =
+            words.iter().position(|word| word == "#").filter(|at| words[at - 1] != "GET")
+        {
             let count = words[at + 1..].iter().take_while(|word| self.is_key(word)).count();
             words[at] = count.to_string();
         }

@@ -81,6 +81,12 @@ impl Wire {
         self.pipeline(&[words.to_vec()]).remove(0)
     }
 
+    /// Returns the next message of a subscription, unless none arrives in time.
+    pub(super) fn message(&mut self, timeout: Duration) -> Option<Value> {
+        self.0.get_ref().set_read_timeout(Some(timeout)).unwrap();
+        self.read()
+    }
+
     fn read(&mut self) -> Option<Value> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line).ok()?;
@@ -94,7 +100,7 @@ impl Wire {
                 self.0.read_exact(&mut bytes).ok()?;
                 Value::Scalar(kind, bytes.strip_suffix(b"\r\n")?.to_vec())
             }
-            b'*' | b'~' | b'%' => {
+            b'*' | b'~' | b'%' | b'>' => {
                 let count = if kind == b'%' { 2 * length()? } else { length()? };
                 Value::Aggregate(kind, (0..count).map(|_| self.read()).collect::<Option<_>>()?)
             }

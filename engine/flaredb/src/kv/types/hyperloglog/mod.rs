@@ -140,7 +140,11 @@ fn debug(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         reply.status(if was_dense { "dense" } else { "sparse" });
         return Ok(());
     } else if !args.is(1, "getreg") && !args.is(1, "todense") {
-        return Err(Error::new("ERR PFDEBUG supports GETREG, ENCODING and TODENSE"));
+        return Err(format!(
+            "ERR Unknown PFDEBUG subcommand '{}'",
+            super::stream::quote(args.at(1))
+        )
+        .into());
     }
     let dense = sketch.to_dense()?;
     if args.is(1, "getreg") {

@@ -213,7 +213,7 @@ fn open_group<'a>(
     stream.zip(group).ok_or_else(|| missing_group(key, name, ""))
 }
 
-fn quote(argument: &[u8]) -> String {
+pub(super) fn quote(argument: &[u8]) -> String {
     let shown = &argument[..argument.len().min(QUOTED_BYTES_MAX)];
     String::from_utf8_lossy(shown).replace(['\r', '\n'], " ")
 }

@@ -1,0 +1,46 @@
+//! Compares the keyspace notifications of both servers.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::wire::{Value, Wire};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A subscriber to all notifications of each server.
+pub(super) struct Subscribers {
+    ours: Wire,
+    theirs: Wire,
+}
+
+impl Subscribers {
+    pub(super) fn new(addresses: [SocketAddr; 2], protocol: &str) -> Self {
+        let [ours, theirs] = addresses.map(|address| {
+            let mut wire = Wire::open(address);
+            wire.call(&[b"HELLO", protocol.as_bytes()]);
+            wire.call(&[b"PSUBSCRIBE", b"__key*"]);
+            wire
+        });
+        Self { ours, theirs }
+    }
+
+    /// Returns Redis's messages since the last call, and as many of ours. A surplus of ours shows
+    /// in the next call.
+    pub(super) fn take(&mut self) -> [Value; 2] {
+        let mut next = self.theirs.call(&[b"PING"]);
+        let mut theirs = Vec::new();
+        while next.items().len() == 4 {
+            theirs.push(std::mem::replace(&mut next, self.theirs.message(TIMEOUT).unwrap()));
+        }
+        let ours = theirs.iter().map_while(|_| self.ours.message(TIMEOUT)).collect();
+        // Only the events of one group keep their order.
+        let has_tag = |message: &Value| message.items().iter().any(|it| it.bytes().contains(&b'{'));
+        let is_ordered = theirs.iter().all(has_tag);
+        [ours, theirs].map(|mut all| {
+            if !is_ordered {
+                all.sort();
+            }
+            Value::Aggregate(b'*', all)
+        })
+    }
+}
