@@ -70,6 +70,7 @@ impl Servers {
             "set" => ("SADD", |n| format!(" m{n:07}")),
             "zset" => ("ZADD", |n| format!(" {n} m{n:07}")),
             "hash" => ("HSET", |n| format!(" m{n:07} 1")),
+            "sketch" => ("PFADD", |n| format!(" m{n:07}")),
             "stream" => ("XADD", |n| format!(" {}-1 field 1", n + 1)),
             _ => panic!("no elements for {key}"),
         };
@@ -88,7 +89,7 @@ impl Servers {
         // A follower may still be applying a slow command, so this needs the long timeout.
         let of_node = |node| {
             let mut connection = Connection::open(self.cluster.client(node), TIMEOUT).unwrap();
-            let info = connection.call(&["INFO"]).unwrap();
+            let info = connection.call(&["INFO", "raft"]).unwrap();
             let count = info.text().lines().find_map(|line| line.strip_prefix("elections_won:"));
             count.unwrap().trim().parse::<u64>().unwrap()
         };

@@ -9,6 +9,8 @@ mod blocking;
 #[path = "cross_slot/collections.rs"]
 mod collections;
 mod common;
+#[path = "cross_slot/databases.rs"]
+mod databases;
 #[path = "cross_slot/groups.rs"]
 mod groups;
 #[path = "cross_slot/limits.rs"]
@@ -17,6 +19,8 @@ mod limits;
 mod resend;
 #[path = "cross_slot/scripts.rs"]
 mod scripts;
+#[path = "cross_slot/values.rs"]
+mod values;
 #[path = "cross_slot/work.rs"]
 mod work;
 

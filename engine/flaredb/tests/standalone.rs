@@ -8,12 +8,16 @@ mod access;
 mod batches;
 #[path = "standalone/clients.rs"]
 mod clients;
+#[path = "standalone/databases.rs"]
+mod databases;
 #[path = "standalone/failover.rs"]
 mod failover;
 #[path = "standalone/groups.rs"]
 mod groups;
 #[path = "standalone/keyspace.rs"]
 mod keyspace;
+#[path = "standalone/notifications.rs"]
+mod notifications;
 #[path = "standalone/routing.rs"]
 mod routing;
 mod support;
@@ -63,7 +67,7 @@ fn info_field(addr: SocketAddr, name: &str) -> Option<String> {
 }
 
 #[test]
-fn the_node_describes_itself_as_a_redis_server_with_one_database() {
+fn the_node_describes_itself_as_a_redis_server() {
     const DISABLED: &str = "ERR This instance has cluster support disabled";
     const NO_SUCH_DB: &str = "ERR DB index is out of range";
     let cluster = start("identity");
@@ -94,7 +98,7 @@ fn the_node_describes_itself_as_a_redis_server_with_one_database() {
         ("READONLY", DISABLED),
         ("READWRITE", DISABLED),
         ("ASKING", DISABLED),
-        ("SELECT 1", NO_SUCH_DB),
+        ("SELECT 16", NO_SUCH_DB),
         ("SELECT -1", NO_SUCH_DB),
     ] {
         assert_eq!(call(&mut client, line), Reply::Error(error.to_owned()), "{line}");

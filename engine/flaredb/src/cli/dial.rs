@@ -310,7 +310,8 @@ mod tests {
             stream.read_to_end(&mut heard).unwrap();
             heard.windows(6).any(|part| part == b"secret")
         });
-        let dialer = Dialer { user: None, password: Some("secret".into()), tls: None };
+        let dialer =
+            Dialer { user: None, password: Some("secret".into()), tls: None, databases: None };
         let dialed = dialer.dial(addr).map_or_else(|error| error.to_string(), |_| "well".into());
         (node.join().unwrap(), dialed)
     }

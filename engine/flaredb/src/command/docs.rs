@@ -78,7 +78,7 @@ impl<'s> Argument<'s> {
 
     fn kind(&self) -> &'static str {
         match self.kind {
-            Kind::Value("key" | "newkey") => "key",
+            Kind::Value("key" | "newkey" | "otherkey") => "key",
             Kind::Value("pattern") => "pattern",
             Kind::Value("unix-time") => "unix-time",
             Kind::Value("float") => "double",

@@ -219,7 +219,9 @@ fn flush(call: &mut Call<'_>) -> CommandResult {
     }
     check_slots_known(call)?;
     // Until the upgrade is finished, there is only database 0.
-    if call.spec.name == "flushdb" && !call.server().is_before(DATABASES_VERSION, call.view) {
+    let is_alone =
+        call.server().is_before(DATABASES_VERSION, call.view) && !call.server().has_databases();
+    if call.spec.name == "flushdb" && !is_alone {
         let pattern = call.session.database().qualify_pattern(b"*").into();
         let scan = KeyScan { is_flush: true, ..KeyScan::matching(pattern, call.now) };
         return Ok(Action::KeyScan(scan));

@@ -256,6 +256,11 @@ impl Session {
         self.transaction.as_ref().and_then(|open| open.database).unwrap_or(self.database)
     }
 
+    /// Like [`Session::database`], without a queued SELECT.
+    pub(crate) fn selected_database(&self) -> Database {
+        self.database
+    }
+
     pub(crate) fn select(&mut self, database: Database) {
         if std::mem::replace(&mut self.database, database) != database && self.id != SCRIPT_ID {
             self.note(|entry| entry.database = database);

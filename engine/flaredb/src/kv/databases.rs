@@ -20,7 +20,7 @@ use crate::slots::{SlotSet, slot_of};
 use crate::sync::lock;
 
 /// The keys that one entry of a flush examines. It decides the effect of log entries.
-const FLUSH_PAGE_KEYS: usize = 10_000;
+const FLUSH_PAGE_KEYS: usize = if cfg!(test) { 16 } else { 10_000 };
 
 /// The number of keys, and of those with an expiry, in each database but 0.
 pub(crate) type DatabaseTotals = BTreeMap<Database, [u64; 2]>;

@@ -335,6 +335,11 @@ impl Server {
         }
     }
 
+    /// Whether a local replica has keys outside database 0.
+    pub(crate) fn has_databases(&self) -> bool {
+        !lock(&self.ownership.databases).is_empty()
+    }
+
     /// Adds up the sizes of the databases other than 0 in some local replicas.
     pub(crate) fn database_totals(&self, groups: &[GroupId]) -> DatabaseTotals {
         let (by_group, mut sums) = (lock(&self.ownership.databases), DatabaseTotals::new());

@@ -73,6 +73,7 @@ impl Values<'_> {
             (half.to_string(), format!("-{half}"), format!("[m{half:07}"));
         let all: [&str; FILLINGS] = match name {
             "key" | "source" => [self.keys[0]; FILLINGS],
+            "otherkey" => [self.keys[1]; FILLINGS],
             // The second one is in another group.
             "destination" | "newkey" => ["{t}target", "{t}target", "target", "{t}target"],
             "start" => ["0", "0", "-", "-"],
@@ -82,7 +83,7 @@ impl Values<'_> {
             "count" | "num-matches" => [&number, &negative, "0", "100000"],
             "index" | "offset" | "threshold" | "limit" | "len" => [&number; FILLINGS],
             "element" | "pivot" | "comparison" => ["missing"; FILLINGS],
-            "member" | "field" => ["m0000001"; FILLINGS],
+            "member" | "othermember" | "field" => ["m0000001"; FILLINGS],
             "pattern" => ["*", "*m*0*x", "*", "*"],
             "numkeys" | "numids" => ["2"; FILLINGS],
             "cursor" | "entries-read" | "database" | "local" | "replicas" => ["0"; FILLINGS],
@@ -93,6 +94,11 @@ impl Values<'_> {
             "group" => ["group", "group", "group", "other"],
             "consumer" => ["other", "consumer", "consumer", "consumer"],
             "min-idle-time" => ["0", "0", "100000000", "100000000"],
+            "longitude" => ["-180"; FILLINGS],
+            "latitude" => ["-85"; FILLINGS],
+            "radius" | "width" | "height" => ["99999"; FILLINGS],
+            "encoding" => ["i64"; FILLINGS],
+            "bit" | "length" => ["1"; FILLINGS],
             "type" => ["hash"; FILLINGS],
             "value" | "score" | "weight" | "float" | "increment" | "decrement" | "numfields"
             | "rank" | "timeout" | "frequency" | "serialized-value" | "seen-time"

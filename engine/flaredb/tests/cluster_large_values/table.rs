@@ -48,6 +48,10 @@ impl Run {
         for (key, first) in keys.into_iter().zip([0, self.elements / 2]) {
             let kind = TYPES.iter().find(|(_, name, _)| key.starts_with(&format!("{{t}}{name}:")));
             let Some((.., length)) = kind else {
+                if key.contains("sketch") {
+                    self.servers.fill(key, first..first + self.elements);
+                    continue;
+                }
                 let length = if key.contains("number") { 1 } else { self.elements };
                 self.servers.call(&format!("SET {key} {}", "1".repeat(length)));
                 continue;
@@ -114,6 +118,8 @@ impl Run {
     fn try_command(&mut self, name: &str, docs: &Reply, keys: [&str; 2]) -> bool {
         let lines = Values { keys, elements: self.elements }.invocations(docs);
         let lines = lines.into_iter().map(|arguments| format!("{name}{arguments}"));
+        // It takes one key and one value here.
+        let lines = lines.map(|line| line.replace("msetex 2", "msetex 1"));
         let times =
             lines.filter_map(|line| Some((self.send(keys, std::slice::from_ref(&line))?, line)));
         let Some((_, line)) = times.max() else { return false };
@@ -134,6 +140,7 @@ fn every_command_is_served_or_refused_without_an_election() {
     let collections = TYPES.map(|(group, name, _)| (group, name));
     let types =
         Vec::from_iter(collections.into_iter().chain([("string", "text"), ("string", "number")]));
+    let others = [("bitmap", "text"), ("hyperloglog", "sketch"), ("geo", "zset")];
     let selected = std::env::var("FLAREDB_LARGE_VALUE_COMMANDS").ok();
     let is_selected =
         |name: &str| selected.as_ref().is_none_or(|all| all.split(',').any(|it| it == name));
@@ -145,7 +152,10 @@ fn every_command_is_served_or_refused_without_an_election() {
         }
         let mut is_served = false;
         run.has_groups = group == "stream";
-        for (_, kind) in types.iter().filter(|(of, _)| *of == group || group == "generic") {
+        let own = types.iter().chain(&others).filter(|(of, _)| *of == group);
+        // SORT with patterns is slow, and the same for all types.
+        let any = types.iter().take(if name.starts_with("sort") { 1 } else { types.len() });
+        for (_, kind) in own.chain(any.filter(|_| group == "generic")) {
             // Commands such as DEL would make the test fill both values again and again.
             let names = ["a", if group == "generic" { "a" } else { "b" }];
             let keys = names.map(|name| format!("{{t}}{kind}:{name}"));

@@ -143,6 +143,16 @@ impl Host {
                 let shared = machine.read_shared(query, &mut reply);
                 Ok(shared.unwrap_or_else(|| reply.into()))
             }
+            Op::Write(script)
+                if machine.admit(op, self.unix_ms) == engine::Admission::default().evaluate() =>
+            {
+                let mut writes = std::iter::once(script);
+                let mut batch =
+                    engine::EvaluationBatch::new(&mut writes, &self.view, self.unix_ms, 4 << 20);
+                machine.evaluate(&mut batch);
+                let effects = batch.into_replacements().remove(0).expect("a script has effects");
+                self.perform(group, &Op::Write(effects))
+            }
             Op::Write(entry) => self.apply(group, entry).or_else(|deferred| {
                 while self.deliver_mail() {}
                 self.take_completed(group, deferred).expect("a transaction without conflicts ends")

@@ -60,18 +60,9 @@ impl Session {
     }
 
     fn step(&mut self) {
-        let (group, mut op, ticket) = self.client.requests.pop_front().unwrap();
+        let (group, op, ticket) = self.client.requests.pop_front().unwrap();
         if self.is_tick(group) {
             return self.client.settle(&self.host, ticket, Ok(Bytes::new()));
-        }
-        let Host { groups, view, unix_ms, .. } = &mut self.host;
-        let kv = &mut groups[group.0 as usize - 1];
-        let is_evaluated = kv.admit(&op, *unix_ms) == Admission::default().evaluate();
-        if let (Op::Write(write), true) = (&op, is_evaluated) {
-            let mut writes = std::iter::once(write);
-            let mut batch = EvaluationBatch::new(&mut writes, view, *unix_ms, 4 << 20);
-            kv.evaluate(&mut batch);
-            op = Op::Write(batch.into_replacements().remove(0).unwrap());
         }
         let outcome = self.host.perform(group, &op);
         match op {

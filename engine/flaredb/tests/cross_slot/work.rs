@@ -205,6 +205,8 @@ fn of_version_8(mut entry: Vec<u8>) -> bytes::Bytes {
 #[test]
 fn the_formats_and_work_counts_of_version_8_do_not_change() {
     let (mut host, mut client) = two_groups();
+    // Later versions store the order of a hash.
+    host.view.note_command_version(OTHER, 12);
     for (command, words) in [
         ("RPUSH {foo}l", "m#"),
         ("SADD {foo}s", "m#"),

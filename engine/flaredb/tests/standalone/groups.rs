@@ -30,13 +30,17 @@ fn number(id: &Reply) -> u64 {
 }
 
 /// A client that moves to the next node after a failure.
-struct Client<'a> {
+pub(crate) struct Client<'a> {
     nodes: &'a [SocketAddr],
     node: usize,
     connection: Option<Connection>,
 }
 
-impl Client<'_> {
+impl<'a> Client<'a> {
+    pub(crate) fn new(nodes: &'a [SocketAddr], node: usize) -> Self {
+        Self { nodes, node, connection: None }
+    }
+
     /// Returns `None` if any outcome is unknown, or a command was refused for now.
     fn try_all(&mut self, lines: &[String]) -> Option<Vec<Reply>> {
         let open = || Connection::open(self.nodes[self.node % 3], TIMEOUT).ok();
@@ -62,7 +66,7 @@ impl Client<'_> {
         replies
     }
 
-    fn repeat(&mut self, lines: &[String]) -> Vec<Reply> {
+    pub(crate) fn repeat(&mut self, lines: &[String]) -> Vec<Reply> {
         let mut replies = None;
         wait_for("a reply", TIMEOUT, || {
             replies = self.try_all(lines);
@@ -120,7 +124,7 @@ fn eight_consumers_get_every_entry_through_leader_kills_and_a_split() {
         (setting("FLAREDB_GROUP_ENTRIES", 1500), setting("FLAREDB_GROUP_KILLS", 2));
     let mut cluster = start("consumer-group");
     let nodes = cluster.layout.standalone.clone();
-    let client = |node| Client { nodes: &nodes, node, connection: None };
+    let client = |node| Client::new(&nodes, node);
     for stream in STREAMS {
         let reply = call(&mut connect(nodes[0]), &format!("XGROUP CREATE {stream} g $ MKSTREAM"));
         assert_eq!(reply, text("OK"));

@@ -4,6 +4,7 @@ mod bounded;
 mod checked;
 mod collections;
 mod combined;
+mod databases;
 #[path = "../../../tests/common/mail.rs"]
 mod mail;
 mod model;

@@ -9,7 +9,15 @@ use crate::kv::entry::{self, Step};
 use crate::kv::query::FieldAsk;
 use crate::kv::types::sort::{Sort, put_values};
 use crate::kv::types::{Error, Operation, Reply, Result};
-use crate::kv::{ANSWER_BYTES_MAX, Answer, Query};
+use crate::kv::{Answer, Query};
+
+/// The limit on the names and values of all lookups of a request.
+const LOOKUP_BYTES_MAX: usize = 64 << 20;
+/// A lookup counts as this many further bytes.
+const LOOKUP_BYTES: usize = 128;
+const TOO_MANY_LOOKUPS: Error = Error::new(
+    "ERR the patterns of SORT would read more than 64 MiB; nothing was changed. Sort fewer elements",
+);
 
 impl Store<'_> {
     /// Appends the answer to a call whose arguments are the key and the options of a SORT.
@@ -31,7 +39,11 @@ impl Store<'_> {
         let elements = super::replay::strings(resp).into_iter().map(Cow::Borrowed);
         let (database, _) = Database::split(key);
         let lookup = &mut |name: &[u8], field: Option<&[u8]>| {
-            self.check_limits().map_err(Error::new)?;
+            if self.count_lookup(LOOKUP_BYTES + name.len() + field.map_or(0, <[u8]>::len))?
+                > LOOKUP_BYTES_MAX
+            {
+                return Err(TOO_MANY_LOOKUPS);
+            }
             let (key, mut answer) = (&database.qualify(name), Vec::new());
             let in_hash = |field| Query::HashField { key, field, ask: FieldAsk::Value };
             self.execute(
@@ -39,14 +51,14 @@ impl Store<'_> {
                 &mut answer,
             );
             let Some(Answer::Bulk(value)) = Answer::decode(&answer) else { return Ok(None) };
-            self.count_returned(value.len());
+            self.count_lookup(value.len())?;
             Ok(Some(value.to_vec()))
         };
         let selected = match sort.has_weights() {
             true => sort.select(elements, lookup)?,
             false => elements.collect(),
         };
-        let values = sort.project(selected, lookup, ANSWER_BYTES_MAX)?;
+        let values = sort.project(selected, lookup)?;
         let Some(destination) = sort.destination() else { return put_values(&values, reply) };
         self.checked_answer(Step::Write(&entry::delete(0, [destination].into_iter())))?;
         if !values.is_empty() {

@@ -21,6 +21,7 @@ use crate::kv::partition::Partition;
 use crate::kv::query::Only;
 use crate::kv::request::Envelope;
 use crate::kv::transaction::GROWTH_MAX;
+use crate::kv::types::Error;
 use crate::kv::work::{TRANSACTION_WORK_MAX, WorkMeter};
 use crate::kv::{ABSENT, Answer, Query, hash, memory};
 use crate::slots::slot_of;
@@ -77,6 +78,7 @@ pub(crate) struct Store<'a> {
     grown_bytes: usize,
     /// The size of the answers to the writes.
     answer_bytes: usize,
+    lookup_bytes: usize,
     /// The limit that the request has exceeded.
     failure: Option<&'static str>,
 }
@@ -99,6 +101,7 @@ impl<'a> Store<'a> {
             entry_bytes_max: bytes_max,
             grown_bytes: 0,
             answer_bytes: 0,
+            lookup_bytes: 0,
             failure: None,
         }
     }
@@ -230,10 +233,13 @@ impl<'a> Store<'a> {
         let (start, before) = (answer.len(), self.partition.bytes());
         self.apply(Step::Write(entry), answer, |it, out| it.write_speculatively(entry, out));
         self.grown_bytes += self.partition.bytes().saturating_sub(before);
-        self.count_returned(answer.len() - start);
+        self.answer_bytes += answer.len() - start;
         // The effects entry must stay clear of the limit at which a transaction skips writes.
         if self.grown_bytes > GROWTH_MAX / 2 {
             self.failure = Some(GROWS_TOO_MUCH);
+        }
+        if self.answer_bytes > RETURNED_BYTES_MAX {
+            self.failure = Some(RETURNS_TOO_MUCH);
         }
         // It had no effect, and would make a checked entry fail.
         if is_too_long(&answer[start..]) {
@@ -253,16 +259,11 @@ impl<'a> Store<'a> {
         self.record(step);
     }
 
-    pub(super) fn count_returned(&mut self, bytes: usize) {
-        self.answer_bytes += bytes;
-        if self.answer_bytes > RETURNED_BYTES_MAX {
-            self.failure = Some(RETURNS_TOO_MUCH);
-        }
-    }
-
-    /// Fails if the request has exceeded a limit.
-    pub(super) fn check_limits(&self) -> Result<(), &'static str> {
-        self.failure.map_or(Ok(()), Err)
+    /// Adds to the bytes that the patterns of SORT have read, and returns them. Fails if the request
+    /// has exceeded another limit.
+    pub(super) fn count_lookup(&mut self, bytes: usize) -> Result<usize, Error> {
+        self.lookup_bytes += bytes;
+        self.failure.map_or(Ok(self.lookup_bytes), |text| Err(Error::new(text)))
     }
 
     fn record(&mut self, step: Step<'_>) {

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::{Args, Collection, Command, Contents, Db, DbMut, Error, Id, Kind, Reply, Result};
 use super::{double, list};
-use crate::kv::work;
+use crate::kv::{ANSWER_BYTES_MAX, work};
 use crate::resp::number::parse_i64;
 use crate::spec::{BULK, DANGEROUS, DENY_OOM, Keys, Meta, RETURNS, sort_options};
 
@@ -49,13 +49,13 @@ pub(crate) fn has_lookups<'a>(len: usize, word: &dyn Fn(usize) -> &'a [u8]) -> b
 /// The options of a SORT.
 #[derive(Default)]
 pub(in crate::kv) struct Sort<'a> {
-    by: Option<&'a [u8]>,
+    by: Option<Pattern<'a>>,
     /// Some BY pattern is constant.
     keeps_order: bool,
     is_descending: bool,
     is_alphabetic: bool,
     limit: Option<(i64, i64)>,
-    gets: Vec<&'a [u8]>,
+    gets: Vec<Pattern<'a>>,
     destination: Option<&'a [u8]>,
 }
 
@@ -73,9 +73,9 @@ impl<'a> Sort<'a> {
                     sort.limit = Some((integer(offset)?, integer(count)?));
                 }
                 [key, ..] if is("store") && may_store => sort.destination = Some(key),
-                [pattern, ..] if is("get") => sort.gets.push(pattern),
+                [pattern, ..] if is("get") => sort.gets.push(Pattern::parse(pattern)),
                 [pattern, ..] if is("by") => {
-                    sort.by = Some(pattern);
+                    sort.by = Some(Pattern::parse(pattern));
                     sort.keeps_order |= !pattern.contains(&b'*');
                 }
                 _ => return Err(Error::SYNTAX),
@@ -129,7 +129,7 @@ impl<'a> Sort<'a> {
         let is_alphabetic = self.is_alphabetic || self.keeps_order;
         let mut rows = Vec::new();
         for element in elements {
-            let weight = by.map(|by| resolve(by, &element, lookup)).transpose()?.flatten();
+            let weight = by.map(|by| by.look_up(&element, lookup)).transpose()?.flatten();
             let text = if by.is_some() { weight.as_deref() } else { Some(&element[..]) };
             let score = text.filter(|_| !is_alphabetic).map_or(Ok(0.0), parse_score)?;
             rows.push((score, weight.filter(|_| is_alphabetic), element));
@@ -152,7 +152,6 @@ impl<'a> Sort<'a> {
         &self,
         elements: Vec<Value<'e>>,
         lookup: &mut Lookup<'_>,
-        bytes_max: usize,
     ) -> Result<Vec<Option<Value<'e>>>> {
         if self.gets.is_empty() {
             return Ok(elements.into_iter().map(Some).collect());
@@ -164,11 +163,11 @@ impl<'a> Sort<'a> {
             elements.iter().flat_map(|e| self.gets.iter().map(move |p| (e, p)))
         {
             let value = match *pattern {
-                b"#" => Some(element.clone()),
-                _ => resolve(pattern, element, lookup)?.map(Cow::Owned),
+                Pattern::Element => Some(element.clone()),
+                _ => pattern.look_up(element, lookup)?.map(Cow::Owned),
             };
             bytes += value.as_deref().map_or(0, <[u8]>::len);
-            if bytes > bytes_max {
+            if bytes > ANSWER_BYTES_MAX {
                 return Err(Error::TOO_LONG);
             }
             values.push(value);
@@ -177,13 +176,32 @@ impl<'a> Sort<'a> {
     }
 }
 
-/// Returns the value that a pattern refers to for an element.
-fn resolve(pattern: &[u8], element: &[u8], lookup: &mut Lookup<'_>) -> Result<Option<Vec<u8>>> {
-    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
-    let (prefix, rest) = (&pattern[..star], &pattern[star + 1..]);
-    let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
-    let (suffix, field) = arrow.map_or((rest, None), |at| (&rest[..at], Some(&rest[at + 2..])));
-    lookup(&[prefix, element, suffix].concat(), field)
+/// The value of a BY or GET option.
+#[derive(Clone, Copy)]
+enum Pattern<'a> {
+    Element,
+    /// It has no `*`, so it refers to nothing.
+    Constant,
+    /// The parts of a key around the element, and the field after `->`.
+    Key(&'a [u8], &'a [u8], Option<&'a [u8]>),
+}
+
+impl<'a> Pattern<'a> {
+    fn parse(text: &'a [u8]) -> Self {
+        let Some(star) = text.iter().position(|byte| *byte == b'*') else {
+            return if text == b"#" { Self::Element } else { Self::Constant };
+        };
+        let (prefix, rest) = (&text[..star], &text[star + 1..]);
+        match rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len()) {
+            Some(arrow) => Self::Key(prefix, &rest[..arrow], Some(&rest[arrow + 2..])),
+            None => Self::Key(prefix, rest, None),
+        }
+    }
+
+    fn look_up(self, element: &[u8], lookup: &mut Lookup<'_>) -> Result<Option<Vec<u8>>> {
+        let Self::Key(prefix, suffix, field) = self else { return Ok(None) };
+        lookup(&[prefix, element, suffix].concat(), field)
+    }
 }
 
 /// Parses a number like C's `strtod`, which skips leading spaces and reads nothing as zero.
@@ -229,7 +247,8 @@ fn values<'a>(db: &Db<'a>, sort: &Sort<'_>, args: &Args<'_>) -> Result<Vec<Optio
     } else if sort.is_descending {
         elements.reverse();
     }
-    sort.project(elements, lookup, crate::kv::ANSWER_BYTES_MAX)
+    sort.project(elements, lookup)
+        .inspect(|values| meter.charge(work::COMPARE * values.len() as u64))
 }
 
 pub(in crate::kv) fn put_values(values: &[Option<Value<'_>>], reply: &mut Reply<'_>) -> Result<()> {

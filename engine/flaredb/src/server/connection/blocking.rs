@@ -26,6 +26,8 @@ const KEYS_MAX: usize = 1000;
 pub(super) struct Blocking {
     /// The groups to fence if the current command is refused.
     groups: Vec<GroupId>,
+    /// CLIENT REPLY drops the reply to the current command.
+    is_muted: bool,
     /// The `since` of the last waiter. The next one must differ from it.
     since: u64,
     /// Those of the last command that ended with a poll in flight, which may register it again.
@@ -44,6 +46,7 @@ impl Connection {
     #[cold]
     pub(super) fn block(&mut self, op: &Op, context: &mut ProtocolContext<'_>) -> bool {
         let Some(command) = BlockingCommand::new(op) else { return false };
+        self.blocking.is_muted = self.is_muted();
         match command {
             Err(reply) => self.end_blocking(Ok(reply), context),
             Ok(_) if self.has_requests_in_flight() => self.order.drain(),
@@ -102,6 +105,7 @@ impl Connection {
         self.server.door(self.shard).times.record(self.trace.command, 0);
         self.waiting_bytes += outcome.as_ref().map_or(0, Bytes::len);
         self.push(0, Route::default(), 0, false, State::Known(outcome));
+        self.queue.back_mut().into_iter().for_each(|reply| reply.is_muted = self.blocking.is_muted);
         self.flush(context);
     }
 }

@@ -189,7 +189,10 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         // The handler of EXEC takes the transaction.
-        let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
+        let open = self.session.transaction.as_ref();
+        let steps = open.map_or(0, |open| open.steps.len());
+        let selects = open.is_some_and(|open| open.database.is_some()) && spec.role == Role::Exec;
+        let database_before = selects.then(|| self.session.selected_database());
         let (now, micros, view) = (self.now, context.unix_micros(), context.view());
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
@@ -201,6 +204,11 @@ impl Connection {
         });
         if call.session.replies != Replies::On {
             call.out.truncate(start);
+        }
+        if let (Some(before), Path::Job) = (database_before, path) {
+            if !matches!(executed, Ok(Action::Replied)) {
+                self.postpone_select(before, executed.is_ok());
+            }
         }
         if spec.has(BLOCKING)
             && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))

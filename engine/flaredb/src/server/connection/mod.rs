@@ -334,12 +334,14 @@ impl Connection {
         self.pubsub.settle(ticket, pending.writes, &outcome);
         let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
-        if place == 0 && length <= LONG_BYTES_MIN && !pending.is_muted && !is_behind(context) {
+        if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
             // The fast path: nothing waits before it.
             let counters = self.server.door(self.shard);
             let view = context.view();
             let mut writer = Writer::new(context.output(), pending.version);
-            render::outcome(&outcome, pending.slot, group, view, &mut writer, counters);
+            if !pending.is_muted {
+                render::outcome(&outcome, pending.slot, group, view, &mut writer, counters);
+            }
             self.queue.pop_front();
             self.front += 1;
         } else {

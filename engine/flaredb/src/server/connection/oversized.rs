@@ -36,6 +36,7 @@ impl Connection {
         if !self.closing {
             self.fail_transaction();
             self.reply(context, |writer, counters| render::fail(text.as_bytes(), writer, counters));
+            self.session.replies = self.session.replies.next();
         }
         skipped
     }

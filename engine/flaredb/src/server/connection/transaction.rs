@@ -6,6 +6,7 @@ use engine::{Op, Outcome, ProtocolContext, Ticket};
 use super::Connection;
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::command::{Action, Category, CommandError, CommandResult, Role, Spec};
+use crate::database::Database;
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::kv::script::is_call;
@@ -18,11 +19,19 @@ const REPLY_BYTES: usize = 1 << 10;
 /// How the state machine says OK.
 pub(super) const OK: &[u8] = b"+OK";
 
-/// A WATCH that is waiting for its key versions.
+/// A request whose outcome changes the session. Parsing pauses until then.
 #[derive(Debug)]
 pub(super) struct PendingWatch {
     ticket: Ticket,
-    keys: Vec<Vec<u8>>,
+    effect: Effect,
+}
+
+#[derive(Debug)]
+enum Effect {
+    /// It fetches the versions of these keys.
+    Watch(Vec<Vec<u8>>),
+    /// It is an EXEC that selects this database, unless it is aborted.
+    Select(Database),
 }
 
 /// Whether a queued command is a script call.
@@ -150,15 +159,32 @@ impl Connection {
 
     /// The next request asks for the versions of keys. Parsing pauses until they are known.
     pub(super) fn watch(&mut self, keys: Vec<Vec<u8>>) {
-        self.watching = Some(PendingWatch { ticket: self.ticket(), keys });
+        self.watching = Some(PendingWatch { ticket: self.ticket(), effect: Effect::Watch(keys) });
     }
 
-    /// Notes the versions of watched keys if that is what the outcome is about.
+    /// Undoes the SELECT that the handler of EXEC has run, and repeats it if the next request commits.
+    #[cold]
+    pub(super) fn postpone_select(&mut self, before: Database, is_submitted: bool) {
+        let effect = Effect::Select(self.session.database());
+        self.session.select(before);
+        self.watching = is_submitted.then(|| PendingWatch { ticket: self.ticket(), effect });
+    }
+
+    /// Applies the effect of an outcome on the session, if it has one.
     pub(super) fn settle_watch(&mut self, ticket: Ticket, outcome: Outcome) -> Outcome {
-        let Some(PendingWatch { keys, .. }) = self.watching.take_if(|w| w.ticket == ticket) else {
+        let Some(pending) = self.watching.take_if(|pending| pending.ticket == ticket) else {
             return outcome;
         };
         let answer = outcome?;
+        let keys = match pending.effect {
+            Effect::Watch(keys) => keys,
+            Effect::Select(database) => {
+                if matches!(Answer::decode(&answer), Some(Answer::Answers(_))) {
+                    self.session.select(database);
+                }
+                return Ok(answer);
+            }
+        };
         let Some(Answer::Array(versions)) = Answer::decode(&answer) else {
             return Ok(answer);
         };

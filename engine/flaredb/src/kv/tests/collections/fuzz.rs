@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::kv::types::{Command, CommandId, Operation};
+use crate::kv::types::{Command, CommandId, Family, Operation};
 use crate::kv::{codec, entry, query};
 
 const HOSTILE: &[&str] = &[
@@ -43,13 +43,15 @@ const HOSTILE: &[&str] = &[
     "count",
     "streams",
 ];
-const KEYS: [&str; 10] =
-    ["list", "set", "zset", "stream", "list2", "set2", "zset2", "stream2", "string", "absent"];
+const KEYS: [&str; 11] = [
+    "list", "set", "zset", "stream", "list2", "set2", "zset2", "stream2", "string", "sketch",
+    "absent",
+];
 
 /// Builds commands from their documented syntax.
 struct Generator {
     random: Workload,
-    kind: Kind,
+    family: Family,
     /// The repetitions of each `...` in the current command, so that `numkeys` is usually right.
     repeats: u64,
 }
@@ -64,16 +66,21 @@ impl Generator {
         match placeholder {
             literal if literal.starts_with(|c: char| !c.is_ascii_lowercase()) => literal.into(),
             "key" | "source" | "destination" if small == 0 => self.pick(&KEYS).into(),
-            "key" | "source" | "destination" => {
-                KEYS[self.kind as usize + 4 * (small as usize % 2)].into()
-            }
+            "key" | "otherkey" | "source" | "destination" => match self.family.kind() {
+                Some(kind) => KEYS[kind as usize + 4 * (small as usize % 2)].into(),
+                None if self.family == Family::HyperLogLog => "sketch".into(),
+                None => self.pick(&["string", "string", "sketch"]).into(),
+            },
             _ if self.random.below(5) == 0 => self.pick(HOSTILE).into(),
             "numkeys" | "numids" => self.repeats.to_string(),
+            "encoding" => self.pick(&["u1", "i7", "u63", "i64"]).into(),
+            "value" | "bit" if self.family == Family::Bitmap => (small % 2).to_string(),
+            "pattern" if self.family == Family::Sort => self.pick(&["#", "nosort", "*"]).into(),
             "min-idle-time" => (small / 6).to_string(),
             "group" | "consumer" => self.pick(&["g", "g", "g", "h"]).into(),
             "pattern" => self.pick(&["*", "1*", "[0-5]:*"]).into(),
             "element" | "member" | "pivot" | "value" if small == 0 => "y".repeat(3000),
-            _ if self.kind == Kind::Stream && placeholder.contains("id") => {
+            _ if self.family == Family::Stream && placeholder.contains("id") => {
                 self.pick(&["*", "5-1", "99-*", "100", "2000-1", ">"]).into()
             }
             "min" | "max" | "start" | "stop" if small < 6 => {
@@ -111,8 +118,8 @@ impl Generator {
         }
     }
 
-    fn words(&mut self, kind: Kind, command: &Command) -> Vec<String> {
-        (self.kind, self.repeats) = (kind, 1 + self.random.below(3));
+    fn words(&mut self, family: Family, command: &Command) -> Vec<String> {
+        (self.family, self.repeats) = (family, 1 + self.random.below(3));
         let spaced = |text: String, c| text.replace(c, &format!(" {c} "));
         let syntax = match command.name {
             "xinfo" => "STREAM key [FULL [COUNT count]] | GROUPS key | CONSUMERS key group",
@@ -161,6 +168,7 @@ fn populated() -> Kv {
     for line in ["rpush list2 1 2 1 3", "sadd set2 1 2 3", "zadd zset2 1 1 inf 2 -inf 3 1 4"] {
         call(&mut kv, line);
     }
+    call(&mut kv, "pfadd sketch a b c");
     call(&mut kv, "xadd stream2 5-1 field value");
     for key in ["stream", "stream2"] {
         call(&mut kv, &format!("xgroup create {key} g 0"));
@@ -178,7 +186,7 @@ fn snapshot(kv: &mut Kv) -> Vec<Vec<u8>> {
 /// Runs a command on two replicas. Returns whether it succeeded.
 fn check(replicas: &mut [Kv; 2], words: &[String], resp3: bool, seed: u64) -> bool {
     let bytes: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    let request = command(&bytes, resp3, seed, 1);
+    let request = command(&bytes, resp3, seed % (1 << 16), 1);
     let Some((_, operation)) = Operation::of_entry(&request).or(Operation::of_query(&request))
     else {
         return false;
@@ -211,15 +219,15 @@ fn check(replicas: &mut [Kv; 2], words: &[String], resp3: bool, seed: u64) -> bo
 
 /// Runs `count` variants of a command, and returns whether any succeeded.
 fn fuzz(initial: &[Vec<u8>], id: CommandId, seed: u64, count: u64) -> bool {
-    let mut generator = Generator { random: Workload::new(seed), kind: id.kind(), repeats: 1 };
+    let mut generator = Generator { random: Workload::new(seed), family: id.family(), repeats: 1 };
     let mut replicas = [(); 2].map(|()| restored(initial).unwrap());
     let mut succeeded = false;
     for step in 0..count {
         // Other commands in between vary the data.
-        let all = id.kind().commands();
+        let all = id.family().commands();
         let other = &all[generator.random.below(all.len() as u64) as usize];
         let command = if step % 3 == 2 { other } else { id.command() };
-        let words = generator.words(id.kind(), command);
+        let words = generator.words(id.family(), command);
         succeeded |= check(&mut replicas, &words, step % 2 == 0, seed + step) && step % 3 != 2;
     }
     assert_eq!(replicas[0].digest(), replicas[1].digest());
@@ -233,8 +241,8 @@ fn no_arguments_cause_a_panic_a_malformed_reply_or_a_partial_change() {
     let seeds = std::env::var("COLLECTION_FUZZ_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
     let initial = snapshot(&mut populated());
     let mut never_succeeded = BTreeSet::new();
-    for kind in Kind::ALL {
-        for id in (0..).map_while(|number| CommandId::new(kind, number)) {
+    for family in Family::ALL {
+        for id in (0..).map_while(|number| CommandId::new(family, number)) {
             let first = hash(0, id.command().name.as_bytes()) >> 40;
             let runs = (first..first + seeds).filter(|seed| fuzz(&initial, id, *seed, 60));
             never_succeeded.extend((runs.count() == 0).then_some(id.command().name));
@@ -250,9 +258,10 @@ proptest! {
         operands in proptest::collection::vec(prop_oneof![0..5u8, any::<u8>()], 0..24),
         (cut, at, flip) in (0..80usize, 2..40usize, any::<u8>()),
     ) {
-        let kind = Kind::ALL[seed as usize % 4];
-        let chosen = &kind.commands()[seed as usize / 4 % kind.commands().len()];
-        let words = Generator { random: Workload::new(seed), kind, repeats: 1 }.words(kind, chosen);
+        let family = Family::ALL[seed as usize % Family::ALL.len()];
+        let chosen = &family.commands()[seed as usize / 16 % family.commands().len()];
+        let mut generator = Generator { random: Workload::new(seed), family, repeats: 1 };
+        let words = generator.words(family, chosen);
         let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
         let mut damaged = command(&words, false, seed, 1).to_vec();
         damaged.truncate(cut);

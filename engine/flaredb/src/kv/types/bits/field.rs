@@ -55,6 +55,14 @@ impl Field {
         }
     }
 
+    /// Returns its reply, and its new value if that differs.
+    fn run(&self, bytes: &[u8]) -> (Option<i64>, Option<i64>) {
+        let old = self.get(bytes);
+        let new = self.change.map_or(Some(old), |change| self.changed(old, change));
+        let is_set = matches!(self.change, Some(Change::Set(_)));
+        (new.map(|new| if is_set { old } else { new }), new.filter(|new| *new != old))
+    }
+
     /// Returns the value after a change, unless that overflows and must fail.
     fn changed(&self, old: i64, change: Change) -> Option<i64> {
         let exact = match change {
@@ -124,20 +132,24 @@ pub(super) fn write(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     let end = written.map(|field| field.offset + field.bits).max().unwrap_or(0);
     let old = db.view().string(key)?.unwrap_or_default();
     let len = extended_len(old, end, args)?;
-    if len > old.len() {
-        db.edit_string(key, len);
-    }
     reply.array(fields.len());
-    for field in &fields {
-        let old = field.get(db.view().string(key)?.unwrap_or_default());
-        let Some(new) = field.change.map_or(Some(old), |change| field.changed(old, change)) else {
-            reply.nil();
-            continue;
-        };
-        if new != old {
-            field.put(db.edit_string(key, len), new);
+    // The string is opened for changes only if there is one, and then only once.
+    let is_change = |field: &Field| field.run(old).1.is_some();
+    let first_change =
+        if len > old.len() { 0 } else { fields.iter().position(is_change).unwrap_or(fields.len()) };
+    let (reading, writing) = fields.split_at(first_change);
+    let mut put = |result: Option<i64>| match result {
+        Some(value) => reply.integer(value),
+        None => reply.nil(),
+    };
+    reading.iter().for_each(|field| put(field.run(old).0));
+    if !writing.is_empty() {
+        let bytes = db.edit_string(key, len);
+        for field in writing {
+            let (result, new) = field.run(bytes);
+            new.inspect(|new| field.put(bytes, *new));
+            put(result);
         }
-        reply.integer(if let Some(Change::Set(_)) = field.change { old } else { new });
     }
     Ok(())
 }

@@ -4,6 +4,9 @@
 //! one wins. A node sends it again when a peer connects. The message is [`TAG`], the timestamp in
 //! microseconds (8 bytes) and the classes (2 bytes), both little-endian.
 
+#[cfg(test)]
+mod simulation;
+
 use std::io::Write;
 
 use super::Server;
