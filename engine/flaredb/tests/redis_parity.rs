@@ -389,6 +389,8 @@ fn commands_are_described_as_redis_describes_them() {
     theirs.retain(|name, _| ours.contains_key(name));
     // Users belong to the cluster, so clients need not change them on every node.
     theirs.retain(|name, _| !["'acl|setuser'", "'acl|deluser'", "'acl|save'"].contains(&&**name));
+    // Redis calls the keys after the first one unknown.
+    theirs.retain(|name, _| !name.starts_with("'sort"));
     if !redis.is_newer {
         theirs.retain(|name, _| !TIPS_SINCE_8.contains(&name.trim_matches('\'')));
     }

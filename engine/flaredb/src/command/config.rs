@@ -91,7 +91,8 @@ fn set(call: &mut Call<'_>) -> CommandResult {
         let Some((name, value)) = all.iter().find(|(name, _)| call.is(place, name)) else {
             return Err(CommandError::unknown_setting(args.at(place)));
         };
-        let change = Tuning::read(args.at(place), args.at(place + 1));
+        let change =
+            Tuning::read(args.at(place), args.at(place + 1)).filter(|_| *name != "databases");
         if change.is_none() && !call.is(place + 1, value) {
             return Err(unusable("can't set immutable config"));
         }

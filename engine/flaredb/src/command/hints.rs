@@ -41,7 +41,9 @@ pub(super) fn describe(spec: &Spec, row: &Spec, writer: &mut Writer<'_>) {
 /// Writes the key specifications of a command whose keys depend on its arguments.
 fn describe_movable(keys: Keys, uses: &[&str], writer: &mut Writer<'_>) {
     let has_first = keys.fixed().is_some();
-    writer.set(1 + usize::from(has_first));
+    // Only the options of SORT begin at word 2, and it has no STOREDIST.
+    let has_distances = matches!(keys, Keys::Storing { options_from: 3.. });
+    writer.set(1 + usize::from(has_first) + usize::from(has_distances));
     let one_key = [("lastkey", 0), ("keystep", 1), ("limit", 0)];
     if has_first {
         begin_key_spec(uses[0], writer);
@@ -64,11 +66,19 @@ fn describe_movable(keys: Keys, uses: &[&str], writer: &mut Writer<'_>) {
             return found_by(writer, "keynum", &found);
         }
     };
+    found_after(keyword, start, &range, writer);
+    if has_distances {
+        begin_key_spec(uses[uses.len() - 1], writer);
+        found_after("STOREDIST", start, &range, writer);
+    }
+}
+
+fn found_after(keyword: &str, start: usize, range: &[(&str, i64)], writer: &mut Writer<'_>) {
     begin_search_spec(writer, "keyword", 2);
     ["keyword", keyword, "startfrom"].iter().for_each(|word| writer.bulk(word.as_bytes()));
     writer.integer(start as i64);
     writer.bulk(b"find_keys");
-    found_by(writer, "range", &range);
+    found_by(writer, "range", range);
 }
 
 fn begin_key_spec(flags: &str, writer: &mut Writer<'_>) {

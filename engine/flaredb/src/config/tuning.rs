@@ -40,7 +40,7 @@ const INT_MAX: i64 = i32::MAX as i64;
 parameters! {
     /// Memory limit for keys, in bytes; 0 for no limit.
     MemoryBytes: "maxmemory" = 0, 0..=i64::MAX;
-    /// Number of databases on the standalone port.
+    /// Number of databases on the standalone port. Only the configuration file sets it.
     Databases: "databases" = 16, 1..=Database::COUNT_MAX as i64;
     /// The bits of the keyspace events to send. `CONFIG SET` changes it on all nodes.
     KeyspaceEvents: "notify-keyspace-events" = 0, 0..=u16::MAX as i64;

@@ -38,6 +38,7 @@ mod export;
 pub(crate) mod field_order;
 mod fields;
 mod float;
+mod gauges;
 pub mod glob;
 pub mod handoff;
 mod hash;
@@ -79,7 +80,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{
-    Admission, ApplyBatch, Counter, GroupId, Index, LogId, Mailbox, Op, Prefetcher, ReadProgress,
+    Admission, ApplyBatch, GroupId, Index, LogId, Mailbox, Op, Prefetcher, ReadProgress,
     RestoreError, StateMachine, TransactionStats, Transactions,
 };
 
@@ -90,6 +91,7 @@ pub use codec::List;
 pub use distributed::CutTransactions;
 pub use entry::Write;
 pub use export::Held;
+pub use gauges::KvGauges;
 pub(crate) use hash::hash;
 pub(crate) use hash::{PLACE_BITS, SCAN_BUCKET_BITS};
 pub use query::Query;
@@ -121,25 +123,6 @@ const EXPIRED_PER_ENTRY: usize = 16;
 const EXPIRED_PER_ADVANCE: usize = 1024;
 /// What a record costs in the table, on average, beyond its own bytes.
 const SLOT_BYTES: usize = 32;
-
-/// Statistics of one group's state machine, read by INFO. Sizes are updated once per applied batch.
-#[derive(Debug, Default)]
-pub struct KvGauges {
-    /// Number of keys, including expired keys that have not been removed yet.
-    pub keys: Counter,
-    /// Number of keys with an expiry.
-    pub keys_with_deadline: Counter,
-    /// Bytes of keys, values and the table.
-    pub bytes: Counter,
-    /// Key lookups that found the key, since startup.
-    pub hits: Counter,
-    /// Key lookups that did not find the key, since startup.
-    pub misses: Counter,
-    /// Expired keys removed so far.
-    pub keys_expired: Counter,
-    /// The group clock, in Unix milliseconds.
-    pub clock: Counter,
-}
 
 /// The key-value [`StateMachine`] of one Raft group.
 ///
@@ -296,39 +279,6 @@ impl Kv {
 
     fn slots(&self) -> SlotSet {
         self.owners.iter().map(|(range, _)| *range).collect()
-    }
-
-    fn publish(&mut self) {
-        let (mut keys, mut with_deadline, mut bytes, mut clock) = (0, 0, 0, None);
-        let mut expired = self.handoffs.as_ref().map_or(0, |handoffs| handoffs.expired());
-        for partition in &self.partitions {
-            keys += partition.keys() as u64;
-            with_deadline += partition.deadlines.len().min(partition.keys()) as u64;
-            bytes += partition.memory() as u64;
-            expired += partition.expired;
-            if partition.is_serving() {
-                let date = partition.clock.date_of(partition.clock.now);
-                clock = Some(date.min(clock.unwrap_or(date)));
-            }
-        }
-        self.gauges.keys.set(keys);
-        self.gauges.keys_with_deadline.set(with_deadline);
-        self.gauges.bytes.set(bytes);
-        self.gauges.keys_expired.set(expired);
-        self.gauges.clock.set(clock.unwrap_or(0));
-        self.count_memory(bytes);
-        self.publish_databases();
-        if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections()) {
-            if self.partitions.iter().any(|partition| partition.had_collections) {
-                node.note_collections();
-            }
-        }
-        if self.has_transacted {
-            self.publish_transactions(self.transaction_stats());
-        }
-        if std::mem::take(&mut self.report_due) {
-            self.publish_report();
-        }
     }
 }
 

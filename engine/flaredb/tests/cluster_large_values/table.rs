@@ -37,6 +37,10 @@ struct Run {
     elements: usize,
     /// The current command is one of streams, so they have a consumer group.
     has_groups: bool,
+    /// The current command writes.
+    writes: bool,
+    /// No write has been served since the keys were restored.
+    is_restored: bool,
     served: usize,
     refused: usize,
 }
@@ -87,9 +91,14 @@ impl Run {
     /// Sends commands, each of which must be served or refused. If all are refused, no key may have
     /// changed. Returns their time unless they are.
     fn send(&mut self, keys: [&str; 2], lines: &[String]) -> Option<Duration> {
-        self.restore(keys);
-        self.watcher.call(&["WATCH", keys[0], keys[1], "{t}target", "target"]).unwrap();
-        let (what, begun) = (lines.join("; "), Instant::now());
+        if !self.is_restored {
+            self.restore(keys);
+        }
+        let what = lines.join("; ");
+        // A key in another group makes the check of a refusal take five commits.
+        let target = if what.contains(" target") { "target" } else { "{t}target" };
+        self.watcher.call(&["WATCH", keys[0], keys[1], target]).unwrap();
+        let begun = Instant::now();
         let mut replies = self.servers.assert_stable(&what, |servers| servers.pipeline(lines));
         let time = begun.elapsed();
         if lines[0] == "MULTI" {
@@ -103,9 +112,14 @@ impl Run {
             true
         };
         let is_served = replies.iter().filter(|reply| is_refusal(reply)).count() < replies.len();
-        crate::send(&mut self.watcher, &multi([format!("EXISTS {}", keys[0])]));
-        let exec = [(); 3].map(|()| self.watcher.receive().unwrap());
-        assert!(is_served || exec[2] != Reply::Nil, "{what} was refused, but has changed a key");
+        if is_served {
+            self.watcher.call(&["UNWATCH"]).unwrap();
+        } else {
+            crate::send(&mut self.watcher, &multi([format!("EXISTS {}", keys[0])]));
+            let exec = [(); 3].map(|()| self.watcher.receive().unwrap());
+            assert!(exec[2] != Reply::Nil, "{what} was refused, but has changed a key");
+        }
+        self.is_restored = !(is_served && self.writes);
         *(if is_served { &mut self.served } else { &mut self.refused }) += 1;
         if time > Duration::from_secs(1) {
             println!("{time:>8.2?} {} {what}", if is_served { "served " } else { "refused" });
@@ -116,6 +130,9 @@ impl Run {
     /// Sends each invocation alone, and the slowest one pipelined, in MULTI and in a script.
     /// Returns whether any was served.
     fn try_command(&mut self, name: &str, docs: &Reply, keys: [&str; 2]) -> bool {
+        let info = self.servers.call(&format!("COMMAND INFO {}", name.replace(' ', "|")));
+        let flags = info.list()[0].list()[2].list();
+        (self.writes, self.is_restored) = (flags.iter().any(|flag| flag.text() == "write"), false);
         let lines = Values { keys, elements: self.elements }.invocations(docs);
         let lines = lines.into_iter().map(|arguments| format!("{name}{arguments}"));
         // It takes one key and one value here.
@@ -136,7 +153,9 @@ fn every_command_is_served_or_refused_without_an_election() {
     let elements = crate::elements();
     let mut servers = Servers::start("command-table", (256 << 20) + 512 * elements as u64);
     let (docs, watcher) = (servers.call("COMMAND DOCS"), servers.connect(2));
-    let mut run = Run { servers, watcher, elements, has_groups: false, served: 0, refused: 0 };
+    let [has_groups, writes, is_restored] = [false; 3];
+    let mut run =
+        Run { servers, watcher, elements, has_groups, writes, is_restored, served: 0, refused: 0 };
     let collections = TYPES.map(|(group, name, _)| (group, name));
     let types =
         Vec::from_iter(collections.into_iter().chain([("string", "text"), ("string", "number")]));
@@ -150,7 +169,7 @@ fn every_command_is_served_or_refused_without_an_election() {
         if OTHER_GROUPS.contains(&group) || !is_selected(&name) {
             continue;
         }
-        let mut is_served = false;
+        let (mut is_served, begun) = (false, Instant::now());
         run.has_groups = group == "stream";
         let own = types.iter().chain(&others).filter(|(of, _)| *of == group);
         // SORT with patterns is slow, and the same for all types.
@@ -161,6 +180,7 @@ fn every_command_is_served_or_refused_without_an_election() {
             let keys = names.map(|name| format!("{{t}}{kind}:{name}"));
             is_served |= run.try_command(&name, docs, [&keys[0], &keys[1]]);
         }
+        println!("{:>8.2?} for {name}", begun.elapsed());
         if !is_served {
             never_served.push(name);
         }

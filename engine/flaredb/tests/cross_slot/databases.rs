@@ -36,8 +36,6 @@ fn each_database_has_its_own_keys() {
             ("RANDOMKEY", "'foo'"),
             ("TTL foo", ":100"),
             ("SELECT 16", "-ERR DB index is out of range"),
-            ("CONFIG SET databases 17", "OK"),
-            ("SELECT 16", "OK"),
             ("RESET", "RESET"),
             ("DBSIZE", ":3"),
         ],

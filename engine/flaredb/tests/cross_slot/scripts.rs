@@ -5,7 +5,7 @@
 mod turns;
 
 use bytes::Bytes;
-use engine::{Admission, EvaluationBatch, GroupId, Op, StateMachine};
+use engine::{GroupId, Op, StateMachine};
 use flaredb::resp::reply::{Reply, put_command};
 
 use crate::common::{Client, Host, OTHER, show};

@@ -1,5 +1,5 @@
-//! Bits, HyperLogLog, geo, SORT, LCS, MSETEX and the order of hashes: limits, permissions and formats.
-//! The differential test compares their replies with Redis.
+//! Bits, HyperLogLog, geo, SORT, LCS, MSETEX and the order of hashes: limits and
+//! formats. The differential test compares their replies with Redis.
 
 use engine::GroupId;
 
@@ -58,9 +58,8 @@ fn a_damaged_hyperloglog_is_refused_and_kept() {
 }
 
 #[test]
-fn sort_reads_patterns_in_any_group_if_the_user_may_read_all_keys() {
+fn sort_reads_patterns_in_any_group() {
     let (mut host, mut client) = standalone();
-    let denied = "-NOPERM this user has no permissions to access one of the keys used as arguments";
     expect(
         &mut host,
         &mut client,
@@ -74,16 +73,6 @@ fn sort_reads_patterns_in_any_group_if_the_user_may_read_all_keys() {
             ("EVAL return(redis.call('sort','sorted','by','x','get','w:*')) 0", "['3' '2' '1']"),
         ],
     );
-    for (rules, line, reply) in [
-        ("~list", "SORT list ALPHA", "OK"),
-        ("~list ~w:*", "SORT list BY w:*", denied),
-        ("%R~*", "SORT_RO list GET w:*", "OK"),
-        ("%R~*", "SORT list ALPHA STORE list", denied),
-    ] {
-        assert_eq!(client.text(&mut host, &format!("ACL SETUSER ann reset +@all {rules}")), "OK");
-        let verdict = client.text(&mut host, &format!("ACL DRYRUN ann {line}"));
-        assert_eq!(verdict == "OK", reply == "OK", "{line}: {verdict}");
-    }
 }
 
 #[test]

@@ -7,7 +7,9 @@ mod workload;
 
 use std::fs;
 
-use self::harness::{Source, Target, connect, expect_exit, key_count, wait_for, wait_for_output};
+use self::harness::{
+    Source, Target, call, connect, expect_exit, key_count, wait_for, wait_for_output,
+};
 use self::workload::{Writer, fill};
 use crate::support::cluster::fresh_folder;
 use crate::support::ports;
@@ -121,6 +123,30 @@ fn expiry_restarts_and_limits_lose_nothing() {
     target.assert_equal(&[&source]);
 }
 
+/// The cut-over compares every key, and nothing is skipped or repaired.
+#[test]
+fn all_databases_are_imported_with_bits_sketches_and_places() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start("import-databases", &source);
+    source.run("SET a 0,SELECT 1,SET a 1 EX 9000,PFADD seen x y,SELECT 4,SET gone 1,SELECT 0");
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    source.run(
+        "SELECT 1,SETBIT bits 9 1,BITFIELD bits INCRBY u8 16 7,BITOP NOT flipped bits,PFADD seen z,\
+         PFCOUNT seen,PFMERGE all seen,GEOADD places 13.3 38.1 p 15 37.5 q,MSET w:p 2 w:q 1,\
+         GEOSEARCHSTORE near places FROMMEMBER p BYRADIUS 9 km,SORT places BY w:* STORE sorted,\
+         MOVE a 2,COPY sorted copy DB 3,SELECT 4,FLUSHDB,SELECT 0",
+    );
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    target.expect("--cut-over", 0, "13 keys are equal, 0 differ");
+    let mut ours = connect(target.cluster.standalone_addr(1));
+    call::<()>(&mut ours, "SELECT 3");
+    assert_eq!(call::<Vec<String>>(&mut ours, "LRANGE copy 0 -1"), ["q", "p"]);
+    call::<()>(&mut ours, "SELECT 2");
+    assert!((8000..=9000).contains(&call::<i64>(&mut ours, "TTL a")));
+}
+
 #[test]
 fn unsafe_imports_stop_with_a_remedy() {
     let (dir, authority, port) =
@@ -130,13 +156,15 @@ fn unsafe_imports_stop_with_a_remedy() {
         fs::write(dir.path().join(name), pem).unwrap();
     }
     let tls = format!("--tls-port {port} --tls-cert-file {path}/cert --tls-key-file {path}/key");
-    let Some(source) = Source::start(&format!("{tls} --tls-auth-clients no")) else { return };
+    let Some(source) = Source::start(&format!("{tls} --tls-auth-clients no --databases 17")) else {
+        return;
+    };
     let mut target = Target::start("import-errors", &source);
     source.run("ACL SETUSER importer on >s3cret@ +psync +replconf +ping +info");
-    source.run("SET a 1 EX 9000,COPY a jobs DB 1");
-    target.expect("", 1, "1 keys in database 1");
+    source.run("SET a 1 EX 9000,COPY a jobs DB 16");
+    target.expect("", 1, "1 keys in database 16; raise `databases`");
     assert_eq!(target.ask("DBSIZE"), Reply::Integer(0));
-    source.run("SELECT 1,DEL jobs,SELECT 0");
+    source.run("SELECT 16,DEL jobs,SELECT 0");
     target.ask("SET old 1");
     target.expect("", 1, "not empty (1 keys); pass --flush-target");
 
@@ -156,12 +184,12 @@ fn unsafe_imports_stop_with_a_remedy() {
     target.catch_up(&source, "marker", &mut second);
     assert!(!expect_exit(first, 1, "changed by another import").contains("s3cret"));
 
-    source.run("SETBIT bits 9 1");
-    expect_exit(second, 1, "SETBIT `bits`: the command is not supported");
+    source.run("SELECT 16,SETBIT bits 9 1,SELECT 0");
+    expect_exit(second, 1, "SETBIT `bits`: it writes to database 16");
     target.expect("--database 1", 1, "pass --database 0");
     let mut import = target.import("--skip-unsupported");
     target.catch_up(&source, "marker", &mut import);
-    source.run("DEL bits");
+    source.run("SELECT 16,DEL bits,SELECT 0");
     target.catch_up(&source, "marker", &mut import);
     import.kill();
     target.expect("--detach", 0, "the import has ended");

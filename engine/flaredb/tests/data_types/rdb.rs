@@ -124,6 +124,22 @@ fn fill(server: &mut Connection) {
     commands.iter().for_each(|words| drop(call::<Value>(server, words)));
 }
 
+/// Creates bitmaps, HyperLogLogs and places in two further databases.
+fn fill_databases(server: &mut Connection) {
+    let many = Vec::from_iter((0..5000).map(|n| n.to_string())).join(" ");
+    let lines = format!(
+        "SELECT 1,SETBIT string 99 1,PFADD sparse a b c,PFADD dense {many},SELECT 15,\
+         GEOADD string 13.3 38.1 p 15 37.5 q,HSET hash z 1 a 2 m 3,SELECT 0"
+    );
+    lines.split(',').for_each(|line| drop(call::<Value>(server, line)));
+}
+
+fn read_databases(server: &mut Connection) -> Vec<Value> {
+    let lines = "SELECT 1,DBSIZE,BITPOS string 1,PFCOUNT sparse,PFCOUNT dense sparse,SELECT 15,\
+                 DBSIZE,GEODIST string p q,HKEYS hash,SELECT 0";
+    lines.split(',').map(|line| call(server, line)).collect()
+}
+
 /// Reads a value in a form that is equal on all servers.
 fn value_of(server: &mut Connection, key: &str) -> String {
     match &call::<String>(server, &format!("TYPE {key}"))[..] {
@@ -183,6 +199,8 @@ fn all_types_move_between_flaredb_and_other_servers() {
         let file = dir.path().join("dump.rdb").display().to_string();
         let (source, mut theirs) = start_server(&program, dir.path());
         fill(&mut theirs);
+        fill_databases(&mut theirs);
+        let databases = read_databases(&mut theirs);
         let (expected, digest) =
             (contents(&mut theirs), call::<String>(&mut theirs, "DEBUG DIGEST"));
         call::<()>(&mut theirs, "SAVE");
@@ -190,6 +208,7 @@ fn all_types_move_between_flaredb_and_other_servers() {
 
         flaredb(&["restore", "--at", &at, &file]).unwrap();
         assert_contents(&mut ours, &expected);
+        assert_eq!(read_databases(&mut ours), databases);
 
         fs::remove_file(&file).unwrap();
         let backup = Command::new(PROGRAM).args(["backup", "--at", &at, &file]).output().unwrap();

@@ -70,7 +70,7 @@ impl Filter {
     /// Returns what to do about a database without a [target](Filter::target).
     pub(crate) fn database_remedy(&self) -> &'static str {
         match self.databases {
-            Some(_) => "raise the parameter `databases`, or select one database with --database",
+            Some(_) => "raise `databases` in [tuning], or select one database with --database",
             None => "upgrade all nodes and allow FLARE.STOREDKEYS, or select one with --database",
         }
     }

@@ -1,11 +1,11 @@
 //! Keyspace events.
 //!
 //! Only the replica that proposed an entry records its events, so each is sent at most once, also
-//! across elections and replays. After each batch it sends them to all nodes, whose pub/sub delivers
-//! them. Recording changes no replicated state.
+//! across elections and replays. After each batch it sends them to all nodes, whose pub/sub
+//! delivers them. Recording changes no replicated state.
 //!
-//! A node message is [`TAG`], the [`Classes`] (2 bytes, little-endian), and the length-prefixed name
-//! and stored key of each event.
+//! A node message is [`TAG`], the [`Classes`] (2 bytes, little-endian), and the length-prefixed
+//! name and stored key of each event.
 
 mod classes;
 mod observe;
@@ -17,7 +17,7 @@ use engine::{LogId, Messenger};
 
 pub(crate) use self::classes::Classes;
 use super::codec::{Reader, put_bytes};
-use super::{Kv, Partition};
+use super::{Kv, List, Partition};
 use crate::plant::PubSubPlant;
 use crate::slots::slot_of;
 
@@ -61,10 +61,10 @@ impl Events {
     }
 }
 
-/// Returns the channels that a message asks for, and the name and stored key of each event.
-pub(crate) fn decode(message: &[u8]) -> Option<(Classes, impl Iterator<Item = (&[u8], &[u8])>)> {
+/// Returns the classes of a message, and its events as alternating names and stored keys.
+pub(crate) fn decode(message: &[u8]) -> Option<(Classes, List<'_>)> {
     let (bits, events) = message.strip_prefix(&[TAG])?.split_first_chunk()?;
-    Some((Classes::from_bits(u16::from_le_bytes(*bits)), Reader(events).list()?.pairs()))
+    Some((Classes::from_bits(u16::from_le_bytes(*bits)), Reader(events).list()?))
 }
 
 impl Partition {

@@ -46,7 +46,8 @@ impl Key<'_> {
 }
 
 impl Partition {
-    /// Calls `apply` for a mutation, and records its events. The steps of a transaction have their own.
+    /// Calls `apply` for a mutation, and records its events. The steps of a transaction have their
+    /// own.
     #[inline(never)]
     pub(in crate::kv) fn observe(
         &mut self,

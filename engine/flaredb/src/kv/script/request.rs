@@ -127,7 +127,10 @@ impl KeyLimit {
     };
 
     pub(crate) fn of(entry: &[u8]) -> Self {
-        let is_lua = |step| matches!(step, Step::Write(call) if ScriptCall::decode(call).is_some_and(|it| !it.is_sort));
+        let is_lua = |step| match step {
+            Step::Write(call) => ScriptCall::decode(call).is_some_and(|call| !call.is_sort),
+            _ => false,
+        };
         if Envelope::of_entry(entry).steps().any(is_lua) { Self::SCRIPT } else { Self::SORT }
     }
 

@@ -15,9 +15,8 @@ use crate::kv::{Answer, Query};
 const LOOKUP_BYTES_MAX: usize = 64 << 20;
 /// A lookup counts as this many further bytes.
 const LOOKUP_BYTES: usize = 128;
-const TOO_MANY_LOOKUPS: Error = Error::new(
-    "ERR the patterns of SORT would read more than 64 MiB; nothing was changed. Sort fewer elements",
-);
+const TOO_MANY_LOOKUPS: Error =
+    Error::new("ERR the patterns of SORT would read more than 64 MiB; nothing was changed");
 
 impl Store<'_> {
     /// Appends the answer to a call whose arguments are the key and the options of a SORT.

@@ -259,8 +259,8 @@ impl<'a> Store<'a> {
         self.record(step);
     }
 
-    /// Adds to the bytes that the patterns of SORT have read, and returns them. Fails if the request
-    /// has exceeded another limit.
+    /// Adds to the bytes that the patterns of SORT have read, and returns them. Fails if the
+    /// request has exceeded another limit.
     pub(super) fn count_lookup(&mut self, bytes: usize) -> Result<usize, Error> {
         self.lookup_bytes += bytes;
         self.failure.map_or(Ok(self.lookup_bytes), |text| Err(Error::new(text)))

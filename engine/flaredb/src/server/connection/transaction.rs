@@ -136,7 +136,8 @@ impl Connection {
         }
     }
 
-    /// Whether a command may submit a script: EVAL, SORT, or the EXEC of a transaction that has one.
+    /// Whether a command may submit a script: EVAL, SORT, or the EXEC of a transaction that has
+    /// one.
     #[inline]
     pub(super) fn submits_script(&self, spec: &Spec) -> bool {
         match &self.session.transaction {
@@ -162,7 +163,7 @@ impl Connection {
         self.watching = Some(PendingWatch { ticket: self.ticket(), effect: Effect::Watch(keys) });
     }
 
-    /// Undoes the SELECT that the handler of EXEC has run, and repeats it if the next request commits.
+    /// Undoes the SELECT that EXEC has run, and repeats it if the next request commits.
     #[cold]
     pub(super) fn postpone_select(&mut self, before: Database, is_submitted: bool) {
         let effect = Effect::Select(self.session.database());

@@ -1,8 +1,8 @@
 //! Keyspace notifications: their delivery, and the parameter that all nodes share.
 //!
-//! `CONFIG SET notify-keyspace-events` sends the value to all peers with a timestamp, and the latest
-//! one wins. A node sends it again when a peer connects. The message is [`TAG`], the timestamp in
-//! microseconds (8 bytes) and the classes (2 bytes), both little-endian.
+//! `CONFIG SET notify-keyspace-events` sends the value to all peers with a timestamp, and the
+//! latest one wins. A node sends it again when a peer connects. The message is [`TAG`], the
+//! timestamp in microseconds (8 bytes) and the classes (2 bytes), both little-endian.
 
 #[cfg(test)]
 mod simulation;
@@ -72,7 +72,7 @@ impl Server {
         let (classes, events) =
             events::decode(message).filter(|_| self.pubsub.has_subscribers())?;
         let mut channel = Vec::new();
-        for (name, key) in events {
+        for (name, key) in events.pairs() {
             let (database, key) = Database::split(key);
             let forms =
                 [(Classes::KEYSPACE, "space", key, name), (Classes::KEYEVENT, "event", name, key)];

@@ -1,5 +1,5 @@
-//! A seeded simulation of keyspace notifications: three replicas of one log, with elections, lagging
-//! and restarted nodes, lost connections, and changes of the parameter.
+//! A seeded simulation of keyspace notifications: three replicas of one log, with elections,
+//! lagging and restarted nodes, lost connections, and changes of the parameter.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

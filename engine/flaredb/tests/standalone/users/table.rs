@@ -184,8 +184,10 @@ fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<Forbidden> 
             lines.extend(layouts.map(|across| (command.line(at, prefix, across), "keys".into())));
         }
     }
-    // As in Redis, the permission to read a stream is enough for its consumers.
-    let is_write = command.has("write") && command.name != "xreadgroup";
+    // As in Redis, the permission to read a stream is enough for its consumers. The others
+    // write only with further arguments, which a test below has.
+    let reads = ["xreadgroup", "bitfield", "sort", "georadius", "georadiusbymember", "pfdebug"];
+    let is_write = command.has("write") && !reads.contains(&command.name.as_str());
     assert!(is_written || !is_write, "{} declares no written key", command.name);
     lines
 }
@@ -268,4 +270,25 @@ fn categories_and_decisions_equal_those_of_redis() {
         compared += 1;
     }
     assert!(compared > 230, "{compared}");
+}
+
+#[test]
+fn options_that_write_or_read_further_keys_need_their_permissions() {
+    let cluster = super::start_single("user-options");
+    let mut admin = connect(cluster.client(1));
+    for (rules, line, is_allowed) in [
+        ("~list", "SORT list ALPHA GET #", true),
+        ("~list ~w:*", "SORT list BY w:*", false),
+        ("%R~*", "SORT_RO list GET w:*", true),
+        ("%R~*", "SORT list ALPHA STORE list", false),
+        ("%R~*", "BITFIELD bits GET u8 0", true),
+        ("%R~*", "BITFIELD bits GET u8 0 INCRBY u8 0 1", false),
+        ("~places", "GEORADIUS places 1 1 1 km STOREDIST other", false),
+        ("~places", "GEORADIUSBYMEMBER places store 1 km COUNT 1 STORE other", false),
+        ("~places", "GEORADIUSBYMEMBER places store 1 km", true),
+    ] {
+        set_user(&mut admin, &format!("u reset +@all {rules}"));
+        let verdict = call(&mut admin, &format!("ACL DRYRUN u {line}"));
+        assert_eq!(verdict == text("OK"), is_allowed, "{line}: {verdict:?}");
+    }
 }

@@ -35,8 +35,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .write(Id::new(3, 13), debug),
 ];
 
-/// Returns the registers of a string that is a valid HyperLogLog. Unlike its bytes, they depend only
-/// on the added elements.
+/// Returns the registers of a string that is a valid HyperLogLog. Unlike its bytes, they depend
+/// only on the added elements.
 pub(crate) fn registers_of(bytes: &[u8]) -> Option<Vec<u8>> {
     let (sketch, mut registers) = (Sketch::new(bytes).ok()?, [0; REGISTERS]);
     sketch.merge_into(&mut registers).ok().map(|()| registers.to_vec())

@@ -1,0 +1,59 @@
+//! The statistics that a replica publishes after each batch.
+
+use engine::Counter;
+
+use super::Kv;
+
+/// Statistics of one group's state machine, read by INFO. Sizes are updated once per applied batch.
+#[derive(Debug, Default)]
+pub struct KvGauges {
+    /// Number of keys, including expired keys that have not been removed yet.
+    pub keys: Counter,
+    /// Number of keys with an expiry.
+    pub keys_with_deadline: Counter,
+    /// Bytes of keys, values and the table.
+    pub bytes: Counter,
+    /// Key lookups that found the key, since startup.
+    pub hits: Counter,
+    /// Key lookups that did not find the key, since startup.
+    pub misses: Counter,
+    /// Expired keys removed so far.
+    pub keys_expired: Counter,
+    /// The group clock, in Unix milliseconds.
+    pub clock: Counter,
+}
+
+impl Kv {
+    pub(super) fn publish(&mut self) {
+        let (mut keys, mut with_deadline, mut bytes, mut clock) = (0, 0, 0, None);
+        let mut expired = self.handoffs.as_ref().map_or(0, |handoffs| handoffs.expired());
+        for partition in &self.partitions {
+            keys += partition.keys() as u64;
+            with_deadline += partition.deadlines.len().min(partition.keys()) as u64;
+            bytes += partition.memory() as u64;
+            expired += partition.expired;
+            if partition.is_serving() {
+                let date = partition.clock.date_of(partition.clock.now);
+                clock = Some(date.min(clock.unwrap_or(date)));
+            }
+        }
+        self.gauges.keys.set(keys);
+        self.gauges.keys_with_deadline.set(with_deadline);
+        self.gauges.bytes.set(bytes);
+        self.gauges.keys_expired.set(expired);
+        self.gauges.clock.set(clock.unwrap_or(0));
+        self.count_memory(bytes);
+        self.publish_databases();
+        if let Some(node) = self.node.as_ref().filter(|node| !node.has_collections()) {
+            if self.partitions.iter().any(|partition| partition.had_collections) {
+                node.note_collections();
+            }
+        }
+        if self.has_transacted {
+            self.publish_transactions(self.transaction_stats());
+        }
+        if std::mem::take(&mut self.report_due) {
+            self.publish_report();
+        }
+    }
+}
