@@ -28,7 +28,7 @@ fn start() -> Option<Redis> {
 }
 
 fn start_standalone() -> Option<Redis> {
-    let options = ["--databases", "1", "--proto-max-bulk-len", "1048576"];
+    let options = ["--proto-max-bulk-len", "1048576"];
     Redis::start(tempfile::tempdir().unwrap(), &options)
 }
 

@@ -170,7 +170,10 @@ fn copy(call: &mut Call<'_>) -> CommandResult {
             replace = true;
         } else if call.is(place, "db") && place + 1 < call.args.len() {
             place += 1;
-            let (word, refusal) = (call.args.at(place), CommandError::COPY_DB);
+            let word = call.args.at(place);
+            // Redis Cluster checks the range of its 16 databases first.
+            let is_in_range = matches!(parse_u64(word), Some(..16));
+            let refusal = if is_in_range { CommandError::COPY_DB } else { CommandError::BAD_DB };
             database = Some(call.session.database_named(word, call.view, refusal)?);
         } else {
             return Err(CommandError::SYNTAX);

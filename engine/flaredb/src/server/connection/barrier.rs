@@ -43,15 +43,17 @@ impl Connection {
         if spec.category != Category::Scripting && !matches!(spec.role, Role::Exec | Role::Config) {
             return false;
         }
-        let (server, now_ms) = (&Arc::clone(&self.server), context.unix_ms());
+        let now_ms = context.unix_ms();
         if self.barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
-            let is_starting = server.awaits_first_connections(context.view(), now_ms);
-            self.barrier = self.notify_peers(spec, args, context).then(|| Barrier {
+            let is_starting = self.server.awaits_first_connections(context.view(), now_ms);
+            let (is_sent, server) = (self.notify_peers(spec, args, context), &self.server);
+            self.barrier = is_sent.then(|| Barrier {
                 server: Arc::clone(server),
                 survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),
                 started_ms: now_ms,
             });
         }
+        let server = &self.server;
         self.barrier.take_if(|barrier| {
             let is_overdue = now_ms.abs_diff(barrier.started_ms) >= SURVEY_TIMEOUT_MS;
             barrier.survey.is_some_and(|id| server.pubsub().poll_survey(id, is_overdue).is_some())
