@@ -26,6 +26,8 @@ impl Database {
     /// All databases together, with the keys in their stored form. Restores and imports use it.
     pub(crate) const ALL: Self = Self(Self::COUNT_MAX);
     pub(crate) const COUNT_MAX: u16 = (1 << 14) - 1;
+    /// The first byte of every prefix.
+    pub(crate) const PREFIX_START: u8 = MARKER[0];
 
     pub(crate) fn new(number: u64) -> Option<Self> {
         Self::decode(number).filter(|database| *database != Self::ALL)
@@ -40,16 +42,11 @@ impl Database {
         self.0.into()
     }
 
-    /// A quick test that is true for every key with a prefix.
-    #[inline]
-    pub(crate) fn may_have_prefix(key: &[u8]) -> bool {
-        key.first() == Some(&MARKER[0])
-    }
-
     /// Returns the database and the name of a stored key or pattern.
     #[inline]
     pub(crate) fn split(stored: &[u8]) -> (Self, &[u8]) {
-        let found = Self::may_have_prefix(stored).then(|| Self::split_prefix(stored));
+        let found =
+            (stored.first() == Some(&Self::PREFIX_START)).then(|| Self::split_prefix(stored));
         found.flatten().unwrap_or((Self::DEFAULT, stored))
     }
 

@@ -196,7 +196,7 @@ impl Call<'_> {
     #[inline]
     pub(crate) fn invoke(&mut self) -> CommandResult {
         let is_default = self.session.database() == Database::DEFAULT;
-        if !is_default || self.args.from(1).any(Database::may_have_prefix) {
+        if !is_default || self.args.may_start_with(Database::PREFIX_START) {
             return self.invoke_in_database();
         }
         (self.spec.handler)(self)

@@ -39,6 +39,8 @@ pub(crate) struct Session {
     /// Whether it may use other databases than 0: on the standalone port, and in its scripts.
     pub(crate) has_databases: bool,
     database: Database,
+    /// The database that the EXEC which was just encoded selects if it commits.
+    pub(crate) postponed_database: Option<Database>,
     pub(crate) replies: Replies,
     /// What was queued since MULTI.
     pub(crate) transaction: Option<Transaction>,
@@ -62,7 +64,6 @@ pub(crate) enum Replies {
 
 impl Replies {
     /// Returns the mode of the next command.
-    #[inline]
     pub(crate) fn next(self) -> Self {
         match self {
             Self::SkipNext => Self::Skip,
@@ -236,6 +237,7 @@ impl Session {
             standalone: false,
             has_databases: false,
             database: Database::DEFAULT,
+            postponed_database: None,
             replies: Replies::On,
             transaction: None,
             watched: Watched::default(),
@@ -254,11 +256,6 @@ impl Session {
     #[inline]
     pub(crate) fn database(&self) -> Database {
         self.transaction.as_ref().and_then(|open| open.database).unwrap_or(self.database)
-    }
-
-    /// Like [`Session::database`], without a queued SELECT.
-    pub(crate) fn selected_database(&self) -> Database {
-        self.database
     }
 
     pub(crate) fn select(&mut self, database: Database) {

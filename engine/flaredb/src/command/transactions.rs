@@ -60,7 +60,13 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     }
     // Nothing of it is for a group.
     let alone = span == Span::None && steps.iter().all(|step| matches!(step, Queued::Command(..)));
-    let steps = encode_steps(call, steps, alone)?;
+    let (before, steps) = (call.session.database(), encode_steps(call, steps, alone));
+    let after = call.session.database();
+    if after != before && !(alone && steps.is_ok()) {
+        call.session.select(before);
+        call.session.postponed_database = steps.is_ok().then_some(after);
+    }
+    let steps = steps?;
     if alone {
         call.writer().array(steps.len());
         call.out.extend(steps.into_iter().flatten());

@@ -116,6 +116,16 @@ impl Partition {
     /// Applies one mutation at the group clock.
     #[inline]
     pub(super) fn mutate(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
+        match mutation {
+            Mutation::Write(write) if self.events.is_none() => {
+                self.write(write, reply).unwrap_or_else(|text| error(reply, text));
+            }
+            _ => self.mutate_any(mutation, reply),
+        }
+    }
+
+    #[inline(never)]
+    fn mutate_any(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match self.events {
             None => self.mutate_unobserved(mutation, reply),
             Some(_) => {
@@ -124,16 +134,16 @@ impl Partition {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn mutate_unobserved(&mut self, mutation: Mutation<'_>, reply: &mut Vec<u8>) {
         match mutation {
+            Mutation::Write(write) => self.write(write, reply).unwrap_or_else(|e| error(reply, e)),
+            Mutation::Checked(write, work_max) => self.write_checked(write, work_max, reply),
             Mutation::Ordered(write) => {
                 self.with_field_order(mutation.keys().first().unwrap_or_default(), |partition| {
                     partition.write(write, reply).unwrap_or_else(|text| error(reply, text));
                 });
             }
-            Mutation::Write(write) => self.write(write, reply).unwrap_or_else(|e| error(reply, e)),
-            Mutation::Checked(write, work_max) => self.write_checked(write, work_max, reply),
             Mutation::Collection(operation) => operation.apply(self, reply),
         }
     }

@@ -319,15 +319,25 @@ impl Partition {
     }
 
     /// Notes that a record's deadline, if it had one, gave way to another, if it has one now.
+    #[inline]
     pub(super) fn index_deadline(
         &mut self,
         (place, key): (u64, &[u8]),
         before: Option<u64>,
         after: Option<u64>,
     ) {
-        if before == after {
-            return;
-        } else if before.is_some() != after.is_some() {
+        if before != after {
+            self.move_deadline((place, key), before, after);
+        }
+    }
+
+    fn move_deadline(
+        &mut self,
+        (place, key): (u64, &[u8]),
+        before: Option<u64>,
+        after: Option<u64>,
+    ) {
+        if before.is_some() != after.is_some() {
             self.count_expiry(key, after.is_some());
         }
         if let Some(deadline) = before {

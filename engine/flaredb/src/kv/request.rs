@@ -10,7 +10,6 @@ use super::checked::is_checked;
 use super::entry::{
     CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, ONCE, Step, TRANSACTION,
 };
-use super::field_order::is_ordered;
 use super::keys::Keys;
 use super::script::{ExcerptQuery, ScriptCall, is_call, is_verdict};
 use super::sessions::Numbered;
@@ -37,11 +36,14 @@ impl<'a> Mutation<'a> {
     #[inline]
     pub(super) fn decode(data: &'a [u8]) -> Option<(u64, Self)> {
         match Write::decode(data) {
+            // Every other form has a later operation code.
+            Some((stamp, write)) if data[1] < CHECKED_TRANSACTION => {
+                Some((stamp, Self::Write(write)))
+            }
             Some((stamp, write)) if is_checked(data) => {
                 Some((stamp, Self::Checked(write, work_limit(data))))
             }
-            Some((stamp, write)) if is_ordered(data) => Some((stamp, Self::Ordered(write))),
-            Some((stamp, write)) => Some((stamp, Self::Write(write))),
+            Some((stamp, write)) => Some((stamp, Self::Ordered(write))),
             None => Operation::of_entry(data).map(|(stamp, it)| (stamp, Self::Collection(it))),
         }
     }

@@ -131,6 +131,13 @@ impl<'a> Args<'a> {
         places.iter().map(move |&(start, end)| &bytes[start as usize..end as usize])
     }
 
+    /// A quick test that is true if an argument after the name starts with this byte.
+    #[inline]
+    pub(crate) fn may_start_with(&self, byte: u8) -> bool {
+        let places = self.places.get(1..).unwrap_or_default();
+        places.iter().any(|(start, _)| self.bytes.get(*start as usize) == Some(&byte))
+    }
+
     /// Copies the arguments so that they outlive the input buffer.
     #[must_use]
     pub fn keep(&self) -> KeptArgs {

@@ -5,7 +5,7 @@ use engine::{Op, ProtocolContext, RequestError};
 use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
-use crate::command::session::{Replies, Span};
+use crate::command::session::Span;
 use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, Transform};
 use crate::kv::later;
 use crate::resp::Args;
@@ -189,10 +189,7 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         // The handler of EXEC takes the transaction.
-        let open = self.session.transaction.as_ref();
-        let steps = open.map_or(0, |open| open.steps.len());
-        let selects = open.is_some_and(|open| open.database.is_some()) && spec.role == Role::Exec;
-        let database_before = selects.then(|| self.session.selected_database());
+        let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
         let (now, micros, view) = (self.now, context.unix_micros(), context.view());
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
@@ -202,14 +199,6 @@ impl Connection {
             Some(once) => once.wrap(action, &call),
             None => Ok(action),
         });
-        if call.session.replies != Replies::On {
-            call.out.truncate(start);
-        }
-        if let (Some(before), Path::Job) = (database_before, path) {
-            if !matches!(executed, Ok(Action::Replied)) {
-                self.postpone_select(before, executed.is_ok());
-            }
-        }
         if spec.has(BLOCKING)
             && matches!(&executed, Ok(Action::Keyed(op)) if self.block(op, context))
         {
@@ -226,7 +215,10 @@ impl Connection {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) => {
                 self.submit_keyed(op, spec.values(args.len()), path, context);
             }
-            Ok(Action::Slot(slot, op)) => self.submit_to_slot(slot, op, steps, path, context),
+            Ok(Action::Slot(slot, op)) => {
+                self.select_at_commit(matches!(path, Path::Job));
+                self.submit_to_slot(slot, op, steps, path, context);
+            }
             Ok(Action::Watch(keys, op)) => {
                 self.watch(keys);
                 match path {
@@ -252,13 +244,16 @@ impl Connection {
             Ok(Action::Replied) => {
                 self.server.door(self.shard).times.record(spec.number, 0);
                 self.publish_executed();
-                self.queue_scratch(direct);
+                self.end_reply(direct, start, context);
             }
             Ok(Action::Close) => {
-                self.queue_scratch(direct);
+                self.end_reply(direct, start, context);
                 self.closing = true;
             }
-            Err(error) => self.refuse(&error, context),
+            Err(error) => {
+                self.session.postponed_database = None;
+                self.refuse(&error, context);
+            }
         }
     }
 

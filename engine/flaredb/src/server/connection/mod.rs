@@ -244,10 +244,7 @@ impl Connection {
         let out = if direct { context.output() } else { &mut self.scratch };
         let start = out.len();
         write(&mut Writer::new(out, self.session.version), self.server.door(self.shard));
-        if self.session.replies != Replies::On {
-            out.truncate(start);
-        }
-        self.queue_scratch(direct);
+        self.end_reply(direct, start, context);
     }
 
     /// Like [`Connection::reply`], for pub/sub output, which CLIENT REPLY does not affect.
@@ -261,8 +258,12 @@ impl Connection {
         self.session.replies = replies;
     }
 
-    /// Queues what was written to the scratch buffer, unless it was written to the output.
-    fn queue_scratch(&mut self, direct: bool) {
+    /// Ends a reply that was written from `start` on, to the output if `direct` and otherwise to
+    /// the scratch buffer. Drops it if it is muted.
+    fn end_reply(&mut self, direct: bool, start: usize, context: &mut ProtocolContext<'_>) {
+        if self.is_muted() {
+            (if direct { context.output() } else { &mut self.scratch }).truncate(start);
+        }
         if direct || self.scratch.is_empty() {
             return;
         }
@@ -382,10 +383,9 @@ impl Protocol for Connection {
                     if self.order.is_draining() {
                         break;
                     }
-                    if is_monitored {
-                        self.feed_monitors(&parser.args(&input[taken..]), context);
+                    if is_monitored || self.is_muted() {
+                        self.end_observed_command(parser.args(&input[taken..]), context);
                     }
-                    self.session.replies = self.session.replies.next();
                     commands += 1;
                     taken += length;
                 }

@@ -10,10 +10,18 @@ use crate::resp::Args;
 use crate::spec::{ADMIN, NO_AUTH};
 
 impl Connection {
-    /// Reports a command that has been taken from the input. Administrative ones are left out.
+    /// Call this for each command taken from the input while MONITOR or CLIENT REPLY is in use.
     #[cold]
-    pub(super) fn feed_monitors(&self, words: &Args<'_>, context: &ProtocolContext<'_>) {
-        let mut args = *words;
+    #[inline(never)]
+    pub(super) fn end_observed_command(&mut self, args: Args<'_>, context: &ProtocolContext<'_>) {
+        self.session.replies = self.session.replies.next();
+        if self.server.pubsub().has_monitors() {
+            self.feed_monitors(args, context);
+        }
+    }
+
+    /// Administrative commands are left out.
+    fn feed_monitors(&self, mut args: Args<'_>, context: &ProtocolContext<'_>) {
         let spec = Once::strip(&mut args).ok().and_then(|_| command::find(args.at(0)));
         let Some(spec) = spec.filter(|spec| spec.allows(args.len())) else { return };
         let is_admin = spec.has(ADMIN)

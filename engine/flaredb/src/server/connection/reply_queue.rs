@@ -60,13 +60,14 @@ impl Connection {
             if is_behind(context) {
                 return;
             }
+            if pending.is_muted {
+                self.drop_front();
+                continue;
+            }
             let counters = self.server.door(self.shard);
             let mut writer = Writer::new(context.output(), pending.version);
             match &mut pending.state {
                 State::Outstanding | State::Stalled(_) | State::Moved(_) => break,
-                State::Known(Ok(bytes)) if pending.is_muted => self.waiting_bytes -= bytes.len(),
-                State::Written(bytes) if pending.is_muted => self.waiting_bytes -= bytes.len(),
-                _ if pending.is_muted => {}
                 State::Merged(fan_out) => {
                     render::merged(fan_out, view, &mut writer, counters);
                 }
@@ -106,6 +107,17 @@ impl Connection {
         if self.closing && self.queue.is_empty() {
             if self.protocol_error { context.dismiss() } else { context.close() }
         }
+    }
+
+    /// Discards the known reply at the front of the queue.
+    #[cold]
+    fn drop_front(&mut self) {
+        self.waiting_bytes -= match self.queue.pop_front().map(|pending| pending.state) {
+            Some(State::Known(Ok(bytes))) => bytes.len(),
+            Some(State::Written(bytes)) => bytes.len(),
+            _ => 0,
+        };
+        self.front += 1;
     }
 
     /// Bytes of replies that are known and wait for the output to be sent. A value that is still in

@@ -163,12 +163,16 @@ impl Connection {
         self.watching = Some(PendingWatch { ticket: self.ticket(), effect: Effect::Watch(keys) });
     }
 
-    /// Undoes the SELECT that EXEC has run, and repeats it if the next request commits.
-    #[cold]
-    pub(super) fn postpone_select(&mut self, before: Database, is_submitted: bool) {
-        let effect = Effect::Select(self.session.database());
-        self.session.select(before);
-        self.watching = is_submitted.then(|| PendingWatch { ticket: self.ticket(), effect });
+    /// Makes the SELECT of a transaction take effect if the next request, its EXEC, commits.
+    pub(super) fn select_at_commit(&mut self, is_forwarded: bool) {
+        let Some(database) = self.session.postponed_database.take() else { return };
+        if is_forwarded {
+            let (ticket, effect) = (self.ticket(), Effect::Select(database));
+            self.watching = Some(PendingWatch { ticket, effect });
+        } else {
+            // On the cluster port it can only end FLARE.STOREDKEYS.
+            self.session.select(database);
+        }
     }
 
     /// Applies the effect of an outcome on the session, if it has one.
