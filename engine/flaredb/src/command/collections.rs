@@ -5,7 +5,7 @@ use engine::Op;
 use super::scripts::on_behalf_of;
 use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::script::ScriptCall;
-use crate::kv::types::sort::has_lookups;
+use crate::kv::types::sort::first_lookup;
 use crate::kv::types::{CommandId, Family, Operation};
 use crate::kv::{Answer, BULK_VERSION, GROUPS_VERSION};
 use crate::resp::{Args, Version};
@@ -109,7 +109,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn sort(call: &mut Call<'_>) -> CommandResult {
-    if !has_lookups(call.args.len(), &|at| call.args.at(at)) {
+    if first_lookup(call.args.len(), &|at| call.args.at(at)).is_none() {
         return run(call);
     }
     check_own_version(call)?;

@@ -5,7 +5,7 @@ use super::{Category, CommandError, Role, Spec, clients, find, hints};
 use crate::acl::log::Refusal;
 use crate::acl::{KeyAccess, Permissions, Reason, Selector, Standing};
 use crate::config::tuning::Tunable;
-use crate::kv::types::sort::has_lookups;
+use crate::kv::types::sort::first_lookup;
 use crate::resp::Args;
 use crate::spec::acl::category;
 use crate::spec::{KEYSPACE, Keys, NO_AUTH, PUBSUB, READ, WRITE};
@@ -41,6 +41,13 @@ impl Denial {
         let (user, object) =
             (session.user().map_or(&[][..], |it| it.name()), self.object(spec, args));
         session.log_refusal(Refusal::new(self.reason, session.context(), &object, user), now_ms);
+        if let Some(option) = sort_lookup(spec, args).filter(|it| it + 1 == self.position) {
+            let option = args.at(option).to_ascii_uppercase();
+            return CommandError::formatted(format!(
+                "ERR {} option of SORT denied due to insufficient ACL permissions.",
+                option.escape_ascii()
+            ));
+        }
         let action = match self.reason {
             Reason::Key => "access one of the keys used as arguments".to_owned(),
             Reason::Channel => "access one of the channels used as arguments".to_owned(),
@@ -113,14 +120,11 @@ fn check_arguments(selector: &Selector, spec: &Spec, args: &Args<'_>) -> Option<
         Role::Subscribe(kind) => (1..args.len(), kind == Kind::Pattern),
         // The keys of the other pub/sub commands are channels, which anybody may leave.
         _ if spec.has(PUBSUB) || selector.allows_all_keys() => return None,
-        // The patterns of SORT can name any key.
-        _ if spec.category == Category::Sort
-            && has_lookups(args.len(), &|at| args.at(at))
-            && !selector.reads_all_keys() =>
-        {
-            return Some(Denial { reason: Reason::Key, position: 1 });
-        }
         _ => {
+            // The patterns of SORT can name any key.
+            if let Some(option) = sort_lookup(spec, args).filter(|_| !selector.reads_all_keys()) {
+                return Some(Denial { reason: Reason::Key, position: option + 1 });
+            }
             let (_, position) = spec.key_positions(args).enumerate().find(|(index, at)| {
                 !selector.allows_key(args.at(*at), key_access(hints::use_of(spec, args, *index)))
             })?;
@@ -129,6 +133,11 @@ fn check_arguments(selector: &Selector, spec: &Spec, args: &Args<'_>) -> Option<
     };
     let position = channels.find(|at| !selector.allows_channel(args.at(*at), is_pattern))?;
     Some(Denial { reason: Reason::Channel, position })
+}
+
+/// Returns the position of the BY or GET by which a SORT reads other keys.
+fn sort_lookup(spec: &Spec, args: &Args<'_>) -> Option<usize> {
+    (spec.category == Category::Sort).then(|| first_lookup(args.len(), &|at| args.at(at)))?
 }
 
 /// Translates the key flags of COMMAND.

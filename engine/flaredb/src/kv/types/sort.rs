@@ -38,9 +38,9 @@ pub(in crate::kv) type Value<'a> = Cow<'a, [u8]>;
 /// Returns the string at a key, or a field of the hash there.
 pub(in crate::kv) type Lookup<'l> = dyn FnMut(&[u8], Option<&[u8]>) -> Result<Option<Vec<u8>>> + 'l;
 
-/// Whether a SORT with these words reads keys through a pattern.
-pub(crate) fn has_lookups<'a>(len: usize, word: &dyn Fn(usize) -> &'a [u8]) -> bool {
-    sort_options(2, len, word).any(|at| {
+/// Returns the position of the first BY or GET of a SORT that reads keys through a pattern.
+pub(crate) fn first_lookup<'a>(len: usize, word: &dyn Fn(usize) -> &'a [u8]) -> Option<usize> {
+    sort_options(2, len, word).find(|&at| {
         let is_pattern = [&b"by"[..], b"get"].iter().any(|it| word(at).eq_ignore_ascii_case(it));
         is_pattern && word(at + 1).contains(&b'*')
     })

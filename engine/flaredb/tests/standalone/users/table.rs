@@ -291,4 +291,8 @@ fn options_that_write_or_read_further_keys_need_their_permissions() {
         let verdict = call(&mut admin, &format!("ACL DRYRUN u {line}"));
         assert_eq!(verdict == text("OK"), is_allowed, "{line}: {verdict:?}");
     }
+    set_user(&mut admin, "u reset on nopass +@all ~list");
+    assert_eq!(call(&mut admin, "AUTH u any"), text("OK"));
+    let denied = call(&mut admin, "SORT list BY nosort get w:*");
+    assert!(format!("{denied:?}").contains("ERR GET option of SORT denied"), "{denied:?}");
 }
