@@ -48,10 +48,16 @@ pub(crate) struct Once {
 
 impl Once {
     /// Takes the head off a command, if it has one.
+    #[inline]
     pub(crate) fn strip(args: &mut Args<'_>) -> Result<Option<Self>, CommandError> {
         if !args.at(0).eq_ignore_ascii_case(b"flare.once") {
             return Ok(None);
         }
+        Self::parse_head(args).map(Some)
+    }
+
+    #[inline(never)]
+    fn parse_head(args: &mut Args<'_>) -> Result<Self, CommandError> {
         if args.len() <= HEAD_WORDS {
             return Err(CommandError::arity("flare.once"));
         }
@@ -61,7 +67,7 @@ impl Once {
             return Err(CommandError::ONCE_ORDER);
         }
         *args = args.after(HEAD_WORDS);
-        Ok(Some(once))
+        Ok(once)
     }
 
     /// Moves the numbers into the range of the client's user. Session IDs can be guessed, so a
