@@ -29,6 +29,13 @@ const CHANGED: &[&str] = &[
     "COMMAND DOCS xinfo",
     "COMMAND DOCS xadd",
     "COMMAND DOCS xtrim",
+    // CLIENT has the subcommand REPLY.
+    "COMMAND INFO client",
+    "COMMAND DOCS client",
+    // There are several databases.
+    "COMMAND DOCS flushdb",
+    "COMMAND DOCS move",
+    "COMMAND DOCS select",
 ];
 
 /// Converts a reply as the generator does.
