@@ -33,16 +33,16 @@ fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
         shows(&output, "the XNACK and IDMP records of 1 streams (first: `stream`)");
         shows(&output, "module types vectorset");
         shows(&output, "function libraries: library");
-        shows(&output, "1 keys in database 3");
         shows(&output, "no keys were written; pass --skip-unsupported");
     }
     let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);
-    shows(&output, "would restore 22 keys");
+    shows(&output, "would restore 23 keys");
     assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(0)));
 
     let (code, output) = restore(&site, "-", MIXED, &["--skip-unsupported"]);
     shows(&output, "skipping function libraries: library");
     assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(22)));
+    shows(&output, "restored 23 keys");
     shows(&output, "skipping the XNACK");
     assert_eq!(site.call("XPENDING stream readers").list()[..2], [Reply::Integer(1), text("1-3")]);
     assert_eq!(site.call("XLEN stream"), Reply::Integer(3));
@@ -78,9 +78,11 @@ fn restore_of_a_damaged_file_writes_nothing() {
 fn restore_reads_old_versions_and_one_database_on_request() {
     let site = Site::new();
     let _node = site.start(flaredb(), "");
-    let dump = b"REDIS0003\xfe\0\0\x01a\x011\xfe\x02\0\x01b\x012\xff";
-    assert_eq!(restore(&site, "dump.rdb", dump, &[]).0, 1);
-    let (code, output) = restore(&site, "dump.rdb", dump, &["--database", "2"]);
+    let dump = b"REDIS0003\xfe\0\0\x01a\x011\xfe\x10\0\x01b\x012\xff";
+    let (code, output) = restore(&site, "dump.rdb", dump, &[]);
+    shows(&output, "1 keys in database 16; raise `databases`");
+    assert_eq!(code, 1);
+    let (code, output) = restore(&site, "dump.rdb", dump, &["--database", "16"]);
     shows(&output, "restored 1 keys");
     assert_eq!((code, site.call("GET a"), site.call("GET b")), (0, Reply::Nil, text("2")));
 }

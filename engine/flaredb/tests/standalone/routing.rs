@@ -36,8 +36,8 @@ fn no_command_is_redirected() {
                 (format!("INCR {key}"), text("QUEUED")),
                 ("EXEC".to_owned(), Reply::List(vec![Reply::Integer(2)])),
                 (format!("MOVE {key} 0"), error("ERR source and destination objects are the same")),
-                (format!("MOVE {key} 1"), error("ERR DB index is out of range")),
-                (format!("COPY {key} other DB 1"), error("ERR DB index is out of range")),
+                (format!("MOVE {key} 16"), error("ERR DB index is out of range")),
+                (format!("COPY {key} other DB 16"), error("ERR DB index is out of range")),
                 (format!("GET {key}"), text("2")),
             ]);
         }
