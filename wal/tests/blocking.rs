@@ -1,25 +1,24 @@
 //! Runs the WAL tests on the blocking backend, along with tests specific to it.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::duplicate_mod, reason = "each of these is a program of its own too")]
 
-#[path = "cold.rs"]
+#[path = "integration/cold.rs"]
 mod cold;
-#[path = "damage.rs"]
+#[path = "integration/damage.rs"]
 mod damage;
-#[path = "full.rs"]
+#[path = "integration/full.rs"]
 mod full;
-#[path = "inspect.rs"]
+#[path = "integration/inspect.rs"]
 mod inspect;
-#[path = "kill.rs"]
+#[path = "integration/kill.rs"]
 mod kill;
-#[path = "large.rs"]
+#[path = "integration/large.rs"]
 mod large;
-#[path = "log.rs"]
+#[path = "integration/log.rs"]
 mod log;
-#[path = "recycle.rs"]
+#[path = "integration/recycle.rs"]
 mod recycle;
-#[path = "space.rs"]
+#[path = "integration/space.rs"]
 mod space;
 
 mod common;
@@ -28,11 +27,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use common::{Driver, check, config, entry, fill, hard, test_dir};
 use raft_core::{GroupId, Index};
 use tempfile::TempDir;
 use wal::inspect::{Files, Verdict, verify};
 use wal::{OpenError, WalConfig, blocking, uring};
+
+use common::{Driver, check, config, entry, fill, hard, test_dir};
 
 fn open_uring(config: WalConfig) -> Driver {
     Driver::Ring(uring::Driver::open(config).unwrap().0)

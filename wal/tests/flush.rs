@@ -1,25 +1,27 @@
 //! Runs the WAL tests on io_uring with `SyncMethod::Flush`.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-#![allow(clippy::duplicate_mod, reason = "each of these is a program of its own too")]
 
-#[path = "damage.rs"]
+#[path = "integration/damage.rs"]
 mod damage;
-#[path = "full.rs"]
+#[path = "integration/full.rs"]
 mod full;
-#[path = "kill.rs"]
+#[path = "integration/kill.rs"]
 mod kill;
-#[path = "log.rs"]
+#[path = "integration/log.rs"]
 mod log;
-#[path = "recycle.rs"]
+#[path = "integration/recycle.rs"]
 mod recycle;
-#[path = "space.rs"]
+#[path = "integration/space.rs"]
 mod space;
+#[path = "integration/steady.rs"]
+mod steady;
 
 mod common;
 
-use common::{Driver, config, fill, test_dir};
 use wal::SyncMethod;
+
+use common::{Driver, config, fill, test_dir};
 
 #[test]
 fn this_binary_uses_the_flush_method() {

@@ -2,9 +2,15 @@
 
 #![forbid(unsafe_code)]
 
-use std::env;
+pub mod ports;
+
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::process::Command;
+use std::{env, thread};
+
+/// Set in a process that [`ran_in_own_process`] started.
+const OWN_PROCESS: &str = "FLAREDB_TEST_OWN_PROCESS";
 
 /// Reports that the calling test omits a check because a tool or privilege is missing.
 ///
@@ -16,4 +22,39 @@ pub fn skip(reason: impl Display) {
     assert!(!is_ci, "CI is set, so this check cannot be skipped: {reason}");
     // Unlike `eprintln!`, this is also shown for a test that passes.
     let _ = writeln!(io::stderr(), "skipped: {reason}");
+}
+
+/// Returns the arguments with which the test binary runs only the calling test.
+///
+/// # Panics
+/// If the caller is not the test's own thread, which the harness names after the test.
+#[must_use]
+pub fn own_arguments() -> [String; 3] {
+    let thread = thread::current();
+    let Some(name) = thread.name().filter(|name| name.contains("::")) else {
+        panic!("not the thread of a test in a module: {thread:?}");
+    };
+    ["--exact", name, "--nocapture"].map(str::to_owned)
+}
+
+/// Runs the calling test in a process of its own, and returns `true`. In that process it returns
+/// `false`. For tests that measure or limit the whole process.
+///
+/// # Panics
+/// If the test fails in that process.
+#[must_use]
+#[track_caller]
+pub fn ran_in_own_process() -> bool {
+    if env::var_os(OWN_PROCESS).is_some() {
+        return false;
+    }
+    let run = |binary| Command::new(binary).args(own_arguments()).env(OWN_PROCESS, "1").output();
+    let output = match env::current_exe().and_then(run) {
+        Ok(output) => output,
+        Err(error) => panic!("failed to start the test binary: {error}"),
+    };
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    print!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(stdout.contains("test result: ok. 1 passed"), "{}", output.status);
+    true
 }

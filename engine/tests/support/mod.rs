@@ -2,12 +2,10 @@
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
-pub(crate) mod ports;
-
 use std::time::{Duration, Instant};
 
 use engine::{NodeId, NodeSpec};
-pub(crate) use ports::addresses;
+pub(crate) use test_support::ports::addresses;
 
 /// Nodes at such addresses, numbered from 1; they serve no clients.
 pub(crate) fn nodes(count: usize) -> Vec<NodeSpec> {

@@ -6,11 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-#[allow(dead_code, reason = "partitions are not used here")]
-#[path = "../../flaredb/tests/support/hosts.rs"]
-mod hosts;
-
-use hosts::Hosts;
+use super::hosts::Hosts;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -25,9 +21,9 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Reruns `test` inside new namespaces, where this call returns the site.
-    pub(crate) fn enter(test: &str, program: &'static str) -> Option<Self> {
-        if let Some(status) = Hosts::rerun(test) {
+    /// Reruns the calling test inside new namespaces, where this call returns the site.
+    pub(crate) fn enter(program: &'static str) -> Option<Self> {
+        if let Some(status) = Hosts::rerun() {
             assert!(status.success(), "{status}");
         }
         let hosts = Hosts::of_this_process()?;

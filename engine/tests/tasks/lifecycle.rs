@@ -152,7 +152,7 @@ fn shutdown_cancels_tasks_and_closes_their_sockets() {
     let ((dropped, drops), (started, start)) = (mpsc::channel(), mpsc::channel());
     let listening = engine.spawn_on(0, move |_| async move {
         let _guard = Dropped(dropped.clone());
-        let listener = TcpListener::bind(crate::support::ports::address()).unwrap();
+        let listener = TcpListener::bind(test_support::ports::address()).unwrap();
         let _child = glommio::spawn_local(async move {
             let _guard = Dropped(dropped);
             sleep(FOREVER).await;

@@ -20,10 +20,10 @@ pub fn test_dir() -> TempDir {
     TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Returns settings with small segments, so that tests switch segments quickly. The test binaries
-/// `flush` and `steady_flush` repeat the WAL tests with `SyncMethod::Flush`.
+/// Returns settings with small segments, so that tests switch segments quickly. The test binary
+/// `flush` repeats the WAL tests with `SyncMethod::Flush`.
 pub fn config(dir: &Path) -> WalConfig {
-    let by_flush = env!("CARGO_CRATE_NAME").ends_with("flush");
+    let by_flush = env!("CARGO_CRATE_NAME") == "flush";
     let sync = if by_flush { SyncMethod::Flush } else { SyncMethod::Dsync };
     let usual = WalConfig::new(dir).synced_by(sync);
     WalConfig { core: 3, store: STORE, segment_bytes: 256 << 10, tag: 0xA7, ..usual }
@@ -79,14 +79,6 @@ pub fn check(reader: &LogReader, group: u64, terms: &[u64], len: usize) {
     for (i, found) in out.iter().enumerate() {
         assert_eq!(*found, entry(group, terms[i], i as u64 + 1, len));
         assert_eq!(reader.term_at(id, found.id.index), Ok(Term(terms[i])));
-    }
-}
-
-/// Returns the name of a test as the test binary's command line expects it.
-pub fn test_name(module: &str, name: &str) -> String {
-    match module.split_once("::") {
-        Some((_, inner)) => format!("{inner}::{name}"),
-        None => name.to_owned(),
     }
 }
 

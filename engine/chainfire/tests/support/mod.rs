@@ -6,8 +6,6 @@
 pub(crate) mod authority;
 #[cfg(feature = "server")]
 pub(crate) mod client;
-#[path = "../../../tests/support/ports.rs"]
-pub(crate) mod ports;
 #[cfg(feature = "server")]
 pub(crate) mod process;
 
@@ -19,7 +17,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine};
-pub(crate) use ports::addresses;
+pub(crate) use test_support::ports::addresses;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use serde_json::Value;
+use test_support::ports::address;
 
 use crate::release::{self, TIMEOUT, assert_supported, http};
 use crate::support::cluster::{Cluster, fresh_folder};
 use crate::support::node::{PROGRAM, ask, wait_for};
-use crate::support::ports::address;
 use crate::support::resp::Reply;
 
 #[test]

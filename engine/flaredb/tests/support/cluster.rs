@@ -8,11 +8,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use test_support::ports::addresses;
 
 use super::disks::Disks;
 use super::hosts::{Hosts, PASSWORD};
 use super::node::{PROGRAM, Process, ask, info, wait_for};
-use super::ports::addresses;
 use super::resp::{Reply, slot};
 
 /// How long a cluster may take to elect all its leaders on a busy machine.

@@ -6,9 +6,8 @@ pub(crate) mod chaos;
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod disks;
+#[path = "../../../tests/support/hosts.rs"]
 pub(crate) mod hosts;
 pub(crate) mod node;
-#[path = "../../../tests/support/ports.rs"]
-pub(crate) mod ports;
 pub(crate) mod resp;
 pub(crate) mod tools;

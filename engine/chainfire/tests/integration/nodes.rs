@@ -1,0 +1,458 @@
+//! Tests `RaftNode` with real sockets and files.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use chainfire::{
+    Bytes, ChangeError, ChangeRefusal, Condition, LogId, NodeConfig, NodeId, RaftNode, ReadError,
+    StartError, StateMachine, Tls, TransferError, WriteError,
+};
+use tokio::sync::Semaphore;
+
+use crate::support::authority::Authority;
+use crate::support::{List, config, items, leader, members, start, until};
+
+fn folder() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+/// Three members.
+async fn three(
+    members: &BTreeMap<NodeId, SocketAddr>,
+    folder: &tempfile::TempDir,
+) -> Vec<RaftNode<List>> {
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(start(config(id, members, folder.path())).await);
+    }
+    nodes
+}
+
+async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
+    for number in from..to {
+        let mut item = number.to_string().into_bytes();
+        item.resize(bytes.max(item.len()), b'.');
+        node.propose(item).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything() {
+    let (folder, members) = (folder(), members(3));
+    let nodes = three(&members, &folder).await;
+    for round in 0..30 {
+        let writer = &nodes[round % 3];
+        let place = writer.propose(format!("{round}")).await.unwrap();
+        assert_eq!(place, round + 1, "the reply is that of the state machine");
+        let seen = nodes[(round + 1) % 3].read(|list| list.items.len()).await.unwrap();
+        assert!(seen > round, "a read shows what was answered before it");
+    }
+    let all: Vec<_> = (0..30).map(|n| Bytes::from(n.to_string())).collect();
+    for node in &nodes {
+        node.shutdown().await;
+        assert_eq!(node.propose("late").await, Err(WriteError::Stopped));
+    }
+    let again = three(&members, &folder).await;
+    for node in &again {
+        assert_eq!(node.read(|list| list.items.clone()).await.unwrap(), all);
+    }
+}
+
+#[tokio::test]
+async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
+    let (folder, members) = (folder(), members(3));
+    let nodes = three(&members, &folder).await;
+    let callers = (0..48).map(|caller| {
+        let node = nodes[caller % 3].clone();
+        tokio::spawn(async move {
+            for number in 0..20 {
+                node.propose(format!("{caller}/{number}")).await.unwrap();
+            }
+        })
+    });
+    for caller in callers.collect::<Vec<_>>() {
+        caller.await.unwrap();
+    }
+    let all = nodes[0].read(|list| list.items.clone()).await.unwrap();
+    assert_eq!(all.len(), 48 * 20);
+    for caller in 0..48 {
+        let prefix = format!("{caller}/");
+        let own = all.iter().filter(|item| item.starts_with(prefix.as_bytes())).cloned();
+        let due: Vec<_> = (0..20).map(|n| Bytes::from(format!("{caller}/{n}"))).collect();
+        assert_eq!(own.collect::<Vec<_>>(), due);
+    }
+}
+
+#[tokio::test]
+async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
+    let (folder, members) = (folder(), members(3));
+    let nodes = three(&members, &folder).await;
+    nodes[0].propose("x").await.unwrap();
+    let follower = &nodes[(leader(&nodes).await + 1) % 3];
+    let callers = (0..150).map(|_| {
+        let follower = follower.clone();
+        tokio::spawn(async move { follower.propose(vec![b'x'; 200 << 10]).await })
+    });
+    let callers: Vec<_> = callers.collect();
+    // What no leader takes is refused here, and harms nobody else.
+    assert_eq!(follower.propose(vec![b'x'; 9 << 20]).await, Err(WriteError::TooLarge));
+    for caller in callers {
+        caller.await.unwrap().unwrap();
+    }
+    assert_eq!(follower.read(|list| list.items.len()).await.unwrap(), 151);
+}
+
+#[tokio::test]
+async fn much_at_once_goes_into_a_log_of_small_segments() {
+    let (folder, members) = (folder(), members(1));
+    let small = NodeConfig { segment_bytes: 64 << 10, ..config(1, &members, folder.path()) };
+    let node = start(small).await;
+    let callers = (0..300).map(|_| {
+        let node = node.clone();
+        tokio::spawn(async move { node.propose(vec![b'x'; 1000]).await })
+    });
+    for caller in callers.collect::<Vec<_>>() {
+        caller.await.unwrap().unwrap();
+    }
+    assert_eq!(node.propose(vec![b'x'; 16 << 10]).await, Ok(301));
+    assert_eq!(node.propose(vec![b'x'; (16 << 10) + 1]).await, Err(WriteError::TooLarge));
+}
+
+#[tokio::test]
+async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
+    let (folder, all) = (folder(), members(4));
+    let mut first = all.clone();
+    first.remove(&NodeId(4));
+    let nodes = three(&first, &folder).await;
+    append(&nodes[0], 0, 400, 5_000).await;
+    let led = leader(&nodes).await;
+    // The log is kept back to the snapshot before the newest one.
+    assert!(nodes[led].snapshot().await.is_some());
+    append(&nodes[0], 400, 410, 10).await;
+    assert!(nodes[led].snapshot().await.is_some());
+
+    let unknown = nodes[0].promote(NodeId(4)).await;
+    assert_eq!(unknown, Err(ChangeError::Refused(ChangeRefusal::NotAMember)));
+    let joining = NodeConfig { join: true, ..config(4, &all, folder.path()) };
+    let newcomer = start(joining).await;
+    for node in &nodes {
+        node.meet(NodeId(4), all[&NodeId(4)]).await;
+    }
+    nodes[0].add_learner(NodeId(4)).await.unwrap();
+    until("the learner has everything", || async { items(&newcomer).await.len() == 410 }).await;
+    assert_eq!(items(&newcomer).await, items(&nodes[led]).await);
+    until("the learner is promoted", || async { nodes[0].promote(NodeId(4)).await.is_ok() }).await;
+    let gone = (led + 1) % 3;
+    nodes[led].remove(NodeId(gone as u64 + 1)).await.unwrap();
+    nodes[gone].shutdown().await;
+    assert_eq!(newcomer.propose("from the newcomer").await.unwrap(), 411);
+    let voters = newcomer.status().members.voters;
+    assert_eq!(voters.len(), 3);
+    assert!(voters.contains(&NodeId(4)) && !voters.contains(&NodeId(gone as u64 + 1)));
+
+    // What came by a snapshot is there again after a restart.
+    newcomer.shutdown().await;
+    let joined = NodeConfig { join: true, ..config(4, &all, folder.path()) };
+    let again = start(joined).await;
+    assert_eq!(again.read(|list| list.items.len()).await.unwrap(), 411);
+}
+
+/// Takes no empty command.
+struct Proud;
+
+impl StateMachine for Proud {
+    type Reply = u8;
+
+    fn apply(&mut self, _: LogId, command: &Bytes) -> u8 {
+        command[0]
+    }
+}
+
+#[tokio::test]
+async fn a_panic_ends_the_call_that_looks_and_the_node_that_applies() {
+    let (folder, members) = (folder(), members(1));
+    let node = RaftNode::start(config(1, &members, folder.path()), || Proud).await.unwrap();
+    let nothing: &[u8] = &[];
+    assert_eq!(node.read(|_| nothing[0]).await, Err(ReadError::Panicked));
+    assert_eq!(node.local(|_| nothing[0]).await, Err(ReadError::Panicked));
+    assert_eq!(node.propose("x").await, Ok(b'x'));
+    assert!(!node.status().stopped);
+    assert_eq!(node.propose("").await, Err(WriteError::Uncertain));
+    node.watch().wait_for(|status| status.stopped).await.unwrap();
+    assert_eq!(node.propose("x").await, Err(WriteError::Stopped));
+}
+
+/// Its snapshots go on until they may end.
+struct Slow(Arc<Semaphore>, Arc<AtomicBool>);
+
+impl StateMachine for Slow {
+    type Reply = ();
+
+    fn apply(&mut self, _: LogId, _: &Bytes) {}
+
+    fn begin_snapshot(&mut self) -> bool {
+        self.0.add_permits(1);
+        true
+    }
+
+    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
+        piece.push(0);
+        !self.1.load(Ordering::Relaxed)
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_holds_what_was_answered_before_it_was_wanted() {
+    let (folder, members) = (folder(), members(1));
+    let (begun, may_end) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicBool::new(false)));
+    let slow = Slow(Arc::clone(&begun), Arc::clone(&may_end));
+    let make = move || Slow(Arc::clone(&slow.0), Arc::clone(&slow.1));
+    let node = RaftNode::start(config(1, &members, folder.path()), make).await.unwrap();
+    node.propose("x").await.unwrap();
+    let want = |node: RaftNode<Slow>| tokio::spawn(async move { node.snapshot().await.unwrap() });
+    let first = want(node.clone());
+    begun.acquire().await.unwrap().forget();
+    node.propose("y").await.unwrap();
+    let second = want(node.clone());
+    // It has asked by then, and the node has heard it.
+    tokio::task::yield_now().await;
+    node.local(|_| ()).await.unwrap();
+    may_end.store(true, Ordering::Relaxed);
+    let (first, second) = (first.await.unwrap(), second.await.unwrap());
+    assert_eq!(second.last.index.0, first.last.index.0 + 1);
+}
+
+#[tokio::test]
+async fn who_starts_from_a_snapshot_tells_of_what_is_in_it_though_nothing_follows() {
+    let (folder, members) = (folder(), members(3));
+    let nodes = three(&members, &folder).await;
+    append(&nodes[0], 0, 5, 10).await;
+    let place = (leader(&nodes).await + 1) % 3;
+    nodes[place].read(|_| ()).await.unwrap();
+    assert!(nodes[place].snapshot().await.is_some());
+    nodes[place].shutdown().await;
+    let again = start(config(place as u64 + 1, &members, folder.path())).await;
+    assert_eq!(again.local(|list| (list.items.len(), list.told)).await.unwrap(), (5, 5));
+}
+
+/// The snapshot of another member was durable, and the log not yet begun anew, when power failed.
+#[tokio::test]
+async fn who_was_killed_between_a_snapshot_and_its_log_goes_on_from_the_snapshot() {
+    let (folder, members) = (folder(), members(3));
+    let mut nodes = three(&members, &folder).await;
+    append(&nodes[0], 0, 20, 10).await;
+    nodes[2].read(|_| ()).await.unwrap();
+    nodes.pop().unwrap().shutdown().await;
+    append(&nodes[0], 20, 40, 10).await;
+    let taken = nodes[0].snapshot().await.unwrap();
+    let theirs = folder.path().join("node-3/snapshots").join(taken.path.file_name().unwrap());
+    fs::copy(&taken.path, theirs).unwrap();
+    append(&nodes[0], 40, 50, 10).await;
+    for _ in 0..2 {
+        let third = start(config(3, &members, folder.path())).await;
+        assert_eq!(third.read(|list| list.items.len()).await.unwrap(), 50);
+        assert_eq!(items(&third).await, items(&nodes[0]).await);
+        third.shutdown().await;
+    }
+}
+
+#[tokio::test]
+async fn members_with_certificates_speak_with_each_other_alone() {
+    let (folder, members) = (folder(), members(3));
+    let ca = Authority::new();
+    // What a node shows to the others, and whom it believes.
+    let tls = |name: &str| {
+        let [cert, key] = ca.sign(&[name]);
+        Some(Tls::new(cert.as_bytes(), key.as_bytes(), ca.pem.as_bytes(), "test").unwrap())
+    };
+    let mut nodes = Vec::new();
+    for id in 1..=2 {
+        let tls = tls(&format!("node-{id}.test"));
+        nodes.push(start(NodeConfig { tls, ..config(id, &members, folder.path()) }).await);
+    }
+    // Long enough for several records.
+    let long = vec![b'x'; 100_000];
+    assert_eq!(nodes[0].propose(long.clone()).await.unwrap(), 1);
+    assert_eq!(nodes[1].propose(long).await.unwrap(), 2);
+    // One that shows another's certificate hears nothing, nor does one that shows none.
+    for tls in [tls("node-2.test"), None] {
+        let stranger = start(NodeConfig { tls, ..config(3, &members, folder.path()) }).await;
+        nodes[0].propose("secret").await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        assert_eq!((stranger.status().leader, items(&stranger).await.len()), (None, 0));
+        stranger.shutdown().await;
+    }
+    let tls = tls("node-3.test");
+    let third = start(NodeConfig { tls, ..config(3, &members, folder.path()) }).await;
+    assert_eq!(third.read(|list| list.items.len()).await.unwrap(), 4);
+}
+
+#[tokio::test]
+async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
+    let (folder, members) = (folder(), members(3));
+    let nodes = three(&members, &folder).await;
+    nodes[0].propose("x").await.unwrap();
+    let first = leader(&nodes).await;
+    let second = (first + 1) % 3;
+    let heir = nodes[second].status().node;
+    assert_eq!(nodes[second].transfer(heir).await, Err(TransferError::NotLeader));
+    let stranger = NodeId(9);
+    assert_eq!(nodes[first].transfer(stranger).await, Err(TransferError::NotAVoter(stranger)));
+    // A node that has no time for its duties gives up, and may be asked again, from any runtime.
+    until("the heir leads", || async {
+        let asked = nodes[first].clone();
+        let plain = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let answer = tokio::task::spawn_blocking(move || plain.block_on(asked.transfer(heir)));
+        matches!(answer.await.unwrap(), Ok(()) | Err(TransferError::NotLeader))
+            && nodes[second].status().leader == Some(heir)
+    })
+    .await;
+    nodes[second].shutdown().await;
+    assert_eq!(nodes[first].propose("y").await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn a_node_that_has_lost_its_majority_says_what_is_known() {
+    let (folder, members) = (folder(), members(3));
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        let patience = std::time::Duration::from_secs(2);
+        let impatient = config(id, &members, folder.path());
+        nodes.push(start(NodeConfig { request_timeout: patience, ..impatient }).await);
+    }
+    until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
+    let led = leader(&nodes).await;
+    for place in (0..3).filter(|place| *place != led) {
+        nodes[place].shutdown().await;
+    }
+    // The first is in the log of a leader that does not know yet; then nobody leads. If the others
+    // took long to end, nobody does already.
+    let first = nodes[led].propose("y").await.unwrap_err();
+    let knows = nodes[led].status().leader.is_none();
+    assert!(first.may_have_been_applied() || knows, "{first}");
+    until("nobody leads", || async { nodes[led].status().leader.is_none() }).await;
+    assert_eq!(nodes[led].propose("z").await, Err(WriteError::NotTaken));
+    assert!(nodes[led].read(|_| ()).await.is_err());
+    assert!(items(&nodes[led]).await.len() == 1);
+}
+
+#[tokio::test]
+async fn who_has_lost_its_disk_elects_nobody_that_lacks_what_it_had() {
+    let (folder, members) = (folder(), members(3));
+    let node = |id| {
+        let patience = std::time::Duration::from_secs(3);
+        let impatient = config(id, &members, folder.path());
+        start(NodeConfig { request_timeout: patience, ..impatient })
+    };
+    let mut nodes = vec![node(1).await, node(2).await, node(3).await];
+    for node in &nodes {
+        until("each has everything", || async { node.read(|_| ()).await.is_ok() }).await;
+    }
+    nodes[0].propose("x").await.unwrap();
+    nodes[2].shutdown().await;
+    until("two go on", || async { nodes[0].propose("y").await.is_ok() }).await;
+    nodes[0].shutdown().await;
+    nodes[1].shutdown().await;
+    fs::remove_dir_all(folder.path().join("node-2")).unwrap();
+    (nodes[1], nodes[2]) = (node(2).await, node(3).await);
+    assert_eq!(nodes[2].propose("z").await, Err(WriteError::NotTaken));
+    nodes[0] = node(1).await;
+    for node in &nodes {
+        until("all are there", || async { node.read(|_| ()).await.is_ok() }).await;
+        assert!(items(node).await.contains(&Bytes::from("y")));
+    }
+}
+
+/// The leader goes on, and believes that the member has what it once acknowledged.
+#[tokio::test]
+async fn who_has_lost_its_disk_gets_everything_again() {
+    let (folder, members) = (folder(), members(3));
+    let mut nodes = three(&members, &folder).await;
+    until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
+    let led = leader(&nodes).await;
+    let lost = (led + 1) % 3;
+    append(&nodes[led], 0, 50, 10).await;
+    nodes[lost].shutdown().await;
+    fs::remove_dir_all(folder.path().join(format!("node-{}", lost + 1))).unwrap();
+    nodes[lost] = start(config(lost as u64 + 1, &members, folder.path())).await;
+    until("it has everything", || async {
+        nodes[lost].read(|list| list.items.len()).await.is_ok_and(|items| items == 51)
+    })
+    .await;
+}
+
+/// Starts a group whose nodes cannot update their identity files. Returns `None` if one started too
+/// late for the first election, because it then rightly may not vote.
+async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<RaftNode<List>>)> {
+    let (folder, members) = (folder(), members(3));
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        let config =
+            NodeConfig { election_timeout_ticks: 100, ..config(id, &members, folder.path()) };
+        nodes.push(start(config).await);
+        fs::create_dir(folder.path().join(format!("node-{id}")).join("NODE.new")).unwrap();
+    }
+    until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
+    let has_voted = |node: &RaftNode<List>| node.health().condition != Condition::CatchingUp;
+    let all_voted = until("every node has voted", || async { nodes.iter().all(has_voted) });
+    if tokio::time::timeout(Duration::from_secs(2), all_voted).await.is_ok() {
+        return Some((folder, nodes));
+    }
+    for node in nodes {
+        node.shutdown().await;
+    }
+    None
+}
+
+/// The first leader may stop before any node has recorded that it has caught up.
+#[tokio::test]
+async fn a_new_group_outlives_its_first_leader() {
+    let mut attempts = 0..20;
+    let (_folder, mut nodes) = loop {
+        assert!(attempts.next().is_some(), "a node never counts as an initial member");
+        if let Some(group) = start_without_identity_updates().await {
+            break group;
+        }
+    };
+    let led = leader(&nodes).await;
+    nodes[led].shutdown().await;
+    nodes.remove(led);
+    until("another leader", || async { nodes[0].propose("y").await.is_ok() }).await;
+    assert!(items(&nodes[1]).await.contains(&Bytes::from("x")));
+}
+
+#[tokio::test]
+async fn a_folder_or_port_of_somebody_else_is_refused() {
+    let (folder, members) = (folder(), members(2));
+    let one = std::iter::once((NodeId(1), members[&NodeId(1)])).collect();
+    let node = start(config(1, &one, folder.path())).await;
+    node.propose("x").await.unwrap();
+    let data = folder.path().join("node-1");
+    let other = NodeConfig { data: data.clone(), ..config(2, &members, folder.path()) };
+    let refused = RaftNode::start(other, List::default).await.unwrap_err();
+    assert!(matches!(refused, StartError::Foreign { .. }), "{refused}");
+    let unused = folder.path().join("x");
+    let same = NodeConfig { data: unused.clone(), ..config(1, &one, folder.path()) };
+    let refused = RaftNode::start(same.clone(), List::default).await.unwrap_err();
+    assert!(matches!(refused, StartError::Bind { .. }), "{refused}");
+    let wrong = NodeConfig { command_bytes_max: 5 << 20, ..same };
+    let refused = RaftNode::start(wrong, List::default).await.unwrap_err();
+    assert!(matches!(refused, StartError::Config(_)), "{refused}");
+    assert!(!unused.exists(), "it may be given to anybody");
+    node.shutdown().await;
+
+    // Without the snapshots the rest of the log is of no use.
+    let node = start(config(1, &one, folder.path())).await;
+    for _ in 0..2 {
+        append(&node, 0, 10, 10).await;
+        assert!(node.snapshot().await.is_some());
+    }
+    node.shutdown().await;
+    fs::remove_dir_all(data.join("snapshots")).unwrap();
+    let refused = RaftNode::start(config(1, &one, folder.path()), List::default).await;
+    assert!(matches!(refused, Err(StartError::NoSnapshot { .. })), "{refused:?}");
+}

@@ -1,0 +1,238 @@
+//! Authentication across members, restarts and backups. `etcd_parity` covers each permission.
+
+use std::fs;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use chainfire::api::watch_request::RequestUnion;
+use chainfire::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use serde_json::{Value, json};
+
+use super::cluster::Kind::{ChainFire, Etcd};
+use super::cluster::{Cluster, base64, has_etcd, wait};
+use crate::support::authority::Authority;
+use crate::support::client::{Client, Failure};
+use crate::support::process::PROGRAM;
+
+const PASSWORD: &str = "a clear password";
+const ANONYMOUS: &str = "etcdserver: user name is empty";
+const DENIED: &str = "etcdserver: permission denied";
+
+impl Cluster {
+    /// Repeats a call while it fails for lack of a leader.
+    fn call_as(
+        &self,
+        member: usize,
+        token: &str,
+        path: &str,
+        body: Value,
+    ) -> Result<Value, String> {
+        let header = if token.is_empty() { "X-None" } else { "Authorization" };
+        let head = format!("POST /v3/{path} HTTP/1.0\r\n{header}: {token}");
+        let mut result = Err(String::new());
+        wait(path, || {
+            result = self.post(member, &head, &body);
+            let is_transient =
+                |e: &String| e.is_empty() || e.contains("leader") || e.contains("timed");
+            !result.as_ref().is_err_and(is_transient)
+        });
+        result
+    }
+
+    fn login(&self, member: usize, name: &str) -> String {
+        let request = json!({ "name": name, "password": PASSWORD });
+        let reply = self.call_as(member, "", "auth/authenticate", request).unwrap();
+        reply["token"].as_str().unwrap().to_owned()
+    }
+
+    /// Returns the value of `key` in Base64.
+    fn get_as(&self, member: usize, token: &str, key: &str) -> Result<Value, String> {
+        let found = self.call_as(member, token, "kv/range", json!({ "key": base64(key) }));
+        found.map(|found| found["kvs"][0]["value"].clone())
+    }
+
+    /// Puts `key` and enables authentication. The user `name` may read and write that key.
+    fn enable(&self, name: &str) {
+        self.put(0, "key", "value");
+        let permission = json!({ "permType": "READWRITE", "key": base64("key") });
+        for (path, request) in [
+            ("auth/user/add", json!({ "name": "root", "password": PASSWORD })),
+            ("auth/user/add", json!({ "name": name, "password": PASSWORD })),
+            ("auth/role/add", json!({ "name": "role" })),
+            ("auth/role/grant", json!({ "name": "role", "perm": permission })),
+            ("auth/user/grant", json!({ "user": name, "role": "role" })),
+            ("auth/user/grant", json!({ "user": "root", "role": "root" })),
+            ("auth/enable", json!({})),
+        ] {
+            if let Err(error) = self.call_as(0, "", path, request) {
+                // An attempt that timed out was applied.
+                assert!(error.contains("already exists") || error == ANONYMOUS, "{error}");
+            }
+        }
+    }
+
+    fn assert_enabled(&self) {
+        assert_eq!(self.get_as(0, "", "key"), Err(ANONYMOUS.to_owned()));
+        let token = self.login(0, "app");
+        assert_eq!(self.get_as(0, &token, "key"), Ok(json!(base64("value"))));
+        assert_eq!(self.get_as(0, &token, "other"), Err(DENIED.to_owned()));
+    }
+}
+
+fn watch_key() -> WatchRequest {
+    let create = WatchCreateRequest { key: "key".into(), start_revision: 1, ..Default::default() };
+    WatchRequest { request_union: Some(RequestUnion::Create(create)) }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_member_accepts_a_token_and_none_serves_without_one() {
+    let mut cluster = Cluster::start(ChainFire, 3, "");
+    cluster.put(2, "key", "value");
+    cluster.kill(2);
+    cluster.enable("app");
+    let token = cluster.login(0, "app");
+    // First the member has missed the change, and then it has lost its data.
+    for is_wiped in [false, true] {
+        if is_wiped {
+            cluster.kill(2);
+            fs::remove_dir_all(cluster.data(2)).unwrap();
+        }
+        let booted = Instant::now();
+        cluster.boot(2);
+        let client = loop {
+            if let Ok(client) = Client::connect(cluster.clients[2]).await {
+                break client;
+            }
+            sleep(Duration::from_millis(1));
+        };
+        let watch = async {
+            client.stream("Watch/Watch", &watch_key()).await?.next::<WatchResponse>().await
+        };
+        let range = json!({ "key": base64("key"), "serializable": true });
+        let (watched, read) =
+            tokio::join!(watch, async { cluster.call_as(2, "", "kv/range", range) });
+        // On a slow machine, a member with data may conclude that it is cut off.
+        if is_wiped || booted.elapsed() < Duration::from_secs(3) {
+            assert_eq!(read, Err(ANONYMOUS.to_owned()));
+            assert!(!watched.is_ok_and(|first| !first.unwrap().cancel_reason.ends_with(ANONYMOUS)));
+        }
+        cluster.wait_healthy(2);
+        assert_eq!(cluster.get_as(2, &token, "key"), Ok(json!(base64("value"))));
+    }
+
+    let leader = (0..3).find(|member| cluster.metric(*member, "etcd_server_is_leader") == Some(1));
+    let killed = leader.unwrap_or(0);
+    cluster.kill(killed);
+    for member in (0..3).filter(|member| *member != killed) {
+        cluster.call_as(member, &token, "kv/put", json!({ "key": base64("key") })).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_ends_when_its_permission_is_revoked() {
+    let cluster = Cluster::start(ChainFire, 1, "");
+    cluster.enable("app");
+    let mut client = Client::connect(cluster.clients[0]).await.unwrap();
+    client.token = Some(cluster.login(0, "app"));
+    let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
+    while watch.next::<WatchResponse>().await.unwrap().unwrap().events.is_empty() {}
+
+    let root = cluster.login(0, "root");
+    cluster.call_as(0, &root, "auth/role/delete", json!({ "role": "role" })).unwrap();
+    cluster.call_as(0, &root, "kv/put", json!({ "key": base64("key") })).unwrap();
+    assert_eq!(watch.next::<WatchResponse>().await, Err(Failure::Refused(DENIED.to_owned())));
+    let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
+    let reason = watch.next::<WatchResponse>().await.unwrap().unwrap().cancel_reason;
+    assert_eq!(reason, format!("rpc error: code = PermissionDenied desc = {DENIED}"));
+}
+
+#[test]
+fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
+    let mut cluster = Cluster::start(ChainFire, 1, "");
+    cluster.enable("app");
+    let head =
+        format!("POST /v3/maintenance/snapshot HTTP/1.0\r\ntoken: {}", cluster.login(0, "root"));
+    assert_eq!(cluster.http(0, &head, "{}").0, 200);
+    let token = cluster.login(0, "app");
+    cluster.kill(0);
+    for secret in [PASSWORD, &token] {
+        let found = Command::new("grep").args(["-rqFe", secret]).arg(cluster.dir.path()).status();
+        assert_eq!(found.unwrap().code(), Some(1), "a file contains {secret}");
+    }
+    let backup = cluster.dir.path().join("backup.db");
+    let salvage = Command::new(PROGRAM).arg("salvage").arg(&backup).arg(cluster.data(0)).output();
+    assert!(salvage.unwrap().status.success());
+    cluster.boot_all();
+    assert_eq!(cluster.get_as(0, &token, "key"), Ok(json!(base64("value"))));
+
+    let mut restored = Cluster::prepare(ChainFire, 1, "auth_token_seconds = 1");
+    restored.name = "restored";
+    let restore = restored.chainfire("restore", 0).arg("--from").arg(&backup).output();
+    assert!(restore.unwrap().status.success());
+    restored.boot_all();
+    assert_eq!(restored.get_as(0, "", "key"), Err(ANONYMOUS.to_owned()));
+    let token = restored.login(0, "app");
+    sleep(Duration::from_millis(1100));
+    assert_eq!(restored.get_as(0, &token, "key"), Err("etcdserver: invalid auth token".to_owned()));
+}
+
+#[test]
+fn first_user_needs_every_member_to_support_authentication() {
+    let mut cluster = Cluster::prepare(ChainFire, 3, "");
+    (0..2).for_each(|member| cluster.boot(member));
+    let add = |cluster: &Cluster| cluster.call_as(0, "", "auth/role/add", json!({ "name": "r" }));
+    assert!(add(&cluster).unwrap_err().starts_with("etcdserver: not capable"));
+    cluster.call_as(0, "", "auth/disable", json!({})).unwrap();
+    cluster.boot(2);
+    wait("the role is added", || !add(&cluster).is_err_and(|error| error.contains("not capable")));
+}
+
+#[test]
+fn users_are_imported_from_etcd() {
+    if !has_etcd() {
+        return;
+    }
+    let etcd = Cluster::start(Etcd, 1, "");
+    etcd.enable("app");
+    let file = etcd.dir.path().join("etcd.db");
+    let mut save = Command::new("etcdctl");
+    save.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", etcd.clients[0]));
+    save.args(["--dial-timeout=60s", &format!("--user=root:{PASSWORD}"), "snapshot", "save"]);
+    assert!(save.arg(&file).output().unwrap().status.success());
+
+    let mut cluster = Cluster::prepare(ChainFire, 1, "");
+    let output = cluster.chainfire("restore", 0).arg("--from").arg(&file).output().unwrap();
+    let summary = "imported users: 2, roles: 1; authentication is enabled";
+    assert!(String::from_utf8_lossy(&output.stdout).contains(summary), "{output:?}");
+    cluster.boot_all();
+    cluster.assert_enabled();
+}
+
+#[test]
+fn common_name_of_a_client_certificate_is_the_user() {
+    if !has_etcd() {
+        return;
+    }
+    let mut cluster = Cluster::start(ChainFire, 1, "");
+    // The name in every certificate of the test authority.
+    cluster.enable("a node");
+    cluster.kill(0);
+    let authority = Authority::new();
+    let [cert, key, ca] = ["cert", "key", "ca"].map(|name| cluster.dir.path().join(name));
+    let texts = authority.sign(&["127.0.0.1"]).into_iter().chain([authority.pem]);
+    [&cert, &key, &ca].iter().zip(texts).for_each(|(file, text)| fs::write(file, text).unwrap());
+    cluster.settings = format!("client_tls = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}");
+    cluster.boot(0);
+    let says = |arguments: &[&str], text: &str| {
+        let mut etcdctl = Command::new("etcdctl");
+        etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints=https://{}", cluster.clients[0]));
+        etcdctl.arg("--cert").arg(&cert).arg("--key").arg(&key).arg("--cacert").arg(&ca);
+        etcdctl.args(arguments);
+        wait(text, || format!("{:?}", etcdctl.output().unwrap()).contains(text));
+    };
+    says(&["put", "key", "new"], "OK");
+    says(&["get", "other"], DENIED);
+    says(&["--user=root", "--password", PASSWORD, "auth", "disable"], "Authentication Disabled");
+    says(&["auth", "enable"], "Authentication Enabled");
+}

@@ -1,0 +1,219 @@
+//! Runs Debian's `etcdctl` against a three-node cluster.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::support::PATIENCE;
+use crate::support::authority::Authority;
+use crate::support::process::Processes;
+
+struct Ctl {
+    endpoints: String,
+    /// Arguments of every command.
+    always: Vec<String>,
+}
+
+impl Ctl {
+    fn of(endpoints: String) -> Self {
+        Self { endpoints, always: Vec::new() }
+    }
+
+    /// Runs a command; what it printed, and whether it succeeded.
+    fn run(&self, arguments: &str, input: &str) -> (String, bool) {
+        let mut child = Command::new("etcdctl")
+            .env("ETCDCTL_API", "3")
+            .args(["--endpoints", &self.endpoints, "--command-timeout", "20s"])
+            .args(&self.always)
+            .args(arguments.split_whitespace())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        let output = child.wait_with_output().unwrap();
+        let text = [output.stdout, output.stderr].concat();
+        (String::from_utf8_lossy(&text).into_owned(), output.status.success())
+    }
+
+    fn ok(&self, arguments: &str) -> String {
+        let (text, succeeded) = self.run(arguments, "");
+        assert!(succeeded, "etcdctl {arguments}: {text}");
+        text
+    }
+
+    fn fails(&self, arguments: &str) -> String {
+        let (text, succeeded) = self.run(arguments, "");
+        assert!(!succeeded, "etcdctl {arguments}: {text}");
+        text
+    }
+}
+
+fn is_missing() -> bool {
+    let missing = Command::new("etcdctl").arg("version").output().is_err();
+    if missing {
+        test_support::skip("etcdctl is not installed");
+    }
+    missing
+}
+
+async fn started() -> (Processes, Ctl) {
+    let nodes = Processes::start();
+    nodes.leader().await;
+    let all: Vec<_> = nodes.clients.iter().map(ToString::to_string).collect();
+    (nodes, Ctl::of(all.join(",")))
+}
+
+#[tokio::test]
+async fn keys_transactions_and_leases() {
+    if is_missing() {
+        return;
+    }
+    let (_nodes, ctl) = started().await;
+    assert_eq!(ctl.ok("put a 1"), "OK\n");
+    assert_eq!(ctl.ok("put --prev-kv a 2"), "OK\na\n1\n");
+    ctl.ok("put b 3");
+    assert_eq!(ctl.ok("get a"), "a\n2\n");
+    assert_eq!(ctl.ok("get --from-key a"), "a\n2\nb\n3\n");
+    assert_eq!(ctl.ok("get --rev 2 a"), "a\n1\n");
+    assert_eq!(ctl.ok("get --consistency s a"), "a\n2\n");
+    let txn = "val(\"a\") = \"2\"\n\nput a 4\nget a\n\nget b\n\n";
+    assert_eq!(ctl.run("txn", txn).0, "SUCCESS\n\nOK\n\na\n4\n");
+    assert_eq!(ctl.run("txn", txn).0, "FAILURE\n\nb\n3\n");
+    assert_eq!(ctl.ok("del a --prev-kv"), "1\na\n4\n");
+    assert_eq!(ctl.ok("del a"), "0\n");
+
+    let granted = ctl.ok("lease grant 60");
+    let lease = granted.split_whitespace().nth(1).unwrap();
+    ctl.ok(&format!("put --lease {lease} bound x"));
+    let left = ctl.ok(&format!("lease timetolive --keys {lease}"));
+    assert!(
+        left.contains("granted with TTL(60s)") && left.contains("attached keys([bound])"),
+        "{left}"
+    );
+    assert!(ctl.ok("lease list").contains(lease));
+    assert!(ctl.ok(&format!("lease keep-alive --once {lease}")).contains("TTL(60)"));
+    ctl.ok(&format!("lease revoke {lease}"));
+    assert_eq!(ctl.ok("get bound"), "");
+    assert!(ctl.fails(&format!("lease revoke {lease}")).contains("requested lease not found"));
+    assert!(ctl.ok(&format!("lease timetolive {lease}")).contains("already expired"));
+
+    // A lease ends by itself, too.
+    let short = ctl.ok("lease grant 1");
+    let short = short.split_whitespace().nth(1).unwrap();
+    ctl.ok(&format!("put --lease {short} brief x"));
+    let late = Instant::now() + PATIENCE;
+    while !ctl.ok("get brief").is_empty() {
+        assert!(Instant::now() < late, "the lease goes on");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+
+    let status = ctl.ok("endpoint status -w json");
+    let revision = status.split("\"revision\":").nth(1).unwrap().split(',').next().unwrap();
+    ctl.ok(&format!("compact {revision}"));
+    assert!(ctl.fails("get --rev 2 b").contains("required revision has been compacted"));
+    assert!(ctl.fails("get --rev 99999 b").contains("required revision is a future revision"));
+}
+
+#[tokio::test]
+async fn watches_members_and_maintenance() {
+    if is_missing() {
+        return;
+    }
+    let (nodes, ctl) = started().await;
+    ctl.ok("put w 1");
+    ctl.ok("put w 2");
+    ctl.ok("del w");
+    // It ends when its time is up, having said what there was.
+    let endpoint = nodes.clients[1].to_string();
+    let watching = Command::new("timeout")
+        .env("ETCDCTL_API", "3")
+        .args(["3", "etcdctl", "--endpoints", &endpoint, "watch", "w", "--rev", "2"])
+        .output()
+        .unwrap();
+    assert_eq!(String::from_utf8_lossy(&watching.stdout), "PUT\nw\n1\nPUT\nw\n2\nDELETE\nw\n\n");
+
+    assert_eq!(ctl.ok("endpoint health").matches("is healthy").count(), 3);
+    let status = ctl.ok("endpoint status");
+    assert_eq!((status.lines().count(), status.matches("true").count()), (3, 1), "{status}");
+    let hashes = ctl.ok("endpoint hashkv");
+    let hash = |line: &str| line.split(", ").nth(1).map(str::to_owned);
+    let hashes: Vec<_> = hashes.lines().map(hash).collect();
+    assert!(hashes.len() == 3 && hashes.iter().all(|one| *one == hashes[0]), "{hashes:?}");
+    assert_eq!(ctl.ok("alarm list"), "");
+    ctl.ok("defrag");
+    // It then takes `http://` for a part of the server's name.
+    let urls: Vec<_> = nodes.clients.iter().map(|client| format!("http://{client}")).collect();
+    let urls = Ctl::of(urls.join(","));
+    for command in ["endpoint status", "endpoint hashkv", "endpoint health", "get w", "defrag"] {
+        urls.ok(command);
+    }
+
+    // Each says by itself who it is, soon after it has started.
+    let late = Instant::now() + PATIENCE;
+    let members = loop {
+        let members = ctl.ok("member list");
+        if members.matches(", started").count() == 3 {
+            break members;
+        }
+        assert!(Instant::now() < late, "{members}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+    assert!(members.contains("node-1") && members.contains("http://127.0.0.1"), "{members}");
+    assert_eq!(ctl.ok("endpoint status --cluster").lines().count(), 3);
+    let led = nodes.leader().await;
+    let heir = (led + 1) % 3 + 1;
+    let leader = Ctl::of(nodes.clients[led].to_string());
+    assert!(leader.ok(&format!("move-leader {heir}")).contains("Leadership transferred"));
+    assert_eq!(nodes.leader().await, heir - 1);
+
+    let file = nodes.folder().join("backup");
+    Ctl::of(endpoint).ok(&format!("snapshot save {}", file.display()));
+    let again = Processes::restored(&file);
+    again.leader().await;
+    let found = Ctl::of(again.clients[1].to_string()).ok("get --rev 3 w");
+    assert_eq!(found, "w\n2\n", "with its past");
+    drop(again);
+
+    // What etcd's own recipes are made of: keys of a lease, transactions and watches.
+    assert!(ctl.ok("lock hut echo held").contains("held"));
+
+    let added = ctl.ok("member add newcomer --learner --peer-urls=http://127.0.0.1:1");
+    let id = added.split_whitespace().nth(1).unwrap();
+    assert!(ctl.ok("member list").contains("true"), "a learner among them");
+    assert!(ctl.fails(&format!("member promote {id}")).contains("in sync with leader"));
+    ctl.ok(&format!("member remove {id}"));
+    assert!(ctl.fails(&format!("member remove {id}")).contains("member not found"));
+    assert!(ctl.fails("member add x --peer-urls=nonsense").contains("URL"));
+    assert_eq!(ctl.ok("member list").lines().count(), 3);
+}
+
+#[tokio::test]
+async fn clients_speak_tls_and_show_who_they_are() {
+    if is_missing() {
+        return;
+    }
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let authority = Authority::new();
+    std::fs::write(path("ca.pem"), &authority.pem).unwrap();
+    for name in ["127.0.0.1", "client"] {
+        let [cert, key] = authority.sign(&[name]);
+        std::fs::write(path(&format!("{name}.pem")), cert).unwrap();
+        std::fs::write(path(&format!("{name}.key")), key).unwrap();
+    }
+    let files = [path("127.0.0.1.pem"), path("127.0.0.1.key"), path("ca.pem")];
+    let [cert, key, ca] = &files;
+    let nodes = Processes::start_with(&format!(
+        "[client_tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n"
+    ));
+    let all: Vec<_> = nodes.clients.iter().map(|client| format!("https://{client}")).collect();
+    let mut ctl = Ctl { endpoints: all.join(","), always: vec!["--cacert".into(), ca.clone()] };
+    ctl.fails("--command-timeout 2s put a 1");
+    let own = ["--cert".into(), path("client.pem"), "--key".into(), path("client.key")];
+    ctl.always.extend(own);
+    assert_eq!(ctl.ok("put a 2"), "OK\n");
+    assert_eq!(ctl.ok("get a"), "a\n2\n");
+    assert!(ctl.ok("member list").contains("https://127.0.0.1:"));
+}

@@ -1,0 +1,73 @@
+//! Full disks on all members, and the quota.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::json;
+
+use super::cluster::Kind::ChainFire;
+use super::cluster::{Cluster, base64, wait};
+use crate::support::client::{Client, Failure};
+
+#[test]
+fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
+    let mut cluster = Cluster::prepare(ChainFire, 1, "snapshot_log_bytes = 10000000000");
+    let data = cluster.data(0);
+    fs::create_dir(&data).unwrap();
+    let script = "mount -t tmpfs -o size=280m tmpfs \"$0\" && exec \"$@\"";
+    let launcher = ["unshare", "-rm", "sh", "-c", script, data.to_str().unwrap()];
+    let probe = Command::new(launcher[0]).args(&launcher[1..]).arg("true").status();
+    if !probe.is_ok_and(|status| status.success()) {
+        return test_support::skip("cannot mount a tmpfs in a user namespace");
+    }
+    cluster.launcher = launcher.map(str::to_owned).to_vec();
+    cluster.boot_all();
+    cluster.put(0, "kept", "value");
+    let filler = format!("/proc/{}/root{}/filler", cluster.pid(0), data.display());
+    let mut filler = fs::File::create(filler).unwrap();
+    std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(Client::connect(cluster.clients[0])).unwrap();
+    let value = "x".repeat(1 << 20);
+    // Compaction keeps the store small while the WAL fills up.
+    let failure = loop {
+        match runtime.block_on(client.put("key", &value)) {
+            Ok(revision) => {
+                drop(cluster.call(0, "kv/compaction", &json!({ "revision": revision })))
+            }
+            Err(failure) => break failure,
+        }
+    };
+    println!("{failure:?}");
+    assert_ne!(failure, Failure::Broken);
+    cluster.wait_log(0, "WAL has no space");
+
+    let file = cluster.dir.path().join("backup");
+    let saved = cluster.etcdctl(0, &format!("snapshot save {}", file.display()));
+    assert!(saved.status.success(), "{}", String::from_utf8_lossy(&saved.stderr));
+    let mut restored = Cluster::prepare(ChainFire, 1, "");
+    restored.name = "restored";
+    assert!(restored.chainfire("restore", 0).arg("--from").arg(&file).status().unwrap().success());
+    restored.boot_all();
+    restored.assert_value(0, "kept", "value");
+    restored.assert_value(0, "key", &value);
+    // The export has ended, so the member can take another.
+    cluster.snapshot(0);
+}
+
+#[test]
+fn the_quota_is_logged_before_and_when_it_is_exceeded() {
+    let cluster = Cluster::start(ChainFire, 1, "quota_bytes = 100000");
+    cluster.put(0, "a", &"x".repeat(94_000));
+    cluster.wait_log(0, "above 90% of its quota");
+    cluster.put(0, "b", &"x".repeat(10_000));
+    cluster.wait_log(0, "exceeds its quota");
+    let put = json!({ "request_put": { "key": base64("c") } });
+    let nested = json!({ "failure": [{ "request_txn": { "success": [put] } }] });
+    assert!(cluster.call(0, "kv/txn", &nested).unwrap_err().contains("space exceeded"));
+    let deleted = cluster.call(0, "kv/deleterange", &json!({ "key": base64("a") })).unwrap();
+    let compaction = json!({ "revision": deleted["header"]["revision"] });
+    cluster.call(0, "kv/compaction", &compaction).unwrap();
+    wait("puts are accepted again", || cluster.try_put(0, "c", "1").is_ok());
+}

@@ -1,0 +1,104 @@
+//! Clusters whose nodes get new IP addresses.
+
+use crate::moving_hosts::Site;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
+
+/// Starts a node whose file lists these peer hosts, and `client` or the same hosts for clients.
+fn start(site: &mut Site, node: usize, hosts: &[String], client: Option<&str>, more: &str) {
+    let entry = |(host, id): (&String, usize)| {
+        let client = client.unwrap_or(host);
+        format!("{{ id = {id}, peer = '{host}:7100', client = '{client}:7000' }}")
+    };
+    let nodes = hosts.iter().zip(1..).map(entry).collect::<Vec<_>>().join(", ");
+    let settings = format!(
+        "node = {node}\nnodes = [{nodes}]\ncores = 2\ngroups = 4\npin = false\n\
+         log_sync = 'dsync'\nsegment_bytes = '8MB'\npassword = 'secret'\n{more}"
+    );
+    site.start(node, &settings);
+}
+
+fn redis(site: &Site, node: usize, command: &str, accept: impl Fn(&str) -> bool) {
+    let host = site.ip(node).replace(['[', ']'], "");
+    site.until("redis-cli", &format!("-c -h {host} -p 7000 -a secret {command}"), accept);
+}
+
+/// Waits until every node advertises all current addresses, and serves old and new keys.
+fn check(site: &Site, step: &str) {
+    let addresses =
+        [1, 2, 3].map(|node| format!(" {}:7000@", site.ip(node).replace(['[', ']'], "")));
+    for node in 1..=3 {
+        redis(site, node, "CLUSTER NODES", |text| {
+            assert!(!text.contains("0.0.0.0") && !text.contains(" :::"), "{text}");
+            let text = text.replace(['[', ']'], "");
+            addresses.iter().all(|address| text.contains(address)) && !text.contains("disconnected")
+        });
+        redis(site, node, "GET first", |text| text.trim() == "kept");
+        // One key in each group.
+        for key in ["a", "b", "c", "d"] {
+            redis(site, node, &format!("SET {key} 1"), |text| text.trim() == "OK");
+        }
+    }
+    println!("{step}: served at{}", addresses.concat().replace('@', ""));
+}
+
+#[test]
+fn nodes_known_by_name_survive_new_addresses() {
+    let Some(mut site) = Site::enter(PROGRAM) else { return };
+    let names = [1, 2, 3].map(|node| format!("node-{node}.test"));
+    (1..=3).for_each(|node| start(&mut site, node, &names, None, ""));
+    (1..=3).for_each(|node| redis(&site, node, "PING", |text| text.trim() == "PONG"));
+    assert!(site.log(1).contains("node-2.test:7100 does not resolve"), "{}", site.log(1));
+    site.publish_names();
+    redis(&site, 1, "SET first kept", |text| text.trim() == "OK");
+    check(&site, "names resolve late");
+    for node in 1..=3 {
+        site.renumber(node, 1);
+        site.publish_names();
+        // Node 2 keeps running: it started before its name resolved, and listens on the wildcard.
+        if node != 2 {
+            site.kill(node);
+            start(&mut site, node, &names, None, "");
+        }
+        check(&site, &format!("node {node} moved"));
+    }
+    (1..=3).for_each(|node| site.kill(node));
+    (1..=3).for_each(|node| site.renumber_to_ipv6(node));
+    site.publish_names();
+    for node in 1..=3 {
+        let any = if site.ip(node).starts_with('[') { "[::]" } else { "0.0.0.0" };
+        let more = format!("listen_client = '{any}:7000'\nhttp = 'node-{node}.test:9700'");
+        start(&mut site, node, &names, None, &more);
+    }
+    check(&site, "all moved");
+    site.until(PROGRAM, "status --at node-2.test:9700", |text| !text.is_empty());
+}
+
+#[test]
+fn changed_files_win_over_stored_addresses() {
+    let Some(mut site) = Site::enter(PROGRAM) else { return };
+    let ips = |site: &Site| [1, 2, 3].map(|node| site.ip(node));
+    let restart = |site: &mut Site, node: usize, count: usize| {
+        let hosts = &ips(site)[..count];
+        start(site, node, hosts, Some("0.0.0.0"), if node == 3 { "join = true" } else { "" });
+    };
+    site.publish_names();
+    [(1, 2), (2, 2), (3, 3)].into_iter().for_each(|(node, count)| restart(&mut site, node, count));
+    redis(&site, 1, "SET first kept", |text| text.trim() == "OK");
+    let add =
+        "admin --at node-1.test:7000 node add 3 --peer node-3.test:7100 --client node-3.test:7000";
+    site.until(PROGRAM, add, |text| text.contains("node 3 added"));
+    check(&site, "node 3 added");
+    (1..=3).for_each(|node| site.kill(node));
+    (1..=3).for_each(|node| site.renumber(node, 1));
+    [(1, 2), (2, 2), (3, 3)].into_iter().for_each(|(node, count)| restart(&mut site, node, count));
+    check(&site, "all addresses and files changed");
+    assert!(site.log(1).contains("replacing the stored addresses"), "{}", site.log(1));
+    // Only the node's own file changes. Node 1 dials its peers; node 3 is dialed by them.
+    for (node, count) in [(1, 2), (3, 3)] {
+        site.kill(node);
+        site.renumber(node, 2);
+        restart(&mut site, node, count);
+        check(&site, &format!("node {node} moved"));
+    }
+}

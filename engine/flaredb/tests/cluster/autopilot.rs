@@ -1,0 +1,398 @@
+//! The autopilot with real processes: replacing a dead node, filling new ones, zones, splits and
+//! merges, and its guards.
+
+mod home;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use engine::{Engine, GroupReport};
+use flaredb::autopilot::Record;
+use flaredb::config::{Config, Partial};
+
+use crate::authority;
+use crate::support;
+use crate::support::chaos::explain::assert_linearizable;
+use crate::support::chaos::worker::{self, Log, Shared};
+use crate::support::chaos::{StopOnDrop, eventually};
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::{Cluster, is_ready};
+use crate::support::node::{PROGRAM, ask};
+use crate::support::resp::{Reply, slot};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Like `eventually`, for a state that takes many steps to reach.
+fn finally<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + 3 * TIMEOUT;
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn require(holds: bool, state: impl std::fmt::Debug) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| format!("{state:?}"))
+}
+
+/// The record as one node knows it.
+fn record(cluster: &Cluster, node: usize) -> Record {
+    let reply = ask(cluster.client(node), &["FLARE.ADMIN", "AUTOPILOT", "LOCAL"]).unwrap();
+    Record::parse(reply.text()).unwrap()
+}
+
+fn value(key: &str) -> String {
+    format!("{key:.<8000}")
+}
+
+/// Stores the same amount of data in each of `ranges` equal slot ranges. Returns the keys.
+fn fill(cluster: &Cluster, ranges: usize, keys_each: usize) -> Vec<String> {
+    let mut client = ClusterClient::new(&cluster.layout.clients[..3]);
+    let (mut counts, mut keys) = (vec![0; ranges], Vec::new());
+    for key in (0..).map(|n| format!("key-{n}")) {
+        let count = &mut counts[usize::from(slot(&key)) * ranges / 16384];
+        if *count < keys_each {
+            *count += 1;
+            while !matches!(client.call(&["SET", &key, &value(&key)], TIMEOUT), Fate::Done(_)) {}
+            keys.push(key);
+        }
+        if keys.len() == ranges * keys_each {
+            break;
+        }
+    }
+    keys
+}
+
+fn assert_values(cluster: &Cluster, keys: &[String]) {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for key in keys {
+        assert!(client.read(&["GET", key], TIMEOUT) == Reply::Text(value(key)), "{key} differs");
+    }
+}
+
+fn add_command(cluster: &Cluster, node: usize) -> String {
+    format!("node add {node} --peer {} --client {}", cluster.peer(node), cluster.client(node))
+}
+
+/// Returns the number of groups if each has exactly three replicas on `nodes`, which are its voters
+/// and are replicating.
+fn healthy_groups(cluster: &Cluster, nodes: &[usize]) -> Result<usize, String> {
+    let mut groups: BTreeMap<u64, BTreeMap<u64, GroupReport>> = BTreeMap::new();
+    for node in nodes {
+        let reply = ask(cluster.client(*node), &["FLARE.ADMIN", "GROUPS"]);
+        for report in
+            reply.map_err(|e| e.to_string())?.text().lines().filter_map(GroupReport::parse)
+        {
+            groups.entry(report.group.0).or_default().insert(*node as u64, report);
+        }
+    }
+    for replicas in groups.values() {
+        let is_healthy = replicas.values().find(|report| report.leads).is_some_and(|leader| {
+            leader.conf.voters.iter().map(|node| &node.0).eq(replicas.keys())
+                && leader.peers.len() == 2
+                && leader.peers.iter().all(|peer| peer.replicates && peer.matched >= leader.epoch)
+        });
+        require(is_healthy && replicas.len() == 3, replicas)?;
+        require(replicas.values().all(|report| !report.stopped), replicas)?;
+    }
+    Ok(groups.len())
+}
+
+/// The memory that a node's keys use, by its own account.
+fn bytes_on(cluster: &Cluster, node: usize) -> u64 {
+    let reply = ask(cluster.client(node), &["INFO", "memory"]).unwrap();
+    let mut lines = reply.text().lines();
+    lines.find_map(|line| line.strip_prefix("used_memory_dataset:")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
+    let mut cluster = Cluster::prepare("autopilot-replace");
+    cluster.layout.groups = 8;
+    cluster.start_all();
+    let keys = fill(&cluster, 8, 12);
+    let joiners = [cluster.prepare_joiner(), cluster.prepare_joiner()];
+    let shared = Arc::new(Shared {
+        seed: 27,
+        began: Instant::now(),
+        end: AtomicBool::new(false),
+        nodes: cluster.layout.clients.clone(),
+        answered: (0..3).map(|_| AtomicU64::new(0)).collect(),
+    });
+    let (clients, stop) = (worker::start(&shared), StopOnDrop(&shared.end));
+    eventually(|| cluster.admin(1, "autopilot on --grace 3s"));
+    for node in joiners {
+        cluster.start_node(node);
+        eventually(|| cluster.admin(1, &add_command(&cluster, node)));
+    }
+    finally(|| {
+        let bytes = joiners.map(|node| bytes_on(&cluster, node));
+        require(!bytes.contains(&0), (bytes, record(&cluster, 2)))
+    });
+
+    println!("nodes 4 and 5 have replicas after {:.0?}", shared.began.elapsed());
+
+    // Node 1 is the first leader of group 1, so it has probably been running the coordinator.
+    cluster.kill(1);
+    let survivors = [2, 3, 4, 5];
+    let (bytes, record) = finally(|| {
+        let (bytes, record) = (survivors.map(|n| bytes_on(&cluster, n)), record(&cluster, 2));
+        require(record.running() == 0, &record)?;
+        require(healthy_groups(&cluster, &survivors)? == 8, "a group is missing")?;
+        let (least, most) = (bytes.iter().min().unwrap(), bytes.iter().max().unwrap());
+        require(most * 100 <= least * 120, (bytes, &record))?;
+        Ok((bytes, record))
+    });
+    println!("node 1 is replaced after {:.0?}", shared.began.elapsed());
+    let repaired = shared.now();
+    let is_served = |at: &AtomicU64| at.load(Ordering::Relaxed) > repaired;
+    eventually(|| require(shared.answered.iter().all(is_served), "a client gets no reply"));
+    drop(stop);
+    let mut log = Log::default();
+    clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
+    assert_linearizable(&log.histories);
+    assert_values(&cluster, &keys);
+    let status = eventually(|| cluster.admin(4, "autopilot status"));
+    assert!(status.lines().any(|line| line.starts_with("1 ") && line.contains("dead")), "{status}");
+    println!(
+        "8 groups have 3 healthy replicas after {} moves; bytes on nodes 2-5: {bytes:?}; {} \
+         operations are linearizable",
+        record.moves_done, log.known
+    );
+
+    // If the node returns after all, it drops its old replicas and redirects to the new leaders.
+    eventually(|| cluster.admin(2, "autopilot off"));
+    cluster.start_node(1);
+    eventually(|| {
+        let replicas = ask(cluster.client(1), &["FLARE.ADMIN", "GROUPS"]);
+        require(replicas.as_ref().is_ok_and(|reply| reply.text().is_empty()), replicas)?;
+        require(is_ready(cluster.client(1)), "node 1 does not know every leader")
+    });
+}
+
+#[test]
+fn groups_are_split_and_merged_across_a_restart() {
+    let mut cluster = Cluster::prepare("autopilot-reshard");
+    cluster.layout.groups = 2;
+    cluster.start_all();
+    let keys = fill(&cluster, 4, 20);
+    let nodes = [1, 2, 3];
+    let settle = |cluster: &Cluster, groups: usize, splits: u64, merges: u64| {
+        finally(|| {
+            let record = record(cluster, 1);
+            require((record.splits_done, record.merges_done) == (splits, merges), &record)?;
+            require(record.running() == 0 && healthy_groups(cluster, &nodes)? == groups, &record)
+        });
+    };
+    let settings = "--cooldown 1s --split-bytes 250000 --merge-bytes 0";
+    let plan = eventually(|| cluster.admin(1, &format!("autopilot plan {settings}")));
+    assert!(plan.contains(": split into group 3\n1 changes planned"), "{plan}");
+    assert!(cluster.admin(1, "autopilot status").unwrap().starts_with("autopilot: off\n"));
+    assert_eq!(record(&cluster, 1), Record::default(), "nothing is stored until it is turned on");
+    let error = cluster.admin(1, "autopilot on --split-bytes 250000").unwrap_err();
+    assert!(error.contains("at most a quarter of --split-bytes"), "{error}");
+
+    eventually(|| cluster.admin(1, &format!("autopilot on {settings}")));
+    settle(&cluster, 4, 2, 0);
+    assert_values(&cluster, &keys);
+
+    // The record must come back from a snapshot as well as from the log.
+    cluster.admin(1, "autopilot on --split-bytes 0 --merge-bytes 1000000 --min-groups 4").unwrap();
+    let status = ask(cluster.client(1), &["FLARE.ADMIN", "STATUS", "1"]).unwrap();
+    let applied = GroupReport::parse(status.text().trim()).unwrap().applied.0;
+    eventually(|| {
+        let reply = ask(cluster.client(1), &["FLARE.ADMIN", "SNAPSHOT", "1", &applied.to_string()]);
+        require(reply.as_ref().unwrap().text().parse::<u64>().unwrap() >= applied, reply)
+    });
+    nodes.iter().for_each(|node| cluster.kill(*node));
+    cluster.start_all();
+    settle(&cluster, 4, 2, 0);
+    assert!(record(&cluster, 1).enabled);
+
+    eventually(|| cluster.admin(2, "autopilot on --min-groups 3"));
+    settle(&cluster, 3, 2, 1);
+    assert_values(&cluster, &keys);
+
+    // Group 1 stays. Only one group was merged away, so one of these two exists.
+    let exists = |id: &&str| {
+        matches!(ask(cluster.client(1), &["FLARE.ADMIN", "STATUS", id]), Ok(Reply::Text(_)))
+    };
+    let other = ["2", "3"].into_iter().find(exists).unwrap();
+    let merge = ["FLARE.ADMIN", "HANDOFF", "1", "0", "16383", other, "RETIRE"];
+    eventually(|| {
+        let reply = ask(cluster.client(1), &merge).unwrap();
+        require(format!("{reply:?}").contains("holds the autopilot's record"), reply)
+    });
+    assert_eq!(cluster.admin(3, "autopilot off").unwrap(), "autopilot: off\n");
+    println!("2 splits and 1 merge; all {} keys are intact", keys.len());
+}
+
+/// A cluster with a password, and TLS between nodes and with clients.
+struct Secured {
+    cluster: Cluster,
+    authority: authority::Authority,
+    directory: tempfile::TempDir,
+}
+
+impl Secured {
+    fn file(&self, name: &str, contents: &str) -> PathBuf {
+        let path = self.directory.path().join(name);
+        fs::write(&path, contents).unwrap();
+        path
+    }
+
+    fn start_node(&mut self, node: usize, zone: &str) {
+        let [cert, key] = self.authority.sign(&[&format!("node-{node}.secured"), "localhost"]);
+        let cert = self.file(&format!("{node}.pem"), &cert);
+        let (key, ca) = (self.file(&format!("{node}.key"), &key), self.directory.path().join("ca"));
+        let settings = self.cluster.layout.toml(node, &self.cluster.data(node));
+        let files = format!("cert = {cert:?}\nkey = {key:?}\n");
+        let settings = format!(
+            "password = \"secret\"\nzone = \"{zone}\"\n{settings}[tls]\n{files}ca = {ca:?}\n\
+             [client_tls]\n{files}"
+        );
+        let mut command = Command::new(PROGRAM);
+        command.args(["start", "--config"]).arg(self.file(&format!("{node}.toml"), &settings));
+        command.env_clear();
+        self.cluster.run(node, command);
+    }
+
+    fn admin(&self, words: &str) -> Result<String, String> {
+        let mut command = Command::new(PROGRAM);
+        command.args(["admin", "--sni", "localhost", "--at", &self.cluster.client(3).to_string()]);
+        command.arg("--cacert").arg(self.directory.path().join("ca")).args(words.split(' '));
+        let output = command.env("FLAREDB_PASSWORD", "secret").output().unwrap();
+        let text = support::tools::text(&output);
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+}
+
+#[test]
+fn voters_are_spread_over_zones_with_a_password_and_tls() {
+    let (directory, authority) = (support::cluster::fresh_folder(), authority::Authority::new());
+    let mut secured = Secured { cluster: Cluster::prepare("secured"), authority, directory };
+    secured.cluster.layout.groups = 2;
+    secured.file("ca", &secured.authority.pem);
+    [(1, "a"), (2, "a"), (3, "b")].into_iter().for_each(|(n, zone)| secured.start_node(n, zone));
+    eventually(|| secured.admin("autopilot on"));
+    eventually(|| {
+        let status = secured.admin("autopilot status")?;
+        require(status.contains("2 groups (1,2) have a majority in one zone"), status)
+    });
+    let node = secured.cluster.prepare_joiner();
+    secured.start_node(node, "c");
+    eventually(|| secured.admin(&add_command(&secured.cluster, node)));
+    finally(|| {
+        let status = secured.admin("autopilot status")?;
+        let rows = status.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+        let rows = rows.filter(|row| row.get(2) == Some(&"up"));
+        let voters = Vec::from_iter(rows.map(|row| format!("{}={}", row[1], row[3])));
+        let is_done = status.contains("running: 0") && !status.contains("warning");
+        require(is_done && voters == ["a=1", "a=1", "b=2", "c=2"], status)
+    });
+}
+
+/// Flips a bit in each file under `directory` that contains `text`. Returns the number of files.
+fn corrupt(directory: &Path, text: &[u8]) -> usize {
+    let one = |path: PathBuf| {
+        if path.is_dir() {
+            return corrupt(&path, text);
+        }
+        let mut bytes = fs::read(&path).unwrap();
+        let Some(at) = bytes.windows(text.len()).position(|part| part == text) else { return 0 };
+        bytes[at] ^= 1;
+        fs::write(path, bytes).unwrap();
+        1
+    };
+    fs::read_dir(directory).unwrap().map(|entry| one(entry.unwrap().path())).sum()
+}
+
+#[test]
+fn a_stopped_replica_of_group_1_is_rebuilt() {
+    let mut cluster = Cluster::prepare("autopilot-stopped");
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(4 << 20));
+    cluster.layout.snapshot_log_bytes = 1 << 20;
+    cluster.start_all();
+    let keys = fill(&cluster, 1, 4);
+    eventually(|| cluster.admin(1, "autopilot on"));
+    eventually(|| require(record(&cluster, 3).enabled, "node 3 lags"));
+    // Only a later write proves that the corrupt one was durable.
+    eventually(|| cluster.admin(1, "autopilot on --tolerance 30"));
+    eventually(|| require(record(&cluster, 3).policy.tolerance_percent == 30, "node 3 lags"));
+    cluster.kill(3);
+    assert_eq!(corrupt(&cluster.data(3), b"key-0...."), 1);
+    let mut command = cluster.command(3);
+    command.args(["--on-wal-corruption", "isolate"]);
+    cluster.run(3, command);
+    finally(|| {
+        let record = record(&cluster, 1);
+        require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 1, record)
+    });
+    cluster.kill(1);
+    assert_values(&cluster, &keys);
+}
+
+#[test]
+fn a_missing_replica_is_rebuilt_and_no_quorum_is_forced() {
+    let mut cluster = Cluster::prepare("autopilot-rebuild");
+    cluster.layout.groups = 2;
+    cluster.start_all();
+    let keys = fill(&cluster, 2, 4);
+    eventually(|| cluster.admin(1, "autopilot on --grace 3s"));
+    eventually(|| cluster.admin(1, "group transfer 2 2"));
+    assert!(record(&cluster, 2).holds == 0, "a leader transfer needs no hold");
+    let dropped = ask(cluster.client(3), &["FLARE.ADMIN", "DROP", "2", &i64::MAX.to_string()]);
+    assert_eq!(dropped.unwrap().text(), "ok");
+    finally(|| {
+        let record = record(&cluster, 1);
+        require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 2, record)
+    });
+
+    // Group 3 has two voters, so it loses its quorum with node 4.
+    let node = cluster.start_joiner();
+    eventually(|| cluster.admin(1, "autopilot on --tolerance 1000"));
+    eventually(|| cluster.admin(1, &add_command(&cluster, node)));
+    eventually(|| cluster.admin(1, "group create 3 --on 3,4"));
+    assert!(record(&cluster, 1).holds > 0, "the command has paused the autopilot");
+    cluster.kill(node);
+    finally(|| {
+        let status = cluster.admin(1, "autopilot status")?;
+        let is_dead = status.lines().any(|line| line.starts_with("4 ") && line.contains("dead"));
+        let is_resumed = status.starts_with("autopilot: on\n");
+        require(is_dead && is_resumed && status.contains("1 groups (3) have no leader"), status)
+    });
+    let status = ask(cluster.client(3), &["FLARE.ADMIN", "STATUS", "3"]).unwrap();
+    assert!(status.text().contains(" voters=3,4 "), "{status:?}");
+    assert_values(&cluster, &keys);
+}
+
+#[test]
+fn it_is_refused_while_a_node_is_unknown_or_runs_an_older_version() {
+    let mut cluster = Cluster::prepare("autopilot-old");
+    cluster.layout.groups = 1;
+    (1..=2).for_each(|node| cluster.start_node(node));
+    let is_refused = |why: &str| {
+        eventually(|| {
+            let error = cluster.admin(1, "autopilot on").unwrap_err();
+            require(error.contains(why), error)
+        });
+    };
+    is_refused("node 3 is down and its version is unknown");
+
+    let settings: Partial = toml::from_str(&cluster.layout.toml(3, &cluster.data(3))).unwrap();
+    let config = Config::merge(&settings, &Partial::default(), &Partial::default()).unwrap();
+    let (server, mut older) = (flaredb::Server::new(config.settings()), config.engine());
+    older.command_version = 1;
+    let machine = move |group| Box::new(server.state_machine(group, config.cluster_id())) as _;
+    let _node = Engine::builder(older).state_machine(machine).start().unwrap();
+    is_refused("node 3 runs an older version that does not support the autopilot");
+    assert_eq!(record(&cluster, 1), Record::default());
+}

@@ -1,0 +1,251 @@
+//! Tests the command line: errors, help, aliases, `--check` and generated files.
+
+#[path = "../../../tests/support/listing.rs"]
+mod listing;
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use test_support::ports;
+
+fn flaredb(args: &[&str]) -> Output {
+    command(args).output().unwrap()
+}
+
+fn command(args: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("FLAREDB_")) {
+        command.env_remove(name);
+    }
+    command.args(args);
+    command
+}
+
+fn refused(output: &Output) -> String {
+    assert_eq!(output.status.code(), Some(2));
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(said.starts_with("flaredb: ") && said.lines().count() == 1, "{said}");
+    said
+}
+
+#[test]
+fn mistakes_get_one_sentence() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("node.toml");
+    let path = path.to_str().unwrap();
+    assert!(refused(&flaredb(&["check-config", path])).contains("cannot read configuration file"));
+    std::fs::write(path, "node = 1\nnoode = 2\n").unwrap();
+    let said = refused(&flaredb(&["check-config", path]));
+    assert!(said.contains("line 2: unknown field `noode`"), "{said}");
+    std::fs::write(path, "node = \n").unwrap();
+    assert!(refused(&flaredb(&["start", "--config", path])).contains("line 1"));
+    let name = "nodes = [{ id = 1, peer = \"127.0.0.1:1\", client = \"localhost\" }]\n";
+    std::fs::write(path, name).unwrap();
+    let said = refused(&flaredb(&["check-config", path]));
+    assert!(said.contains("line 1: expected IP:port"), "{said}");
+    assert!(refused(&flaredb(&["start"])).contains("`node` is missing"));
+    assert_eq!(flaredb(&["frobnicate"]).status.code(), Some(2));
+}
+
+#[test]
+fn check_tells_each_value_and_its_origin() {
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
+    assert!(flaredb(&["check-config", example]).status.success());
+    let output = flaredb(&["start", "--config", example, "--cores", "2", "--check"]);
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success());
+    assert!(said.contains("cores              flag           2\n"), "{said}");
+    assert!(said.contains("cluster            file           example\n"), "{said}");
+    assert!(said.contains("groups             default        12\n"), "{said}");
+}
+
+#[test]
+fn only_its_own_part_of_the_environment_must_be_text() {
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
+    let with = |name: &str| {
+        let mut command = command(&["start", "--config", example, "--check"]);
+        command.env(name, OsStr::from_bytes(b"caf\xe9")).output().unwrap()
+    };
+    assert!(with("PLACE").status.success());
+    let said = refused(&with("FLAREDB_LOG"));
+    assert!(said.contains("FLAREDB_LOG is not UTF-8"), "{said}");
+}
+
+#[test]
+fn files_for_other_programs_are_made() {
+    let text = |args: &[&str]| {
+        let output = flaredb(args);
+        assert!(output.status.success(), "{args:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let unit = text(&["generate", "systemd", "--config", "/etc/node.toml", "--user", "me"]);
+    assert!(unit.contains("flaredb start --config /etc/node.toml\nUser=me\n"), "{unit}");
+    let dashboard: serde_json::Value =
+        serde_json::from_str(&text(&["generate", "grafana"])).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    let (rows, first): (Vec<_>, Vec<_>) = panels.iter().partition(|panel| panel["type"] == "row");
+    assert_eq!((rows.len(), first.len()), (8, 21));
+    assert_eq!(rows[7]["collapsed"], true);
+    assert!(rows[7]["panels"].as_array().unwrap().len() > 30);
+    assert!(text(&["generate", "completions", "bash"]).contains("selftest"));
+}
+
+#[test]
+fn a_disk_is_measured_and_left_as_it_was() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = folder.path().to_str().unwrap();
+    let output = flaredb(&["selftest", "disk", path]);
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && said.contains("the WAL would"), "{said}");
+    assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
+    let output = flaredb(&["selftest", "disk", "/nowhere"]);
+    assert_eq!(output.status.code(), Some(1));
+}
+
+/// Returns `start --check` for a file in `dir` with the required settings and `extra`.
+fn check(dir: &Path, extra: &str) -> Command {
+    let node = |id| format!("{{ id = {id}, peer = '[::1]:1{id}', client = '[::1]:{id}0000' }}");
+    let nodes = [1, 2, 3].map(node).join(", ");
+    let text = format!("node = 1\ncluster = 'c'\ndata = 'data'\nnodes = [{nodes}]\n{extra}");
+    std::fs::write(dir.join("node.toml"), text).unwrap();
+    let mut command = command(&["start", "--check", "--config", "node.toml"]);
+    command.current_dir(dir);
+    command
+}
+
+/// Runs `start --check` and returns the source and value of `key`, such as `default 3`.
+fn effective(check: &mut Command, key: &str) -> String {
+    let output = check.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let rest = text.lines().find_map(|line| line.strip_prefix(&format!("{key} "))).unwrap();
+    rest.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn start_help_shows_the_real_defaults_and_environment_variables() {
+    let dir = tempfile::tempdir().unwrap();
+    let help = String::from_utf8(flaredb(&["start", "--help"]).stdout).unwrap();
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let mut settings = 0;
+    for entry in help.split("\n      --").skip(1) {
+        let words: Vec<&str> = entry.split_whitespace().collect();
+        let (key, entry) = (words[0].replace('-', "_"), words.join(" "));
+        if key == "config" || key == "check" {
+            continue;
+        }
+        settings += 1;
+        let tag = |name: &str| Some(entry.split_once(name)?.1.split_once(']')?.0);
+        let default = tag("[default: ");
+        assert_eq!(default.is_none(), entry.contains("(required)"), "{entry}");
+        if let Some(default) = default {
+            let expected = match (key.as_str(), default) {
+                ("cores", "auto") => cores.to_string(),
+                (_, "2 x cores x nodes") => (2 * cores * 3).to_string(),
+                (_, "none" | "no limit") => format!("({default})"),
+                _ => default.to_owned(),
+            };
+            let actual = effective(&mut check(dir.path(), ""), &key);
+            assert_eq!(actual, format!("default {expected}"), "{key}");
+        }
+        let value = match key.as_str() {
+            "nodes" => "1=[::1]:1/db-1.test:2",
+            _ if words[1] == "<ADDR>" => "[::1]:3",
+            "cores" | "groups" => "1",
+            _ => default.filter(|default| !["none", "no limit"].contains(default)).unwrap_or("1"),
+        };
+        let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
+        assert_eq!(actual, format!("environment {value}"), "{key}");
+    }
+    assert!(settings >= 25, "{help}");
+}
+
+const KEYS: [&str; 2] = ["on_wal_corruption", "on_log_damage"];
+const VARIABLES: [&str; 2] = ["FLAREDB_ON_WAL_CORRUPTION", "FLAREDB_ON_LOG_DAMAGE"];
+const FLAGS: [&str; 2] = ["--on-wal-corruption=isolate", "--on-log-damage=isolate"];
+
+#[test]
+fn precedence_holds_across_spellings() {
+    let dir = tempfile::tempdir().unwrap();
+    for key in KEYS {
+        for variable in VARIABLES {
+            for flag in FLAGS {
+                let mut check = check(dir.path(), &format!("{key} = 'isolate'"));
+                assert_eq!(effective(&mut check, KEYS[0]), "file isolate");
+                assert_eq!(effective(check.env(variable, "fail"), KEYS[0]), "environment fail");
+                assert_eq!(effective(check.arg(flag), KEYS[0]), "flag isolate");
+            }
+        }
+    }
+}
+
+#[test]
+fn both_spellings_in_one_source_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let both = KEYS.map(|key| format!("{key} = 'fail'\n")).concat();
+    let error = refused(&check(dir.path(), &both).output().unwrap());
+    assert!(error.contains("`on_wal_corruption` and its alias `on_log_damage`"), "{error}");
+    let both = VARIABLES.map(|name| (name, "fail"));
+    let error = refused(&check(dir.path(), "").envs(both).output().unwrap());
+    assert!(VARIABLES.iter().all(|name| error.contains(name)), "{error}");
+    assert_eq!(check(dir.path(), "").args(FLAGS).output().unwrap().status.code(), Some(2));
+}
+
+#[test]
+fn patience_is_an_alias_of_timeout() {
+    for words in [&["admin"][..], &["admin", "node", "list"], &["backup"], &["restore"]] {
+        for flag in ["--timeout", "--patience"] {
+            // clap parses the value, then exits at --help without connecting.
+            let parse = |value| command(words).args([flag, value, "--help"]).output().unwrap();
+            assert!(parse("5s").status.success(), "{words:?} {flag}");
+            let error = String::from_utf8(parse("soon").stderr).unwrap();
+            assert!(error.contains("invalid value 'soon' for '--timeout"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_chainfire_directory_is_named_and_left_unchanged() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let root = dir.path().join("chainfire");
+    std::fs::create_dir(&root).unwrap();
+    let archive =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../chainfire/tests/compat/3f9d942/data.tar.gz");
+    let mut unpack = Command::new("tar");
+    unpack.args(["--occurrence", "-xzf", archive, "node-1"]).current_dir(&root);
+    assert!(unpack.status().unwrap().success());
+    let node = |id| {
+        format!("{{ id = {id}, peer = '{}', client = '{}' }}", ports::address(), ports::address())
+    };
+    let (nodes, port) = ([1, 2].map(node).join(", "), ports::dev_port());
+    let config =
+        format!("node = 1\ncluster = 'test'\ndata = 'chainfire/node-1'\nnodes = [{nodes}]\n");
+    std::fs::write(dir.path().join("node.toml"), config).unwrap();
+    let before = listing::Listing::of(&root);
+    let run = |line: &str| {
+        let output = command(&Vec::from_iter(line.split(' '))).current_dir(&dir).output().unwrap();
+        assert!(listing::Listing::of(&root) == before, "`{line}` modified the directory");
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    for (line, code) in [
+        ("start --config node.toml", 1),
+        ("start --config node.toml --groups 2", 1),
+        ("start --config node.toml --join", 1),
+        ("start --config node.toml --check", 2),
+        ("check-config node.toml", 2),
+        (&format!("dev --port {port} --load 1ms --data chainfire"), 1),
+        (&format!("dev --port {port} --load 1ms --data chainfire/node-1"), 1),
+        ("salvage salvaged.rdb chainfire/node-1", 1),
+        ("inspect wal verify chainfire/node-1", 2),
+        ("inspect wal dump chainfire/node-1", 2),
+        ("inspect wal quarantine chainfire/node-1 --yes", 2),
+    ] {
+        let (status, message) = run(line);
+        let owner = "belongs to ChainFire or another RaftNode program (node 1 of cluster ";
+        assert!(message.contains(owner) && status == Some(code), "{line}: {status:?}: {message}");
+    }
+    // The WAL format is shared, and ChainFire's errors recommend this command.
+    assert_eq!(run("inspect wal verify chainfire/node-1/wal"), (Some(0), String::new()));
+}

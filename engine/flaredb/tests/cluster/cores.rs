@@ -1,0 +1,205 @@
+//! Nodes with different core counts, and changes of the count, with real processes.
+
+mod rewrite;
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::process::Command;
+use std::time::Duration;
+
+use test_support::ports::port_with;
+
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::{Cluster, fresh_folder};
+use crate::support::node::{PROGRAM, ask, info, info_number, wait_for};
+use crate::support::resp::Reply;
+use crate::support::tools;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const KEYS: usize = 60;
+
+fn prepare(name: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(name);
+    cluster.layout.segment_bytes = Some(4 << 20);
+    cluster
+}
+
+fn start(cluster: &mut Cluster, node: usize, cores: usize, args: &[&str]) {
+    cluster.layout.cores = cores;
+    let mut command = cluster.command(node);
+    command.args(args);
+    cluster.run(node, command);
+}
+
+fn start_all(cluster: &mut Cluster, cores: [usize; 3], args: &[&str]) {
+    (1..=3).for_each(|node| start(cluster, node, cores[node - 1], args));
+    cluster.wait_until_ready();
+    wait_until_caught_up(cluster, 3);
+}
+
+/// Waits until no replica is empty. Before that, a new group survives no failure.
+fn wait_until_caught_up(cluster: &Cluster, nodes: usize) {
+    wait_for("no replica is empty", TIMEOUT, || {
+        (1..=nodes).all(|node| {
+            let groups = ask(cluster.client(node), &["FLARE.ADMIN", "GROUPS"]);
+            groups.is_ok_and(|reply| !reply.text().contains(" last=0 "))
+        })
+    });
+}
+
+fn value(key: usize) -> String {
+    format!("{key:<3000}")
+}
+
+/// Writes enough for snapshots and for log entries after them.
+fn fill(cluster: &Cluster) {
+    let mut client = ClusterClient::new(&cluster.layout.clients[..3]);
+    for key in (0..KEYS).cycle().take(5 * KEYS) {
+        let set = ["SET", &format!("key-{key}"), &value(key)];
+        wait_for("a write", TIMEOUT, || matches!(client.call(&set, TIMEOUT), Fate::Done(_)));
+    }
+}
+
+fn assert_filled(nodes: &[SocketAddr]) {
+    let mut client = ClusterClient::new(nodes);
+    for key in 0..KEYS {
+        assert_eq!(client.read(&["GET", &format!("key-{key}")], TIMEOUT).text(), value(key));
+    }
+}
+
+/// Returns one counter of each core of a node.
+fn per_core(cluster: &Cluster, node: usize, name: &str) -> Vec<u64> {
+    let lines = info(cluster.client(node)).unwrap();
+    let fields = lines.iter().filter(|(line, _)| line.starts_with("core"));
+    let fields = fields.flat_map(|(_, fields)| fields.split(',').filter_map(|f| f.split_once('=')));
+    fields.filter(|(field, _)| *field == name).map(|(_, value)| value.parse().unwrap()).collect()
+}
+
+/// Runs a tool, which must succeed, and returns both of its output streams.
+fn run(args: &[&str]) -> String {
+    let output = tools::run(Command::new(PROGRAM).args(args), "", TIMEOUT);
+    assert!(output.status.success(), "{}", tools::text(&output));
+    tools::text(&output)
+}
+
+fn wait_for_output(cluster: &mut Cluster, node: usize, text: &str) {
+    wait_for(text, TIMEOUT, || cluster.process(node).output().contains(text));
+}
+
+#[test]
+fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
+    let mut cluster = prepare("unequal").with_standalone();
+    cluster.layout.groups = 12;
+    start_all(&mut cluster, [2, 3, 1], &[]);
+    fill(&cluster);
+
+    // Each node forwards to every leader, and runs a transaction across groups by mail.
+    let keys = Vec::from_iter((0..12).map(|key| format!("spread-{key}")));
+    for node in 1..=3 {
+        let (addr, value) = (cluster.standalone_addr(node), node.to_string());
+        assert_filled(&[addr]);
+        let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
+        let mset = Vec::from_iter(["MSET"].into_iter().chain(pairs));
+        wait_for("MSET", TIMEOUT, || ask(addr, &mset).is_ok_and(|r| !matches!(r, Reply::Error(_))));
+        let mut client = ClusterClient::new(&cluster.layout.clients);
+        keys.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), value));
+    }
+
+    wait_for("every core leads a group, and none more than three", TIMEOUT, || {
+        let mut led = (1..=3).flat_map(|node| per_core(&cluster, node, "groups_led"));
+        led.all(|groups| (1..=3).contains(&groups))
+    });
+    wait_for("only coalesced heartbeats are sent", TIMEOUT, || {
+        let sent = || (1..=3).map(|n| info_number(cluster.client(n), "messages_sent")).sum::<u64>();
+        let before = sent();
+        std::thread::sleep(Duration::from_millis(600));
+        sent() == before
+    });
+
+    // The new node gets its replicas as snapshots, and then coordinates a cut.
+    cluster.layout.cores = 4;
+    let node = cluster.start_joiner();
+    let (peer, client) = (cluster.peer(node), cluster.client(node));
+    cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
+    cluster.admin(2, "group add-replica all 4").unwrap();
+    cluster.admin(3, "check").unwrap();
+    wait_for("node 1 is safe to stop", TIMEOUT, || cluster.admin(4, "node safe-to-stop 1").is_ok());
+    assert_eq!(per_core(&cluster, node, "groups"), [3, 3, 3, 3]);
+
+    let directory = fresh_folder();
+    for via in [3, 4] {
+        let (file, at) = (directory.path().join(format!("{via}.rdb")), cluster.client(via));
+        let said = run(&["backup", "--at", &at.to_string(), file.to_str().unwrap()]);
+        assert!(said.contains(&format!("saved {} keys", KEYS + keys.len())), "{said}");
+    }
+}
+
+#[test]
+fn each_node_advertises_its_own_cores() {
+    let mut cluster = prepare("endpoints");
+    for client in &mut cluster.layout.clients {
+        *client = SocketAddr::from((Ipv4Addr::LOCALHOST, port_with(&[1, 2])));
+    }
+    let args = ["--client-endpoint", "core"];
+    let assert_advertised = |cluster: &Cluster, cores: [u16; 3]| {
+        let first = |node| cluster.client(node).port();
+        let ports = (1..=3).flat_map(|node| first(node)..first(node) + cores[node - 1]);
+        let ports = BTreeSet::from_iter(ports);
+        wait_for("all nodes list the same ports", TIMEOUT, || {
+            (1..=3).all(|node| {
+                let Ok(nodes) = ask(cluster.client(node), &["CLUSTER", "NODES"]) else {
+                    return false;
+                };
+                let port = |line: &str| line.split([':', '@']).nth(1)?.parse().ok();
+                nodes.text().lines().filter_map(port).collect::<BTreeSet<u16>>() == ports
+            })
+        });
+    };
+    start_all(&mut cluster, [3, 1, 2], &args);
+    assert_advertised(&cluster, [3, 1, 2]);
+    fill(&cluster);
+    cluster.kill(1);
+    start(&mut cluster, 1, 2, &args);
+    assert_advertised(&cluster, [2, 1, 2]);
+    assert_filled(&cluster.layout.clients);
+}
+
+#[test]
+fn a_released_peer_with_another_count_is_refused() {
+    let mut cluster = prepare("released");
+    start(&mut cluster, 2, 2, &[]);
+    wait_for("the node starts", TIMEOUT, || ask(cluster.client(2), &["PING"]).is_ok());
+    let identity = std::fs::read_to_string(cluster.data(2).join("NODE")).unwrap();
+    let cluster_id = identity.split_whitespace().nth(1).unwrap();
+    // Node 1, incarnation 1, shard 0 of 3, the release's features and command version, 6 groups.
+    let mut hello = b"FLRHELLO\x02\0\0\0\0\0\0\0".to_vec();
+    hello.extend(u128::from_str_radix(cluster_id, 16).unwrap().to_le_bytes());
+    hello.extend([1u64, 1].into_iter().flat_map(u64::to_le_bytes));
+    hello.extend([0u32, 3, 1 << 24 | 7, 6].into_iter().flat_map(u32::to_le_bytes));
+    let checksum = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&hello);
+    hello[12..16].copy_from_slice(&checksum.to_le_bytes());
+    let mut stream = TcpStream::connect(cluster.peer(2)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(&hello).unwrap();
+    // The reply lets the peer log the mismatch too.
+    assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), hello.len());
+    wait_for_output(&mut cluster, 2, "the peer runs 3 shards, this node 2; one of them runs a");
+}
+
+#[test]
+fn founders_that_disagree_about_the_voters_do_not_connect() {
+    let mut cluster = prepare("disagree");
+    let args = ["--replicas", "2"];
+    start(&mut cluster, 1, 1, &args);
+    start(&mut cluster, 2, 2, &args);
+    for node in [1, 2] {
+        wait_for_output(&mut cluster, node, "disagree about the voters");
+    }
+    // Equal counts do not undo the placement, also in a directory of the release.
+    cluster.process(2).terminate(TIMEOUT);
+    std::fs::remove_file(cluster.data(2).join("BOOTSTRAP")).unwrap();
+    start(&mut cluster, 2, 1, &args);
+    wait_for_output(&mut cluster, 2, "disagree about the voters");
+    assert!(!cluster.process(1).output().contains("peer connected"));
+}

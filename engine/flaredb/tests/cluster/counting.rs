@@ -1,0 +1,159 @@
+//! Counters that redis-py, ioredis and the redis crate count up while leaders are killed: each ends
+//! at the number of commands that succeeded, plus at most those whose fate their client does not
+//! know.
+//!
+//! `KILLS=50 cargo test -p flaredb --test cluster_counting -- --nocapture` kills that often.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use redis::AsyncCommands as _;
+use redis::cluster::ClusterClientBuilder;
+use redis::cluster_async::ClusterConnection;
+use tokio::task::JoinSet;
+
+use crate::support::client::ClusterClient;
+use crate::support::cluster::Cluster;
+use crate::support::resp::Reply;
+use crate::support::tools;
+
+/// Leaders killed if nothing else is said.
+const KILLS: usize = 3;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What a client says of its counters: its commands that succeeded, may have, and did not.
+type Said = BTreeMap<String, BTreeMap<String, u64>>;
+
+/// A program that counts until its input ends.
+struct Counting {
+    name: &'static str,
+    child: Child,
+}
+
+impl Counting {
+    fn start(name: &'static str, mut command: Command, script: &str, ports: &str) -> Self {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support");
+        command.arg(folder.join(script)).arg(ports).stdin(Stdio::piped()).stdout(Stdio::piped());
+        Self { name, child: command.spawn().unwrap() }
+    }
+
+    fn end(mut self) -> Said {
+        drop(self.child.stdin.take());
+        let mut text = String::new();
+        self.child.stdout.take().unwrap().read_to_string(&mut text).unwrap();
+        assert!(self.child.wait().unwrap().success(), "{} failed: {text}", self.name);
+        serde_json::from_str(&text).unwrap()
+    }
+}
+
+impl Drop for Counting {
+    fn drop(&mut self) {
+        // It has ended by now, unless the test has failed.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Counts through the redis crate until told to stop.
+fn count_here(nodes: Vec<String>, stop: &Arc<AtomicBool>) -> Said {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        // A command whose connection was lost is not sent again: it may have been applied.
+        let client = ClusterClientBuilder::new(nodes).retries(0).build().unwrap();
+        let connection = client.get_async_connection().await.unwrap();
+        let mut counting = JoinSet::new();
+        for n in 0..8 {
+            let name = format!("redis-rs:{n}");
+            counting.spawn(count(connection.clone(), name, Arc::clone(stop)));
+        }
+        counting.join_all().await.into_iter().collect()
+    })
+}
+
+async fn count(
+    mut connection: ClusterConnection,
+    name: String,
+    stop: Arc<AtomicBool>,
+) -> (String, BTreeMap<String, u64>) {
+    let mut result = ["sure", "maybe", "refused"].map(|key| (key, 0));
+    while !stop.load(Ordering::Relaxed) {
+        let counted: Result<u64, _> = connection.incr(&name, 1).await;
+        let kind = match counted {
+            Ok(_) => 0,
+            // After these it is certainly not applied.
+            Err(error) => match error.code() {
+                Some("MOVED" | "CLUSTERDOWN" | "LOADING" | "OVERLOADED") => 2,
+                _ => 1,
+            },
+        };
+        result[kind].1 += 1;
+        if kind > 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    (name, result.map(|(key, commands)| (key.to_owned(), commands)).into())
+}
+
+/// The counters are what was said of them.
+fn check(name: &str, said: &Said, client: &mut ClusterClient) {
+    let (mut sure, mut maybe, mut refused) = (0, 0, 0);
+    for (counter, commands) in said {
+        let counted: u64 = match client.read(&["GET", counter], PATIENCE) {
+            Reply::Nil => 0,
+            digits => digits.text().parse().unwrap(),
+        };
+        let (least, open) = (commands["sure"], commands["maybe"]);
+        assert!(
+            (least..=least + open).contains(&counted),
+            "{counter} is {counted}, but {least} commands succeeded and {open} may have"
+        );
+        sure += least;
+        maybe += open;
+        refused += commands["refused"];
+    }
+    println!("{name}: {sure} counted, {maybe} with an open fate, {refused} refused");
+    assert!(sure > 0, "{name} counted nothing");
+}
+
+#[test]
+fn counters_count_what_succeeded_while_leaders_are_killed() {
+    let kills = std::env::var("KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(KILLS);
+    let mut cluster = Cluster::start("counting");
+    let ports: Vec<String> = (1..=3).map(|node| cluster.client(node).port().to_string()).collect();
+    let ports = ports.join(",");
+    let mut clients = Vec::new();
+    if let Some(python) = tools::python_with_redis() {
+        clients.push(Counting::start("redis-py", Command::new(python), "counting.py", &ports));
+    }
+    if let Some((node, modules)) = tools::node_with_ioredis() {
+        let mut command = Command::new(node);
+        command.env("NODE_PATH", modules);
+        clients.push(Counting::start("ioredis", command, "counting.js", &ports));
+    }
+    let nodes = cluster.layout.clients.iter().map(|address| format!("redis://{address}")).collect();
+    let stop = Arc::new(AtomicBool::new(false));
+    let here = thread::spawn({
+        let stop = Arc::clone(&stop);
+        move || count_here(nodes, &stop)
+    });
+    for _ in 0..kills {
+        thread::sleep(Duration::from_millis(700));
+        let (leader, _) = cluster.busiest_leader();
+        cluster.kill(leader);
+        thread::sleep(Duration::from_millis(300));
+        cluster.start_node(leader);
+        cluster.wait_until_ready();
+    }
+    thread::sleep(Duration::from_millis(500));
+    stop.store(true, Ordering::Relaxed);
+    let mut said: Vec<_> = clients.into_iter().map(|client| (client.name, client.end())).collect();
+    said.push(("the redis crate", here.join().unwrap()));
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    said.iter().for_each(|(name, said)| check(name, said, &mut client));
+}

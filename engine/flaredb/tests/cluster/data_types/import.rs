@@ -1,0 +1,253 @@
+//! `flaredb import` from real Redis processes.
+
+mod harness;
+mod workload;
+
+use std::fs;
+
+use test_support::ports;
+
+use self::harness::{
+    Source, Target, call, connect, expect_exit, key_count, wait_for, wait_for_output,
+};
+use self::workload::{Writer, fill};
+use crate::authority;
+use crate::support::cluster::fresh_folder;
+use crate::support::resp::{Reply, slot};
+
+const CHECKPOINT: &str = "__flaredb_import__";
+
+/// `IMPORT_KEYS` sets the number of keys, and `PROGRAM` the binary.
+#[test]
+fn an_import_under_writes_and_kills_ends_equal() {
+    let keys = key_count();
+    let Some(source) = Source::start("--repl-backlog-size 64mb") else { return };
+    let writer = Writer::start(source.address, fill(&source, keys));
+    let mut target = Target::start("import-kills", &source);
+    let checkpoint = |target: &Target| format!("{:?}", target.ask(&format!("GET {CHECKPOINT}")));
+    let kill_leader = |target: &mut Target| {
+        let mut groups = target.cluster.groups(1).unwrap().into_values();
+        let group = groups.find(|it| (it.first_slot..=it.last_slot).contains(&slot(CHECKPOINT)));
+        let leader = group.unwrap().leader.max(1) as usize;
+        target.cluster.kill(leader);
+        target.cluster.start_node(leader);
+    };
+
+    let mut import = target.import("");
+    wait_for("keys arrive", || {
+        ["Loading", "Following"].iter().any(|it| checkpoint(&target).contains(it))
+    });
+    import.kill();
+    let mut outputs = import.output();
+    import = target.import("");
+    wait_for_output(&mut import, "resuming from");
+    kill_leader(&mut target);
+    for _ in 0..2 {
+        target.catch_up(&source, "marker", &mut import);
+        import.kill();
+        outputs += &import.output();
+        import = target.import("");
+    }
+    target.catch_up(&source, "marker", &mut import);
+    kill_leader(&mut target);
+    target.catch_up(&source, "marker", &mut import);
+    wait_for_output(&mut import, "following 1 of 1 primaries: lag");
+    import.kill();
+    outputs += &import.output();
+    outputs += &target.expect("--cut-over", 1, "writes during the comparison");
+    let commands = writer.stop();
+    outputs += &target.expect("--cut-over", 0, ", 0 differ");
+    let count = target.assert_equal(&[&source]);
+    println!("{outputs}the source took {commands} commands; {count} keys are equal");
+    assert_eq!(outputs.matches("received a snapshot").count(), 1);
+    assert!(count >= keys && !outputs.contains("copies the keys") && !outputs.contains("copying"));
+}
+
+#[test]
+fn expiry_restarts_and_limits_lose_nothing() {
+    let Some(mut source) = Source::start("--repl-diskless-sync no") else { return };
+    let mut target = Target::start("import-restarts", &source);
+    source.run("SET gone 1,SET kept 1");
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+
+    let mut client = connect(source.address);
+    assert_eq!(harness::send(&mut client, "INCR n,WAIT 1 600")[1], redis::Value::Int(0));
+
+    // The source restarts with a new replication ID, and can continue the stream.
+    source.run("CONFIG SET repl-ping-replica-period 3600");
+    target.catch_up(&source, "marker", &mut import);
+    source.run("SAVE");
+    source.restart();
+    wait_for_output(&mut import, "resuming from");
+
+    // TTLs end while the import is down, after the source has changed them.
+    let fields = if source.has_field_ttls() { ",HPEXPIRE h 3000 FIELDS 2 a b" } else { "" };
+    source.run(&format!("SET a v PX 3000,RPUSH b v,PEXPIRE b 3000,HSET h a 1 b 1 c 1{fields}"));
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    let fields = if fields.is_empty() { "" } else { ",HPERSIST h FIELDS 1 a,HINCRBY h a 1" };
+    source
+        .run(&format!("PERSIST a,APPEND a w,EXPIRE b 9000,RPUSH b w,SET timer v PX 3000{fields}"));
+    wait_for("the TTLs end", || !source.call::<bool>("EXISTS timer"));
+    import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    assert_eq!(target.ask("GET a"), Reply::Text("vw".into()));
+    import.kill();
+    target.ask("SET kept 2");
+    target.ask("SET extra 1");
+    let output = target.expect("--cut-over --pause-source 10m", 1, ", 2 differ");
+    assert!(output.contains("`kept`: different value") && output.contains("`extra`: only in"));
+
+    // The source loses writes, so it sends a new snapshot.
+    source.run("SAVE,SET lost 1");
+    import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    source.restart();
+    source.run("DEL gone,SET new 1");
+    target.catch_up(&source, "after-restart", &mut import);
+    assert_eq!(target.ask("EXISTS gone extra lost"), Reply::Integer(0));
+
+    // A transaction and a rename between groups are over FlareDB's limits.
+    let value = "v".repeat(900_000);
+    source.run(&format!("MULTI,{}EXEC", format!("RPUSH big {value},").repeat(5)));
+    let payload: Vec<u8> = source.call("DUMP new");
+    let mut client = connect(source.address);
+    redis::cmd("RESTORE").arg("restored").arg(900_000).arg(payload).exec(&mut client).unwrap();
+    target.catch_up(&source, "after-restart", &mut import);
+    assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
+    source.run("RENAME big wide,LSET wide 0 x");
+    wait_for_output(&mut import, "skipped LSET `wide`: ERR");
+    import.kill();
+    target.expect("--cut-over", 0, "copying 2 keys");
+    target.assert_equal(&[&source]);
+}
+
+/// The cut-over compares every key, and nothing is skipped or repaired.
+#[test]
+fn all_databases_are_imported_with_bits_sketches_and_places() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start("import-databases", &source);
+    source.run("SET a 0,SELECT 1,SET a 1 EX 9000,PFADD seen x y,SELECT 4,SET gone 1,SELECT 0");
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    source.run(
+        "SELECT 1,SETBIT bits 9 1,BITFIELD bits INCRBY u8 16 7,BITOP NOT flipped bits,PFADD seen z,\
+         PFCOUNT seen,PFMERGE all seen,GEOADD places 13.3 38.1 p 15 37.5 q,MSET w:p 2 w:q 1,\
+         GEOSEARCHSTORE near places FROMMEMBER p BYRADIUS 9 km,SORT places BY w:* STORE sorted,\
+         MOVE a 2,COPY sorted copy DB 3,SELECT 4,FLUSHDB,SELECT 0",
+    );
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    target.expect("--cut-over", 0, "13 keys are equal, 0 differ");
+    let mut ours = connect(target.cluster.standalone_addr(1));
+    call::<()>(&mut ours, "SELECT 3");
+    assert_eq!(call::<Vec<String>>(&mut ours, "LRANGE copy 0 -1"), ["q", "p"]);
+    call::<()>(&mut ours, "SELECT 2");
+    assert!((8000..=9000).contains(&call::<i64>(&mut ours, "TTL a")));
+}
+
+#[test]
+fn unsafe_imports_stop_with_a_remedy() {
+    let (dir, authority, port) =
+        (fresh_folder(), authority::Authority::new(), ports::address().port());
+    let ([cert, key], path) = (authority.sign(&["127.0.0.1"]), dir.path().display());
+    for (name, pem) in [("ca", &authority.pem), ("cert", &cert), ("key", &key)] {
+        fs::write(dir.path().join(name), pem).unwrap();
+    }
+    let tls = format!("--tls-port {port} --tls-cert-file {path}/cert --tls-key-file {path}/key");
+    let Some(source) = Source::start(&format!("{tls} --tls-auth-clients no --databases 17")) else {
+        return;
+    };
+    let mut target = Target::start("import-errors", &source);
+    source.run("ACL SETUSER importer on >s3cret@ +psync +replconf +ping +info");
+    source.run("SET a 1 EX 9000,COPY a jobs DB 16");
+    target.expect("", 1, "1 keys in database 16; raise `databases`");
+    assert_eq!(target.ask("DBSIZE"), Reply::Integer(0));
+    source.run("SELECT 16,DEL jobs,SELECT 0");
+    target.ask("SET old 1");
+    target.expect("", 1, "not empty (1 keys); pass --flush-target");
+
+    let (url, ca) = (target.url.clone(), format!("--source-cacert {path}/ca"));
+    target.url = format!("rediss://importer:s3cret@127.0.0.1:{port}");
+    assert!(!target.expect(&ca, 1, "WRONGPASS").contains("s3cret"));
+    target.url = format!("rediss://importer:s3cret%40@127.0.0.1:{port}");
+    let mut first = target.import(&format!("--flush-target {ca}"));
+    target.catch_up(&source, "marker", &mut first);
+    target.url = url;
+    target.expect("", 1, "another import is using");
+
+    // An import with another directory takes over, and the first one stops.
+    let _first_dir = std::mem::replace(&mut target.dir, fresh_folder());
+    let mut second = target.import("");
+    wait_for_output(&mut second, "resuming from");
+    target.catch_up(&source, "marker", &mut second);
+    assert!(!expect_exit(first, 1, "changed by another import").contains("s3cret"));
+
+    source.run("SELECT 16,SETBIT bits 9 1,SELECT 0");
+    expect_exit(second, 1, "SETBIT `bits`: it writes to database 16");
+    target.expect("--database 1", 1, "pass --database 0");
+    let mut import = target.import("--skip-unsupported");
+    target.catch_up(&source, "marker", &mut import);
+    source.run("SELECT 16,DEL bits,SELECT 0");
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    target.expect("--detach", 0, "the import has ended");
+    target.assert_equal(&[&source]);
+}
+
+#[test]
+fn a_cluster_is_followed_through_a_failover_and_a_migration() {
+    let start = || Source::start("--cluster-enabled yes");
+    let (Some(mut first), Some(second), Some(replica)) = (start(), start(), start()) else {
+        return;
+    };
+    let [first_id, second_id, replica_id] =
+        [&first, &second, &replica].map(|node| node.call::<String>("CLUSTER MYID"));
+    first.run("CLUSTER ADDSLOTSRANGE 0 8191");
+    second.run("CLUSTER ADDSLOTSRANGE 8192 16383");
+    for (node, other) in [(&first, &second), (&replica, &first), (&replica, &second)] {
+        node.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.address.port(), other.bus));
+    }
+    let mut target = Target::start("import-cluster", &first);
+    let is_ready = |node: &Source| node.call::<String>("CLUSTER INFO").contains("state:ok");
+    wait_for("the nodes have met", || [&first, &second, &replica].map(is_ready) == [true; 3]);
+    replica.run(&format!("CLUSTER REPLICATE {first_id}"));
+    // The tags `b` and `c` belong to the first primary, and `a` to the second.
+    first.run("RPUSH {b}list 1,SET {c}moved 1 EX 9000,SADD {c}set 1");
+    second.run("SET {a}flushed 1");
+    let mut import = target.import("");
+    target.catch_up(&second, "{a}marker", &mut import);
+    second.run("FLUSHALL");
+    target.catch_up(&second, "{a}after-flush", &mut import);
+    target.catch_up(&first, "{b}marker", &mut import);
+    assert_eq!(target.ask("EXISTS {a}flushed {b}list"), Reply::Integer(1));
+
+    wait_for("the replica has caught up", || {
+        harness::send(&mut connect(first.address), "PUBLISH a b,WAIT 1 100");
+        replica.call::<i64>("DBSIZE") == 4
+    });
+    first.kill();
+    replica.run("CLUSTER FAILOVER TAKEOVER,RPUSH {b}list 2");
+    target.catch_up(&replica, "{b}marker", &mut import);
+    target.url = format!("redis://{}", second.address);
+
+    let (slot, port) = (slot("c"), second.address.port());
+    let move_slot =
+        |node: &Source, state: &str| node.run(&format!("CLUSTER SETSLOT {slot} {state}"));
+    move_slot(&second, &format!("IMPORTING {replica_id}"));
+    move_slot(&replica, &format!("MIGRATING {second_id}"));
+    let migrate = |key| replica.run(&format!("MIGRATE 127.0.0.1 {port} {key} 0 60000"));
+    migrate("{c}moved");
+    import.kill();
+    target.expect("--cut-over", 1, "slots are moving");
+    import = target.import("");
+    wait_for_output(&mut import, "resuming from");
+    migrate("{c}set");
+    [&second, &replica].iter().for_each(|node| move_slot(node, &format!("NODE {second_id}")));
+    target.catch_up(&second, "{c}marker", &mut import);
+    import.kill();
+    let output = target.expect("--cut-over --pause-source 10m", 0, "stays paused");
+    assert!(!output.contains("copying"));
+    target.assert_equal(&[&second, &replica]);
+}

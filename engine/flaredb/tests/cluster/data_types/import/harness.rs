@@ -1,0 +1,264 @@
+//! Source servers, import processes, and a comparison that shares no code with the importer.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use redis::{Connection, FromRedisValue, Value};
+use tempfile::TempDir;
+use test_support::ports;
+
+use crate::support::cluster::{Cluster, fresh_folder};
+use crate::support::node::{self, Process, ask};
+use crate::support::resp::Reply;
+use crate::support::tools;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The size of the largest import, which `IMPORT_KEYS` sets.
+pub(super) fn key_count() -> usize {
+    std::env::var("IMPORT_KEYS").map_or(3000, |keys| keys.parse().unwrap())
+}
+
+fn timeout() -> Duration {
+    TIMEOUT + Duration::from_millis(key_count() as u64)
+}
+
+pub(super) fn wait_for(what: &str, holds: impl FnMut() -> bool) {
+    node::wait_for(what, timeout(), holds);
+}
+
+pub(super) fn connect(address: SocketAddr) -> Connection {
+    redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap()
+}
+
+pub(super) fn call<T: FromRedisValue>(connection: &mut Connection, words: &str) -> T {
+    let reply = redis::Cmd::new().arg(Vec::from_iter(words.split(' '))).query(connection);
+    reply.unwrap_or_else(|error| panic!("{words:.100}: {error}"))
+}
+
+/// Pipelines commands that are separated by commas, and returns their replies, including errors.
+pub(super) fn send(connection: &mut Connection, commands: &str) -> Vec<Value> {
+    let (mut bytes, mut count) = (Vec::new(), 0);
+    for command in commands.split(',').filter(|command| !command.is_empty()) {
+        bytes.extend(crate::support::resp::command(&Vec::from_iter(command.split(' '))));
+        count += 1;
+    }
+    connection.send_packed_command(&bytes).unwrap();
+    (0..count).map(|_| connection.recv_response().unwrap()).collect()
+}
+
+/// A Redis or Valkey process: `redis-server`, or the program in `SOURCE_PROGRAM`.
+pub(super) struct Source {
+    process: Option<Process>,
+    pub(super) address: SocketAddr,
+    pub(super) bus: u16,
+    options: String,
+    dir: TempDir,
+}
+
+impl Source {
+    pub(super) fn start(options: &str) -> Option<Self> {
+        tools::find("redis-server")?;
+        let (address, bus) = (ports::address(), ports::address().port());
+        let options = format!(
+            "--bind 127.0.0.1 --port {} --cluster-port {bus} --repl-diskless-sync-delay 0 \
+             --shutdown-timeout 0 {options}",
+            address.port()
+        );
+        let mut source = Self { process: None, address, bus, options, dir: fresh_folder() };
+        source.restart();
+        Some(source)
+    }
+
+    /// Kills the process, and starts it from its last saved snapshot.
+    pub(super) fn restart(&mut self) {
+        self.kill();
+        let program = std::env::var_os("SOURCE_PROGRAM").unwrap_or("redis-server".into());
+        let mut command = Command::new(program);
+        command.args(self.options.split_whitespace()).args(["--save", ""]).current_dir(&self.dir);
+        let process = self.process.insert(Process::spawn(command, &self.dir.path().join("log")));
+        wait_for("the source replies", || {
+            assert!(process.is_running());
+            ask(self.address, &["PING"]).is_ok_and(|reply| reply == Reply::Text("PONG".into()))
+        });
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.process = None;
+    }
+
+    pub(super) fn call<T: FromRedisValue>(&self, words: &str) -> T {
+        call(&mut connect(self.address), words)
+    }
+
+    /// Runs commands that are separated by commas, and must succeed.
+    pub(super) fn run(&self, commands: &str) {
+        let replies = send(&mut connect(self.address), commands);
+        Value::Array(replies).extract_error().unwrap();
+    }
+
+    pub(super) fn has_field_ttls(&self) -> bool {
+        self.call::<Vec<Value>>("COMMAND INFO hpexpire") != [Value::Nil]
+    }
+}
+
+/// A FlareDB cluster, and the state directory of the imports into it.
+pub(super) struct Target {
+    pub(super) cluster: Cluster,
+    pub(super) url: String,
+    pub(super) dir: TempDir,
+    logs: TempDir,
+    runs: usize,
+}
+
+impl Target {
+    pub(super) fn start(name: &str, source: &Source) -> Self {
+        let mut cluster = Cluster::prepare(name).with_standalone();
+        (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 64 << 20);
+        cluster.start_all();
+        let url = format!("redis://{}", source.address);
+        Self { cluster, url, dir: fresh_folder(), logs: fresh_folder(), runs: 0 }
+    }
+
+    pub(super) fn import(&mut self, flags: &str) -> Process {
+        let mut command = Command::new(&self.cluster.program);
+        command.args(["import", "--from", &self.url, "--at", &self.cluster.client(1).to_string()]);
+        command.arg("--state-dir").arg(self.dir.path()).args(flags.split_whitespace());
+        self.runs += 1;
+        Process::spawn(command, &self.logs.path().join(self.runs.to_string()))
+    }
+
+    /// Runs an import to its end, checks its exit code and a part of its output, and returns that.
+    pub(super) fn expect(&mut self, flags: &str, code: i32, text: &str) -> String {
+        expect_exit(self.import(flags), code, text)
+    }
+
+    /// Sends a command, again if a leader changes. It must be idempotent.
+    pub(super) fn ask(&self, words: &str) -> Reply {
+        let mut reply = None;
+        wait_for(words, || {
+            reply = ask(self.cluster.standalone_addr(1), &Vec::from_iter(words.split(' '))).ok();
+            !matches!(reply, None | Some(Reply::Error(_)))
+        });
+        reply.unwrap()
+    }
+
+    /// Waits until the import has applied all earlier writes of the source.
+    pub(super) fn catch_up(&self, source: &Source, key: &str, import: &mut Process) {
+        let value = source.call::<i64>(&format!("INCR {key}"));
+        wait_for("the import catches up", || {
+            assert!(import.is_running());
+            self.ask(&format!("GET {key}")) == Reply::Text(value.to_string())
+        });
+    }
+
+    /// Asserts that the keys, types, values and expiry times are those of the sources together,
+    /// and that the state directory is empty. Returns the number of keys.
+    pub(super) fn assert_equal(&mut self, sources: &[&Source]) -> usize {
+        self.cluster.wait_until_ready();
+        let mut target = connect(self.cluster.standalone_addr(1));
+        let mut extra = scan(&mut target);
+        let count = extra.len();
+        for source in sources {
+            let (mut connection, fields) = (connect(source.address), source.has_field_ttls());
+            for keys in Vec::from_iter(scan(&mut connection)).chunks(500) {
+                let expected = read(&mut connection, keys, fields).unwrap();
+                let mut found = None;
+                wait_for("FlareDB serves reads", || {
+                    found = read(&mut target, keys, fields);
+                    found.is_some()
+                });
+                for ((key, expected), found) in keys.iter().zip(expected).zip(found.unwrap()) {
+                    assert!(found == expected, "{key}: {found:.300} instead of {expected:.300}");
+                    assert!(extra.remove(key), "{key}");
+                }
+            }
+        }
+        assert_eq!(extra, BTreeSet::new());
+        assert_eq!(self.dir.path().read_dir().unwrap().count(), 0);
+        count
+    }
+}
+
+pub(super) fn expect_exit(mut import: Process, code: i32, text: &str) -> String {
+    assert_eq!(import.wait(timeout()).code(), Some(code));
+    assert!(import.output().contains(text), "no {text:?}");
+    import.output()
+}
+
+pub(super) fn wait_for_output(import: &mut Process, text: &str) {
+    wait_for(text, || {
+        let (is_running, is_found) = (import.is_running(), import.output().contains(text));
+        assert!(is_running || is_found);
+        is_found
+    });
+}
+
+fn scan(connection: &mut Connection) -> BTreeSet<String> {
+    let (mut keys, mut cursor) = (BTreeSet::new(), "0".to_owned());
+    wait_for("the scan ends", || {
+        let mut command = redis::cmd("SCAN");
+        let page = command.arg(&cursor).arg("COUNT").arg(10_000).query(connection);
+        let Ok::<(String, Vec<String>), _>((next, page)) = page else { return false };
+        keys.extend(page);
+        cursor = next;
+        cursor == "0"
+    });
+    keys
+}
+
+/// Describes each key. Returns `None` after an error reply.
+fn read(connection: &mut Connection, keys: &[String], field_ttls: bool) -> Option<Vec<String>> {
+    let mut ask = |commands: String| {
+        let replies = send(connection, &commands).into_iter().map(Value::extract_error);
+        replies.map(|reply| reply.ok().map(flatten)).collect::<Option<Vec<_>>>()
+    };
+    let kinds = ask(keys.iter().map(|key| format!("TYPE {key},")).collect())?;
+    let values =
+        ask(String::from_iter(keys.iter().zip(&kinds).map(|(key, kind)| match &*kind[0] {
+            "hash" => format!("HGETALL {key},"),
+            "list" => format!("LRANGE {key} 0 -1,"),
+            "set" => format!("SMEMBERS {key},"),
+            "zset" => format!("ZRANGE {key} 0 -1 WITHSCORES,"),
+            "stream" => format!("XRANGE {key} - +,"),
+            _ => format!("GET {key},"),
+        })))?;
+    let mut expiry = String::new();
+    let values =
+        Vec::from_iter(keys.iter().zip(&kinds).zip(values).map(|((key, kind), mut value)| {
+            let width = if kind[0] == "hash" { 2 } else { 1 };
+            if ["hash", "set"].contains(&&*kind[0]) {
+                value = BTreeSet::from_iter(value.chunks(width))
+                    .into_iter()
+                    .flatten()
+                    .cloned()
+                    .collect();
+            }
+            let names = Vec::from_iter(value.iter().step_by(2).map(String::as_str));
+            expiry += &match kind[0] == "hash" && field_ttls {
+                true => format!("HPEXPIRETIME {key} FIELDS {} {},", names.len(), names.join(" ")),
+                false => format!("EXISTS {key},"),
+            };
+            expiry += &format!("PEXPIRETIME {key},");
+            format!("{} {}", kind[0], value.join(" "))
+        }));
+    let expiry = ask(expiry)?;
+    Some(
+        values
+            .iter()
+            .zip(expiry.chunks(2))
+            .map(|(it, expiry)| format!("{expiry:?} {it}"))
+            .collect(),
+    )
+}
+
+fn flatten(reply: Value) -> Vec<String> {
+    match reply {
+        Value::Array(items) => items.into_iter().flat_map(flatten).collect(),
+        Value::BulkString(bytes) => vec![String::from_utf8_lossy(&bytes).into_owned()],
+        Value::SimpleString(text) => vec![text],
+        other => vec![format!("{other:?}")],
+    }
+}

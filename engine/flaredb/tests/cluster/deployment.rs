@@ -1,0 +1,113 @@
+//! Runs nodes as operators deploy them, and moves data in and out.
+
+mod backups;
+mod certificates;
+mod data;
+mod host;
+#[path = "../../../tests/support/restrictions.rs"]
+mod restrictions;
+mod security;
+mod settings;
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use test_support::ports;
+
+use crate::support;
+use crate::support::node::{PROGRAM, Process, ask, wait_for};
+use crate::support::resp::{Connection, Reply};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The files and addresses of a one-node cluster.
+struct Site {
+    dir: TempDir,
+    client: SocketAddr,
+    peer: SocketAddr,
+}
+
+impl Site {
+    fn new() -> Self {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        Self { dir, client: ports::address(), peer: ports::address() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Adds `start` to `command`, with a file that has `settings` and defaults for the others.
+    fn command(&self, mut command: Command, settings: &str) -> Command {
+        let Self { client, peer, .. } = self;
+        let defaults = format!(
+            "node = 1\ncluster = 'site'\ndata = {:?}\ncores = 1\ngroups = 1\npin = false\n\
+             log_sync = 'dsync'\nsegment_bytes = 8388608\n\
+             nodes = [{{ id = 1, peer = '{peer}', client = '{client}' }}]",
+            self.path("data")
+        );
+        let key = |line: &str| line.split(' ').next().map(str::to_owned);
+        let kept = defaults.lines().filter(|line| settings.lines().all(|l| key(l) != key(line)));
+        let text = Vec::from_iter(kept.chain(settings.lines())).join("\n");
+        fs::write(self.path("node.toml"), text).unwrap();
+        command.args(["start", "--config"]).arg(self.path("node.toml"));
+        command
+    }
+
+    /// Starts the node and waits until it serves.
+    fn start(&self, command: Command, settings: &str) -> Process {
+        let mut node = Process::spawn(self.command(command, settings), &self.path("log"));
+        wait_for("the node serves", TIMEOUT, || {
+            assert!(node.is_running(), "the node exited");
+            ask(self.client, &["GET", "absent"]).is_ok_and(|reply| reply == Reply::Nil)
+        });
+        node
+    }
+
+    fn connect(&self) -> Connection {
+        Connection::open(self.client, TIMEOUT).unwrap()
+    }
+
+    fn call(&self, line: &str) -> Reply {
+        self.connect().call(&Vec::from_iter(line.split(' '))).unwrap()
+    }
+}
+
+fn flaredb() -> Command {
+    Command::new(PROGRAM)
+}
+
+fn flaredb_in(dir: &Path) -> Command {
+    let mut command = flaredb();
+    command.current_dir(dir);
+    command
+}
+
+fn text(value: &str) -> Reply {
+    Reply::Text(value.to_owned())
+}
+
+/// Runs a command to its end. Returns its exit code and output.
+fn run(command: &mut Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    (output.status.code().unwrap(), support::tools::text(&output))
+}
+
+/// Returns the whole response to a plaintext HTTP request with these header lines.
+fn get(http: SocketAddr, path: &str, headers: &str) -> String {
+    let mut stream = TcpStream::connect(http).unwrap();
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).unwrap();
+    io::read_to_string(stream).unwrap()
+}
+
+/// Asserts that `output` has `expected`, and prints the line.
+#[track_caller]
+fn shows(output: &str, expected: &str) {
+    let line = output.lines().find(|line| line.contains(expected));
+    println!("{}", line.unwrap_or_else(|| panic!("no `{expected}` in:\n{output}")));
+}

@@ -1,0 +1,80 @@
+//! Scheduled backups.
+
+use std::time::UNIX_EPOCH;
+
+use test_support::ports;
+
+use super::*;
+use crate::support::client::ClusterClient;
+use crate::support::cluster::Cluster;
+use crate::support::node::info_number;
+
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs()
+}
+
+/// Returns the finished backups, oldest first.
+fn backups(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut paths = Vec::from_iter(paths.filter(|path| path.extension().unwrap() == "rdb"));
+    paths.sort();
+    paths
+}
+
+fn await_backup_after(node: SocketAddr, time: u64) {
+    wait_for("a new backup", TIMEOUT, || info_number(node, "rdb_last_save_time") > time);
+}
+
+#[test]
+fn a_node_backs_up_the_cluster_through_a_split_and_a_failure() {
+    let (mut cluster, site) = (Cluster::start("scheduled"), Site::new());
+    cluster.process(1).terminate(TIMEOUT);
+    let mut command = cluster.command(1);
+    command.arg("--backup-dir").arg(site.path("backups"));
+    command.args(["--backup-interval", "2s", "--backup-keep", "2"]);
+    cluster.run(1, command);
+    cluster.wait_until_ready();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for key in 0..50 {
+        assert_eq!(client.read(&["SET", &key.to_string(), "v"], TIMEOUT), text("OK"));
+    }
+    await_backup_after(cluster.client(1), 0);
+    let first = backups(&site.path("backups")).remove(0);
+    let set_user = || ask(cluster.client(2), &["ACL", "SETUSER", "app", "on"]);
+    wait_for("a user is added", TIMEOUT, || set_user().is_ok_and(|reply| reply == text("OK")));
+    cluster.admin(2, "group split 1").unwrap();
+    cluster.kill(3);
+    assert_eq!(client.read(&["SET", "last", "v"], TIMEOUT), text("OK"));
+    await_backup_after(cluster.client(1), now());
+    wait_for("the first backup is deleted", TIMEOUT, || !first.exists());
+    cluster.process(1).terminate(TIMEOUT);
+
+    let files = backups(&site.path("backups"));
+    assert_eq!(files.len(), 2);
+    let _target = site.start(flaredb(), "");
+    let at = site.client.to_string();
+    shows(&run(flaredb().args(["restore", "--at", &at]).arg(&files[1])).1, "restored 51 keys");
+    assert_eq!(site.call("ACL USERS").list(), [text("app"), text("default")]);
+}
+
+#[test]
+fn failures_are_reported_and_a_restart_keeps_the_schedule() {
+    let (site, http) = (Site::new(), ports::address());
+    let settings = format!("http = '{http}'\nbackup_dir = {:?}", site.path("backups"));
+    fs::write(site.path("backups"), "not a directory").unwrap();
+    let mut node = site.start(flaredb(), &settings);
+    wait_for("the failure", TIMEOUT, || node.output().contains("scheduled backup failed"));
+    shows(site.call("INFO persistence").text(), "rdb_last_bgsave_status:err");
+    shows(site.call("INFO persistence").text(), "rdb_last_save_time:0");
+    assert!(!get(http, "/metrics", "").contains("flaredb_backup_failures_total 0"));
+    shows(&get(http, "/metrics", ""), "flaredb_backup_interval_seconds 86400");
+
+    fs::remove_file(site.path("backups")).unwrap();
+    await_backup_after(site.client, 0);
+    let time = info_number(site.client, "rdb_last_save_time");
+    node.terminate(TIMEOUT);
+    let _node = site.start(flaredb(), &settings);
+    assert_eq!(info_number(site.client, "rdb_last_save_time"), time);
+    assert_eq!(backups(&site.path("backups")).len(), 1);
+    shows(&format!("{:?}", site.call("BGSAVE")), "run `flaredb backup` or set backup_dir");
+}

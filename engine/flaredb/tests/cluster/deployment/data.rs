@@ -1,0 +1,167 @@
+//! Restores, backups for other servers, and oversized values.
+
+use std::io::Write as _;
+use std::process::Stdio;
+
+use test_support::ports;
+
+use super::*;
+use crate::support;
+use crate::support::resp::command;
+
+/// Has every type, a consumer group, another database, a function library and a module's value.
+const MIXED: &[u8] = include_bytes!("../../rdb/redis-8.8.rdb");
+
+/// Restores `dump` from a file (`dump.rdb`), standard input (`-`) or a pipe (`/dev/stdin`).
+fn restore(site: &Site, source: &str, dump: &[u8], flags: &[&str]) -> (i32, String) {
+    fs::write(site.path("dump.rdb"), dump).unwrap();
+    let mut restore = flaredb_in(site.dir.path());
+    restore.args(["restore", "--at", &site.client.to_string(), source]).args(flags);
+    restore.env("TMPDIR", site.dir.path()).stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = restore.spawn().unwrap();
+    // It need not read all of its input.
+    let _ = child.stdin.take().unwrap().write_all(dump);
+    let output = child.wait_with_output().unwrap();
+    (output.status.code().unwrap(), support::tools::text(&output))
+}
+
+#[test]
+fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    for flags in [&[][..], &["--dry-run"]] {
+        let (code, output) = restore(&site, "dump.rdb", MIXED, flags);
+        assert_eq!(code, 1, "{output}");
+        shows(&output, "1 keys of unsupported type array (first: `array`)");
+        shows(&output, "the XNACK and IDMP records of 1 streams (first: `stream`)");
+        shows(&output, "module types vectorset");
+        shows(&output, "function libraries: library");
+        shows(&output, "no keys were written; pass --skip-unsupported");
+    }
+    let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);
+    shows(&output, "would restore 23 keys");
+    assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(0)));
+
+    let (code, output) = restore(&site, "-", MIXED, &["--skip-unsupported"]);
+    shows(&output, "skipping function libraries: library");
+    assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(22)));
+    shows(&output, "restored 23 keys");
+    shows(&output, "skipping the XNACK");
+    assert_eq!(site.call("XPENDING stream readers").list()[..2], [Reply::Integer(1), text("1-3")]);
+    assert_eq!(site.call("XLEN stream"), Reply::Integer(3));
+    assert_eq!(site.call("GET text"), text("hello"));
+    let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);
+    assert!(code == 1 && output.contains("--replace"), "{output}");
+}
+
+#[test]
+fn restore_of_a_damaged_file_writes_nothing() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    // More than the first batch of a restore.
+    let mut writer = flaredb::rdb::Writer::new(Vec::new(), 0).unwrap();
+    (0..30).for_each(|n| writer.string(&[n], &[b'v'; 100_000], None).unwrap());
+    let whole = writer.finish().unwrap();
+    let mut flipped = whole.clone();
+    flipped[whole.len() - 100] ^= 1;
+    for source in ["dump.rdb", "-", "/dev/stdin"] {
+        for (dump, error) in [(&whole[..2_500_000], "truncated"), (&flipped, "checksum mismatch")] {
+            let (code, output) = restore(&site, source, dump, &[]);
+            shows(&output, error);
+            assert_eq!((code, site.call("DBSIZE")), (1, Reply::Integer(0)), "{source}");
+        }
+    }
+    assert_eq!(restore(&site, "/dev/stdin", &whole, &[]).0, 0);
+    assert_eq!(site.call("DBSIZE"), Reply::Integer(30));
+    let mut names = fs::read_dir(site.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(names.all(|name| !name.to_string_lossy().starts_with("flaredb-restore")));
+}
+
+#[test]
+fn restore_reads_old_versions_and_one_database_on_request() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    let dump = b"REDIS0003\xfe\0\0\x01a\x011\xfe\x10\0\x01b\x012\xff";
+    let (code, output) = restore(&site, "dump.rdb", dump, &[]);
+    shows(&output, "1 keys in database 16; raise `databases`");
+    assert_eq!(code, 1);
+    let (code, output) = restore(&site, "dump.rdb", dump, &["--database", "16"]);
+    shows(&output, "restored 1 keys");
+    assert_eq!((code, site.call("GET a"), site.call("GET b")), (0, Reply::Nil, text("2")));
+}
+
+/// Starts `server` on the site's `dump.rdb`. Returns the replies to `commands` if the file loads.
+fn load(site: &Site, server: &Path, commands: &[&[&str]]) -> Option<Vec<Reply>> {
+    let (address, mut command) = (ports::address(), Command::new(server));
+    command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
+    command.current_dir(site.dir.path());
+    let mut process = Process::spawn(command, &site.path("server.log"));
+    wait_for("the server loads the file or exits", TIMEOUT, || {
+        !process.is_running() || ask(address, &["PING"]).is_ok_and(|reply| reply == text("PONG"))
+    });
+    process.is_running().then(|| commands.iter().map(|c| ask(address, c).unwrap()).collect())
+}
+
+/// `RDB_SERVERS` lists Redis and Valkey programs, separated by colons. Default: `redis-server`.
+#[test]
+fn backups_load_in_the_servers_that_they_name() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    let servers: Vec<PathBuf> = match std::env::var_os("RDB_SERVERS") {
+        Some(list) => std::env::split_paths(&list).collect(),
+        None => support::tools::find("redis-server").into_iter().collect(),
+    };
+    let expiry: &[&str] = &["HPEXPIRETIME", "h", "FIELDS", "2", "a", "b"];
+    let expected = Reply::List(vec![Reply::Integer(33_000_000_000_000), Reply::Integer(-1)]);
+    site.call("HSET h a 1 b 2");
+    // The first versions of Redis and of Valkey that load the file.
+    let (any, never) = ((5, 0), (u32::MAX, 0));
+    for (has_ttl, encoding, claim, redis, valkey) in [
+        (false, "redis", "loads in FlareDB, Redis 5 or later, and Valkey", any, any),
+        (true, "drop", "dropped the field TTLs of 1 hashes", any, any),
+        (true, "redis", "loads only in FlareDB and Redis 7.4 or later", (7, 4), never),
+        (true, "valkey", "loads in FlareDB and Valkey 9 or later", never, (9, 0)),
+    ] {
+        if has_ttl {
+            site.call("HPEXPIREAT h 33000000000000 FIELDS 1 a");
+        }
+        let mut backup = flaredb_in(site.dir.path());
+        backup.args(["backup", "dump.rdb", "--field-ttl", encoding]);
+        shows(&run(backup.args(["--at", &site.client.to_string()])).1, claim);
+        let keeps_ttl = has_ttl && encoding != "drop";
+        for server in &servers {
+            let (_, banner) = run(Command::new(server).arg("--version"));
+            let mut numbers = banner.split_once("v=").unwrap().1.split('.').map(str::parse::<u32>);
+            let version = (numbers.next().unwrap().unwrap(), numbers.next().unwrap().unwrap());
+            let first = if banner.starts_with("Valkey") { valkey } else { redis };
+            let replies = load(&site, server, &[&["HGET", "h", "a"], expiry]);
+            println!("  {} {version:?}: loads: {}", &banner[..6], replies.is_some());
+            assert_eq!(replies.is_some(), version >= first, "{banner}");
+            assert!(replies.is_none_or(|r| r[0] == text("1") && (r[1] == expected) == keeps_ttl));
+        }
+        let dump = fs::read(site.path("dump.rdb")).unwrap();
+        site.call("DEL h");
+        assert_eq!(restore(&site, "dump.rdb", &dump, &["--replace"]).0, 0);
+        assert_eq!(site.connect().call(expiry).unwrap() == expected, keeps_ttl);
+    }
+}
+
+#[test]
+fn a_value_over_the_limit_gets_an_error_and_keeps_its_connection() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    let (mut client, fits) = (site.connect(), "v".repeat(1 << 20));
+    // The second is larger than a connection's input buffer may grow.
+    for over in [format!("{fits}v"), fits.repeat(20)] {
+        let pipeline = [&["SET", "k", &fits][..], &["SET", "k", &over, "GET"], &["STRLEN", "k"]];
+        client.send(&pipeline.map(command).concat()).unwrap();
+        assert_eq!(client.receive().unwrap(), text("OK"));
+        shows(&format!("{:?}", client.receive().unwrap()), "value_bytes_max is 1048576");
+        assert_eq!(client.receive().unwrap(), Reply::Integer(1 << 20));
+
+        let transaction = [&["MULTI"][..], &["DEL", "k"], &["SET", "k", &over], &["EXEC"]];
+        let replies = transaction.map(|words| client.call(words).unwrap());
+        shows(&format!("{:?}", replies[3]), "EXECABORT");
+        assert_eq!(client.call(&["EXISTS", "k"]).unwrap(), Reply::Integer(1));
+    }
+}

@@ -1,0 +1,155 @@
+//! Generated certificates, turning peer TLS on, and the protection of the HTTP port.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use test_support::ports;
+
+use super::*;
+use crate::authority;
+use crate::support;
+use crate::support::client::ClusterClient;
+use crate::support::cluster::Cluster;
+
+/// Runs `generate certs` for `node.toml` in `dir`.
+fn generate(dir: &Path, flags: &[&str]) -> (i32, String) {
+    run(flaredb_in(dir).args(["generate", "certs"]).args(flags))
+}
+
+#[test]
+fn a_running_cluster_turns_tls_on_node_by_node() {
+    let (mut cluster, site) = (Cluster::prepare("rolling"), Site::new());
+    cluster.layout.cores = 2;
+    cluster.start_all();
+    fs::write(site.path("node.toml"), cluster.layout.toml(1, &site.path("data"))).unwrap();
+    shows(&generate(site.dir.path(), &[]).1, "node-3.pem for node-3.rolling, 127.0.0.1");
+    let start = |cluster: &mut Cluster, node: usize, optional: &str| {
+        let mut command = cluster.command(node);
+        let path = command.get_args().last().unwrap().to_owned();
+        let tls =
+            format!("[tls]\nca = 'ca.pem'\ncert = 'node-{node}.pem'\nkey = 'node-{node}.key'");
+        fs::write(&path, fs::read_to_string(&path).unwrap() + &tls).unwrap();
+        command.current_dir(site.path("certs")).args(["--tls-optional", optional]);
+        cluster.run(node, command);
+    };
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for (round, optional) in ["true", "false"].into_iter().enumerate() {
+        for node in 1..=3 {
+            cluster.process(node).terminate(TIMEOUT);
+            start(&mut cluster, node, optional);
+            // Every replica must be current, so all pairs of nodes are connected.
+            let key = format!("{round}-{node}");
+            assert_eq!(client.read(&["SET", &key, "v"], TIMEOUT), text("OK"));
+            for other in 1..=3 {
+                let words = format!("node safe-to-stop {other}");
+                wait_for(&words, TIMEOUT, || cluster.admin(node, &words).is_ok());
+            }
+        }
+    }
+    assert_eq!(client.read(&["GET", "0-1"], TIMEOUT), text("v"));
+
+    // A node with a member's ID but without its certificate is now refused.
+    cluster.process(1).terminate(TIMEOUT);
+    let count = |cluster: &mut Cluster| cluster.process(2).output().matches("rejected").count();
+    let before = count(&mut cluster);
+    cluster.start_node(1);
+    wait_for("the refusal", TIMEOUT, || count(&mut cluster) > before);
+    assert!(!cluster.process(1).output().contains("peer connected"));
+}
+
+#[test]
+fn certificates_are_added_and_renewed_under_the_same_ca() {
+    let site = Site::new();
+    let configure = |cluster: &str, ids: &[u64]| {
+        let node = |id| format!("[[nodes]]\nid = {id}\npeer = '[::1]:1'\nclient = '0.0.0.0:2'\n");
+        let nodes = String::from_iter(ids.iter().map(node));
+        fs::write(site.path("node.toml"), format!("cluster = '{cluster}'\n{nodes}")).unwrap();
+    };
+    let read = |name: &str| fs::read(site.path("certs").join(name)).unwrap();
+    let files = || ["ca.pem", "node-1.key", "node-1.pem"].map(read);
+    configure("my cluster", &[1]);
+    shows(&generate(site.dir.path(), &[]).1, "--domain");
+    configure("site", &[1]);
+    assert_eq!(generate(site.dir.path(), &[]).0, 0);
+    for key in ["certs/ca.key", "certs/node-1.key"] {
+        assert_eq!(fs::metadata(site.path(key)).unwrap().permissions().mode() & 0o77, 0);
+    }
+    let first = files();
+    configure("site", &[1, 2]);
+    shows(&generate(site.dir.path(), &["--hosts", "lb"]).1, "for node-2.site, ::1, lb");
+    assert_eq!(files(), first);
+    assert_eq!(generate(site.dir.path(), &["--renew"]).0, 0);
+    assert!(files()[..2] == first[..2] && files()[2] != first[2]);
+
+    fs::write(site.path("certs/ca.pem"), authority::Authority::new().pem).unwrap();
+    let (code, output) = generate(site.dir.path(), &["--renew"]);
+    assert!(code == 1 && output.contains("not made by this command"), "{output}");
+}
+
+#[test]
+fn a_peer_port_without_tls_is_reported_unless_it_is_local() {
+    let tls = "tls = { cert = 'a', key = 'b', ca = 'c' }";
+    for (bind, more, warns) in [
+        ("127.0.0.1:1", String::new(), false),
+        ("0.0.0.0:1", "password = 'secret'".to_owned(), true),
+        ("0.0.0.0:1", tls.to_owned(), false),
+        ("0.0.0.0:1", format!("{tls}\ntls_optional = true"), true),
+    ] {
+        let (site, settings) = (Site::new(), format!("listen_peer = '{bind}'\n{more}"));
+        let (code, output) = run(site.command(flaredb(), &settings).arg("--check"));
+        assert_eq!((code, output.contains("does not require TLS")), (0, warns), "{output}");
+    }
+
+    // The wildcard is bound in a network namespace that has only loopback.
+    let script = "ip link set lo up || exit; \"$0\" \"$@\" & \
+                  until \"$0\" status --at 127.0.0.1:9700; do kill -0 $! || exit; sleep 0.2; done; \
+                  kill $!; wait $!";
+    if !Command::new("unshare")
+        .args(["--net", "ip", "link"])
+        .output()
+        .is_ok_and(|o| o.status.success())
+    {
+        return test_support::skip("cannot make a network namespace");
+    }
+    let (site, mut command) = (Site::new(), Command::new("unshare"));
+    command.args(["--net", "sh", "-c", script, PROGRAM]);
+    let settings = format!("http = '127.0.0.1:9700'\nlisten_peer = '0.0.0.0:{}'", site.peer.port());
+    let output = support::tools::run(&mut site.command(command, &settings), "", TIMEOUT);
+    shows(&support::tools::text(&output), "does not require TLS: anyone who can reach it");
+    shows(&support::tools::text(&output), "nodes whose peer port does not require TLS: 1");
+}
+
+#[test]
+fn the_http_port_needs_its_password_and_tls_except_for_probes() {
+    let (site, http) = (Site::new(), ports::address());
+    let settings = format!("http = '{http}'\nhttp_password = 'pass:word'\n");
+    let status = |password: &str, flags: &[&str]| {
+        let mut command = flaredb_in(site.dir.path());
+        command.args(["status", "--at", &http.to_string()]).args(flags);
+        run(command.env("FLAREDB_HTTP_PASSWORD", password)).1
+    };
+    let assert_codes = |headers: &str, code: &str| {
+        for path in ["/", "/metrics", "/v1/state"] {
+            shows(&get(http, path, headers), code);
+        }
+        shows(&get(http, "/livez", headers), "200 OK");
+        wait_for("readiness", TIMEOUT, || get(http, "/readyz", headers).contains("200 OK"));
+    };
+    let bearer = "Authorization: Bearer pass:word\r\nHost: db.example\r\n";
+
+    let mut node = site.start(flaredb(), &settings);
+    for wrong in ["", "Authorization: Bearer pass\r\n", "Authorization: Basic ?\r\n"] {
+        assert_codes(wrong, "401 Unauthorized");
+    }
+    assert_codes(bearer, "200 OK");
+    shows(&status("wrong", &[]), "FLAREDB_HTTP_PASSWORD");
+    shows(&status("pass:word", &[]), "1 of 1 nodes reachable");
+    node.terminate(TIMEOUT);
+
+    assert_eq!(generate(site.dir.path(), &[]).0, 0);
+    let tls = "http_tls = { cert = 'certs/node-1.pem', key = 'certs/node-1.key' }";
+    let _node = site.start(flaredb_in(site.dir.path()), &(settings + tls));
+    assert_codes(bearer, "403 Forbidden");
+    shows(&status("pass:word", &[]), "--cacert");
+    shows(&status("wrong", &["--cacert", "certs/ca.pem"]), "FLAREDB_HTTP_PASSWORD");
+    shows(&status("pass:word", &["--cacert", "certs/ca.pem"]), "1 of 1 nodes reachable");
+}

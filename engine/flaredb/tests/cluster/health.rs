@@ -1,0 +1,161 @@
+//! What a cluster of real processes reports about its health, and expiry in idle groups.
+
+mod causes;
+mod check;
+mod expiry;
+mod full_disks;
+mod memory;
+mod readiness;
+mod replay;
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use test_support::ports::addresses;
+
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::{Cluster, flaredb};
+use crate::support::node::{ask, wait_for};
+use crate::support::resp::{Reply, slot};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A cluster whose nodes have HTTP ports and log only warnings.
+struct Monitored {
+    cluster: Cluster,
+    http: Vec<SocketAddr>,
+    environment: Vec<(&'static str, &'static str)>,
+}
+
+impl Monitored {
+    /// Starts three nodes and waits until they are ready.
+    fn start(cluster: Cluster, environment: &[(&'static str, &'static str)]) -> Self {
+        let mut nodes = Self { cluster, http: addresses(4), environment: environment.to_vec() };
+        (1..=3).for_each(|node| nodes.start_node(node));
+        (1..=3).for_each(|node| nodes.wait_until_ready(node));
+        nodes
+    }
+
+    fn command(&self, node: usize) -> Command {
+        let mut command = self.cluster.command(node);
+        command.env("FLAREDB_HTTP", self.http[node - 1].to_string()).env("FLAREDB_LOG", "warn");
+        command.envs(self.environment.iter().copied());
+        command
+    }
+
+    fn start_node(&mut self, node: usize) {
+        self.cluster.run(node, self.command(node));
+    }
+
+    /// Returns the status and body, or status 0 if the node does not reply.
+    fn get(&self, node: usize, path: &str) -> (u16, String) {
+        let fetch = || {
+            let mut stream = TcpStream::connect(self.http[node - 1]).ok()?;
+            stream.set_read_timeout(Some(TIMEOUT)).ok()?;
+            write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
+            let mut response = String::new();
+            stream.read_to_string(&mut response).ok()?;
+            let (head, body) = response.split_once("\r\n\r\n")?;
+            Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+        };
+        fetch().unwrap_or_default()
+    }
+
+    fn wait_until_ready(&self, node: usize) {
+        wait_for(&format!("node {node} is ready"), TIMEOUT, || self.get(node, "/readyz").0 == 200);
+    }
+
+    fn metric(&self, node: usize, name: &str) -> Option<u64> {
+        let (text, prefix) = (self.get(node, "/metrics").1, format!("flaredb_{name} "));
+        text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+    }
+
+    /// Waits until node 1 sends no Raft messages, so all groups have quiesced.
+    fn wait_until_quiesced(&self) {
+        wait_for("all groups quiesce", TIMEOUT, || {
+            let sent = || self.metric(1, "messages_sent_total{core=\"0\"}").unwrap();
+            let before = sent();
+            thread::sleep(Duration::from_millis(400));
+            sent() == before
+        });
+    }
+
+    /// Runs `status` or `top` on the first three nodes.
+    fn console(&self, words: &[&str]) -> Result<String, String> {
+        let at: Vec<_> = self.http[..3].iter().map(SocketAddr::to_string).collect();
+        flaredb(&[words, &["--at", &at.join(",")]].concat())
+    }
+
+    /// Returns a key of `group`.
+    fn key_of(&self, group: u64) -> String {
+        let info = &self.cluster.groups(1).unwrap()[&group];
+        let slots = info.first_slot..=info.last_slot;
+        (0..).map(|number| format!("key{number}")).find(|key| slots.contains(&slot(key))).unwrap()
+    }
+
+    /// Runs an idempotent write until it is acknowledged.
+    fn write(&self, words: &[&str]) -> Reply {
+        ClusterClient::new(&self.cluster.layout.clients).read(words, TIMEOUT)
+    }
+
+    /// Runs `work` while a client writes to all groups.
+    fn under_load<R>(&self, work: impl FnOnce() -> R) -> R {
+        let mut client = ClusterClient::new(&self.cluster.layout.clients);
+        let mut acknowledged = 0;
+        let write = || {
+            let key = format!("load{}", acknowledged % 500);
+            let fate = client.call(&["SET", &key, &"v".repeat(500), "PX", "2000"], TIMEOUT);
+            acknowledged += u64::from(matches!(fate, Fate::Done(_)));
+        };
+        let result = repeating(write, work);
+        assert!(acknowledged > 0, "there was no load");
+        result
+    }
+}
+
+/// Calls `step` on another thread, at least once and until `work` returns.
+fn repeating<R>(mut step: impl FnMut() + Send, work: impl FnOnce() -> R) -> R {
+    struct StopOnDrop<'a>(&'a AtomicBool);
+    impl Drop for StopOnDrop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let stop = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(stop);
+        scope.spawn(move || {
+            step();
+            while !stop.load(Ordering::Relaxed) {
+                step();
+            }
+        });
+        work()
+    })
+}
+
+/// Repeats `observe` until its text contains all of `parts`, and prints that text.
+fn wait_for_text(parts: &[&str], mut observe: impl FnMut() -> String) -> String {
+    let started = std::time::Instant::now();
+    loop {
+        let text = observe();
+        if parts.iter().all(|part| text.contains(part)) {
+            println!("{text}");
+            return text;
+        }
+        assert!(started.elapsed() < TIMEOUT, "{parts:?} never appeared in:\n{text}");
+        thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// The error with which a node replies, or an empty text.
+fn error_of(client: SocketAddr, words: &[&str]) -> String {
+    match ask(client, words) {
+        Ok(Reply::Error(text)) => text,
+        _ => String::new(),
+    }
+}

@@ -1,0 +1,27 @@
+//! Readiness after a restart with a log of few entries that take long to apply.
+
+use super::*;
+use crate::support::resp::Connection;
+
+#[test]
+fn a_node_is_not_ready_before_it_has_replayed_large_entries() {
+    let entries = std::env::var("REPLAY_ENTRIES").map_or(400, |text| text.parse().unwrap());
+    let mut cluster = Cluster::prepare("replay");
+    (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (1, 1 << 30);
+    cluster.layout.peers.truncate(1);
+    let mut nodes = Monitored { cluster, http: addresses(1), environment: Vec::new() };
+    nodes.start_node(1);
+    nodes.wait_until_ready(1);
+    let keys = Vec::from_iter((0..1000).map(|number| format!("{{tag}}{number:020}")));
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), "value"]);
+    let mset = Vec::from_iter(["MSET"].into_iter().chain(pairs));
+    let mut connection = Connection::open(nodes.cluster.client(1), TIMEOUT).unwrap();
+    (0..entries).for_each(|_| assert_eq!(connection.call(&mset).unwrap().text(), "OK"));
+
+    nodes.cluster.kill(1);
+    nodes.start_node(1);
+    nodes.wait_until_ready(1);
+    let applied = nodes.metric(1, "entries_applied_total{core=\"0\"}").unwrap();
+    assert!(applied >= entries, "ready after {applied} of {entries} entries");
+    assert_eq!(ask(nodes.cluster.client(1), &["GET", &keys[0]]).unwrap().text(), "value");
+}

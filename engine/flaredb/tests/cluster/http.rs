@@ -1,0 +1,261 @@
+//! The http port of a running node: what programs read, and the page in a real browser.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use flaredb::config::{Config, NodeEntry, NumberOrWord, Partial};
+use flaredb::node::Node;
+use serde_json::json;
+use test_support::ports::address;
+
+fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
+    let flags = Partial {
+        node: Some(1),
+        cluster: Some("http".into()),
+        nodes: Some(vec![NodeEntry { id: 1, peer: address(), client: address() }]),
+        data: Some(folder.to_owned()),
+        cores: Some(NumberOrWord::Number(1)),
+        pin: Some(false),
+        http: Some(http),
+        ..Partial::default()
+    };
+    Config::merge(&Partial::default(), &Partial::default(), &flags).unwrap()
+}
+
+/// The status and the body.
+fn get(addr: SocketAddr, path: &str) -> (u16, String) {
+    get_as(&addr.to_string(), addr, path)
+}
+
+/// The same, asked for under this name.
+fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
+    let mut stream = TcpStream::connect(addr).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+}
+
+/// What the browser makes of the page after some seconds of its own time.
+fn rendered(addr: SocketAddr) -> Option<String> {
+    let profile = tempfile::tempdir().unwrap();
+    if Command::new("chromium").arg("--version").output().is_err() {
+        return None;
+    }
+    // A browser that hangs is ended, and says so by its exit code.
+    let mut browser = Command::new("timeout");
+    browser.args([
+        "300",
+        "chromium",
+        "--headless",
+        "--disable-gpu",
+        "--disable-quic",
+        "--no-first-run",
+    ]);
+    browser.args([
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--disable-sync",
+    ]);
+    // A browser refuses to start as root otherwise.
+    // SAFETY: It only reads who runs the process.
+    if unsafe { libc::geteuid() } == 0 {
+        browser.arg("--no-sandbox");
+    }
+    browser.arg(format!("--user-data-dir={}", profile.path().display()));
+    browser.args(["--virtual-time-budget=5000", "--dump-dom", &format!("http://{addr}/")]);
+    let output = browser.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Every metric that the dashboard asks for is there, and is drawn as what it is.
+fn check_dashboard(metrics: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+    let dashboard = command.args(["generate", "grafana"]).output().unwrap().stdout;
+    let dashboard: serde_json::Value = serde_json::from_slice(&dashboard).unwrap();
+    let rows = dashboard["panels"].as_array().unwrap();
+    let folded = rows.iter().filter_map(|row| row["panels"].as_array()).flatten();
+    let targets = rows.iter().chain(folded).filter_map(|panel| panel["targets"].as_array());
+    let mut count = 0;
+    for query in targets.flatten().map(|target| target["expr"].as_str().unwrap()) {
+        let start = query.find("flaredb_").unwrap();
+        let name = query[start..].split('{').next().unwrap();
+        let kind = metrics.lines().find_map(|line| {
+            let metric = name.trim_end_matches("_bucket");
+            line.strip_prefix(&format!("# TYPE {metric} "))
+        });
+        let kind = kind.unwrap_or_else(|| panic!("there is no {name}: {query}"));
+        assert_eq!(query.contains("rate("), kind != "gauge", "{query}");
+        count += 1;
+    }
+    assert!(count > 50);
+}
+
+/// Every metric that an alert is about is there.
+fn check_alerts(metrics: &str) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+    let alerts = command.args(["generate", "alerts"]).output().unwrap().stdout;
+    let alerts = String::from_utf8(alerts).unwrap();
+    let words = alerts.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let names: Vec<&str> = words.filter(|word| word.starts_with("flaredb_")).collect();
+    // A node that is alone has no lanes.
+    for name in names.iter().filter(|name| !name.starts_with("flaredb_lane_")) {
+        assert!(metrics.contains(&format!("# TYPE {name} ")), "there is no {name}");
+    }
+    assert!(names.len() > 6 && metrics.contains("flaredb_slots_served 16384"));
+}
+
+#[test]
+fn a_node_shows_how_it_is() {
+    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    let node = Node::start(&config).unwrap();
+    let addr = node.http_addr().expect("it was asked for");
+    assert_eq!(get(addr, "/livez"), (200, "ok\n".into()));
+    let started = Instant::now();
+    while get(addr, "/readyz").0 != 200 {
+        assert!(started.elapsed() < Duration::from_secs(30), "it never has leaders");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(get(addr, "/nothing").0, 404);
+
+    let (_, metrics) = get(addr, "/metrics");
+    assert!(
+        metrics.lines().any(|line| line == "flaredb_commands_total{core=\"0\"} 0"),
+        "{metrics}"
+    );
+    assert!(metrics.contains("flaredb_groups_led{core=\"0\"} 2"));
+    check_dashboard(&metrics);
+    check_alerts(&metrics);
+
+    // Programs may know the node by a name; its state could be read by pages of whoever has one.
+    assert_eq!(get_as("node.example.org", addr, "/metrics").0, 200);
+    let (status, refusal) = get_as("node.example.org", addr, "/v1/state");
+    assert!(status == 403 && refusal.contains("IP address"), "{refusal}");
+    let (_, state) = get(addr, "/v1/state");
+    let state: serde_json::Value = serde_json::from_str(&state).unwrap();
+    assert_eq!((&state["ok"], &state["node"]), (&true.into(), &1.into()));
+    let groups = state["groups"].as_array().unwrap();
+    assert_eq!(groups.len(), 2);
+    assert_eq!((&groups[1]["last_slot"], &groups[1]["leader"]), (&16_383.into(), &1.into()));
+    assert!(groups[0]["lag"].is_object(), "it is led here");
+
+    let say = |words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+        let output = command.args(words).args(["--at", &addr.to_string()]).output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    let (code, status) = say(&["status"]);
+    assert!(status.starts_with("1 of 1 nodes reachable, 2 of 2 groups have a leader"), "{status}");
+    assert_eq!(code, Some(0));
+    let client = config.nodes[0].client.to_string();
+    let mixed_up =
+        Command::new(env!("CARGO_BIN_EXE_flaredb")).args(["status", "--at", &client]).output();
+    let said = String::from_utf8(mixed_up.unwrap().stderr).unwrap();
+    assert!(said.contains("the client port is for `flaredb admin`"), "{said}");
+    let (_, top) = say(&["top", "--once", "--every", "50ms"]);
+    assert!(top.contains("8192-16383") && top.contains("WAL writes/s"), "{top}");
+    let (_, json) = say(&["top", "--once", "--json", "--every", "50ms"]);
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(json["nodes"][0]["cores"][0]["groups_led"], 2);
+    let (code, status) = say(&["status", "--at", "127.0.0.1:1"]);
+    assert!(code == Some(1) && status.contains("no reply from 127.0.0.1:1"), "{status}");
+
+    match rendered(addr) {
+        None => test_support::skip("chromium is not installed"),
+        Some(page) => {
+            assert!(page.contains("all slots available"), "{page}");
+            assert!(page.contains("8192–16383"), "the table of groups is filled: {page}");
+        }
+    }
+
+    node.shutdown();
+    assert!(TcpStream::connect(addr).is_err(), "the port is closed");
+}
+
+/// Sends an inline command and returns everything that the node replies.
+fn call(addr: SocketAddr, line: &str) -> String {
+    let mut stream = TcpStream::connect(addr).unwrap();
+    write!(stream, "{line}\r\nQUIT\r\n").unwrap();
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).unwrap();
+    reply
+}
+
+fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !holds() {
+        assert!(started.elapsed() < Duration::from_secs(30), "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn every_view_follows_slot_ownership() {
+    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    let node = Node::start(&config).unwrap();
+    let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
+    let admin = |words: &str| {
+        wait_for(words, || !call(client, &format!("FLARE.ADMIN {words}")).starts_with('-'));
+    };
+    let state = || serde_json::from_str::<serde_json::Value>(&get(addr, "/v1/state").1).unwrap();
+    admin("CREATE 3 1");
+    admin("CREATE 4 1");
+    admin("HANDOFF 1 100 199 3");
+    wait_for("the slots move", || {
+        let state = state();
+        state["groups"][2]["slots"] == json!([[100, 199]]) && state["slots_in_transit"] == json!([])
+    });
+    // Group 5 never gets a leader, because node 9 is silent. This handoff keeps running.
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    admin(&format!("NODE 9 1 {} -", silent.local_addr().unwrap()));
+    admin("CREATE 5 1 9");
+    admin("HANDOFF 2 16000 16383 5");
+    wait_for("the handoff is listed", || state()["handoffs"][0]["to"] == 5);
+
+    let state = state();
+    let slots =
+        |place: usize| ["slots", "first_slot", "last_slot"].map(|k| &state["groups"][place][k]);
+    assert_eq!(json!(slots(0)), json!([[[0, 99], [200, 8191]], 0, 99]));
+    assert_eq!(json!(slots(3)), json!([[], 1, 0]));
+    assert_eq!(state["ok"], true, "a group without slots needs no leader");
+
+    let run = |words: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
+        let output = command.args(words).args(["--at", &addr.to_string()]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let assert_has = |text: String, expected: &[&str]| {
+        expected.iter().for_each(|part| assert!(text.contains(part), "no {part} in\n{text}"));
+    };
+    let metrics = ["flaredb_handoffs 1\n", "_slots_in_transit 0\n", "_cluster_groups 5\n"];
+    assert_has(get(addr, "/metrics").1, &metrics);
+    let info = [
+        "group1:slots=0-99,leader=1,core=0,keys=0,ranges=0-99;200-8191\r",
+        "group4:slots=none,",
+        "handoff2:to=5,ranges=16000-16383,percent=",
+    ];
+    assert_has(call(client, "INFO groups handoffs"), &info);
+    assert_has(run(&["status"]), &["group 2 -> 5: copying", "group 5 (slots none) has no leader"]);
+    let top = ["handoff group 2 -> 5", "slots 16000-16383", "0-99,200-8191"];
+    assert_has(run(&["top", "--once", "--every", "50ms"]), &top);
+    match rendered(addr) {
+        None => test_support::skip("chromium is not installed"),
+        Some(page) => assert_has(page, &["<td>0–99, 200–8191</td>", "<td>2 → 5</td>"]),
+    }
+    node.shutdown();
+}
+
+#[test]
+fn a_taken_http_port_is_told_before_anything_runs() {
+    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let error = Node::start(&config(folder.path(), taken.local_addr().unwrap())).unwrap_err();
+    assert!(error.to_string().contains("already in use"), "{error}");
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+}

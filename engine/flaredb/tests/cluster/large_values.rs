@@ -1,0 +1,200 @@
+//! Commands on large values, with three real processes. No group may lose its leader.
+//!
+//! `FLAREDB_LARGE_VALUE_ELEMENTS` sets the size of the values, and `FLAREDB_LARGE_VALUE_COMMANDS`
+//! selects commands of the table, separated by commas.
+
+mod invocations;
+mod table;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::support::cluster::Cluster;
+use crate::support::node::{info_number, peak_bytes, wait_for};
+use crate::support::resp::{Connection, Reply, command, slot};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// Elements per command when a value is filled.
+const CHUNK: usize = 10_000;
+
+/// A cluster with one core per node, so that every command stalls all groups.
+struct Servers {
+    cluster: Cluster,
+    client: Connection,
+    memory_bytes_max: u64,
+    elections: Option<u64>,
+}
+
+impl Servers {
+    fn start(name: &str, memory_bytes_max: u64) -> Self {
+        let mut cluster = Cluster::prepare(name).with_standalone();
+        cluster.layout.snapshot_log_bytes = 64 << 20;
+        for node in 1..=3 {
+            let mut command = cluster.command(node);
+            command.env("FLAREDB_MEMORY_BYTES_MAX", memory_bytes_max.to_string());
+            cluster.run(node, command);
+        }
+        cluster.wait_until_ready();
+        // The balancer then transfers no more leaders.
+        wait_for("each node leads two groups", TIMEOUT, || {
+            let groups = cluster.groups(1).unwrap_or_default();
+            (1..=3).all(|node| groups.values().filter(|group| group.leader == node).count() == 2)
+        });
+        let client = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
+        Self { cluster, client, memory_bytes_max, elections: None }
+    }
+
+    fn connect(&self, node: usize) -> Connection {
+        Connection::open(self.cluster.standalone_addr(node), TIMEOUT).unwrap()
+    }
+
+    fn call(&mut self, line: &str) -> Reply {
+        self.pipeline(&[line.to_owned()]).remove(0)
+    }
+
+    fn pipeline(&mut self, lines: &[String]) -> Vec<Reply> {
+        send(&mut self.client, lines);
+        lines.iter().map(|_| self.client.receive().unwrap()).collect()
+    }
+
+    /// Adds the elements with these numbers. The type is the first word of the key after its tag.
+    fn fill(&mut self, key: &str, numbers: Range<usize>) {
+        let kind = key.rsplit('}').next().unwrap().split(':').next().unwrap();
+        let (name, element): (_, fn(usize) -> String) = match kind {
+            "list" => ("RPUSH", |n| format!(" m{n:07}")),
+            "set" => ("SADD", |n| format!(" m{n:07}")),
+            "zset" => ("ZADD", |n| format!(" {n} m{n:07}")),
+            "hash" => ("HSET", |n| format!(" m{n:07} 1")),
+            "sketch" => ("PFADD", |n| format!(" m{n:07}")),
+            "stream" => ("XADD", |n| format!(" {}-1 field 1", n + 1)),
+            _ => panic!("no elements for {key}"),
+        };
+        for first in numbers.clone().step_by(CHUNK) {
+            let elements = (first..numbers.end.min(first + CHUNK)).map(element);
+            let lines = match kind {
+                "stream" => elements.map(|entry| format!("{name} {key}{entry}")).collect(),
+                _ => vec![format!("{name} {key}{}", String::from_iter(elements))],
+            };
+            let replies = self.pipeline(&lines);
+            assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Error(_))), None);
+        }
+    }
+
+    fn elections_won(&self) -> u64 {
+        // A follower may still be applying a slow command, so this needs the long timeout.
+        let of_node = |node| {
+            let mut connection = Connection::open(self.cluster.client(node), TIMEOUT).unwrap();
+            let info = connection.call(&["INFO", "raft"]).unwrap();
+            let count = info.text().lines().find_map(|line| line.strip_prefix("elections_won:"));
+            count.unwrap().trim().parse::<u64>().unwrap()
+        };
+        (1..=3).map(of_node).sum()
+    }
+
+    /// Runs `act`. Asserts that no election has been won since the first call, and that no node
+    /// takes twice its memory limit.
+    fn assert_stable<T>(&mut self, what: &str, act: impl FnOnce(&mut Self) -> T) -> T {
+        self.elections = self.elections.or_else(|| Some(self.elections_won()));
+        let result = act(self);
+        assert_eq!(Some(self.elections_won()), self.elections, "elections up to {what}");
+        for node in 1..=3 {
+            let peak = peak_bytes(self.cluster.process(node).pid());
+            assert!(peak < 2 * self.memory_bytes_max, "node {node} took {peak} bytes for {what}");
+        }
+        result
+    }
+
+    /// Returns a key in another group than `key`, and the node that leads the group of `key`.
+    fn neighbour_and_leader(&self, key: &str) -> (String, usize) {
+        let groups = self.cluster.groups(1).unwrap();
+        let group_of = |key: &str| {
+            groups
+                .iter()
+                .find(|(_, it)| (it.first_slot..=it.last_slot).contains(&slot(key)))
+                .unwrap()
+        };
+        let mut keys = (0..).map(|n| format!("other:{n}"));
+        let other = keys.find(|other| group_of(other).0 != group_of(key).0).unwrap();
+        (other, group_of(key).1.leader as usize)
+    }
+}
+
+/// The default is enough for reads to take several steps.
+fn elements() -> usize {
+    std::env::var("FLAREDB_LARGE_VALUE_ELEMENTS").map_or(5000, |text| text.parse().unwrap())
+}
+
+fn send(connection: &mut Connection, lines: &[String]) {
+    let encode = |line: &String| command(&Vec::from_iter(line.split(' ')));
+    connection.send(&Vec::from_iter(lines.iter().flat_map(encode))).unwrap();
+}
+
+fn multi(lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()]).collect()
+}
+
+#[test]
+fn other_groups_are_served_between_slow_commands() {
+    const SLOW: usize = 150;
+    let mut servers = Servers::start("slow-commands", 512 << 20);
+    let length = elements().max(100_000);
+    servers.fill("{t}list", 0..length);
+    let (other, leader) = servers.neighbour_and_leader("t");
+    let ports = [servers.cluster.standalone_addr(leader), servers.cluster.client(leader)];
+    // Each command removes the last element, after it has passed all the others.
+    for (round, port) in ports.into_iter().enumerate() {
+        let last = length - 1 - round * SLOW;
+        let lines = Vec::from_iter((0..SLOW).map(|n| format!("LREM {{t}}list 0 m{:07}", last - n)));
+        servers.assert_stable("LREM", |servers| {
+            let mut slow = Connection::open(port, TIMEOUT).unwrap();
+            let before = info_number(port, "entries_applied");
+            send(&mut slow, &lines);
+            assert_eq!(slow.receive().unwrap(), Reply::Integer(1));
+            servers.call(&format!("INCR {other}")).integer();
+            assert!(info_number(port, "entries_applied") < before + SLOW as u64, "port {port}");
+            (1..SLOW).for_each(|_| assert_eq!(slow.receive().unwrap(), Reply::Integer(1)));
+        });
+    }
+
+    servers.assert_stable("stale reads", |servers| {
+        let port = servers.cluster.client(leader % 3 + 1);
+        let mut slow = Connection::open(port, TIMEOUT).unwrap();
+        slow.call(&["READONLY"]).unwrap();
+        let staleness = TIMEOUT.as_millis().to_string();
+        slow.call(&["CONFIG", "SET", "readonly-staleness-max", &staleness]).unwrap().text();
+        let before = info_number(port, "keyspace_hits");
+        send(&mut slow, &vec!["LPOS {t}list missing".to_owned(); SLOW]);
+        assert_eq!(slow.receive().unwrap(), Reply::Nil);
+        assert!(info_number(port, "keyspace_hits") < before + SLOW as u64);
+        (1..SLOW).for_each(|_| assert_eq!(slow.receive().unwrap(), Reply::Nil));
+    });
+
+    servers.assert_stable("MULTI", |servers| {
+        // With 1,000,000 elements, this is a hundred times the work limit.
+        let count = length.pow(2) / 100_000_000;
+        let lines = (0..count).map(|n| format!("LREM {{t}}list 0 m{n:07}"));
+        let removed = match servers.pipeline(&multi(lines)).pop().unwrap() {
+            Reply::Error(text) if text.contains("limit on work") => 0,
+            reply => reply.list().len(),
+        };
+        assert_eq!(servers.call("LLEN {t}list").integer() as usize, length - 2 * SLOW - removed);
+    });
+}
+
+#[test]
+fn large_removals_and_stores_are_served() {
+    let mut servers = Servers::start("large-changes", 512 << 20);
+    servers.fill("zset", 0..300_000);
+    servers.fill("set", 0..120_000);
+    let keys = String::from_iter((0..12_000).map(|n| format!(" key:{n}")));
+    let pairs = String::from_iter((0..12_000).map(|n| format!(" key:{n} 1")));
+    servers.assert_stable("large changes", |servers| {
+        assert_eq!(servers.call("ZREMRANGEBYSCORE zset 0 149999").integer(), 150_000);
+        assert_eq!(servers.call("ZCOUNT zset -inf +inf").integer(), 150_000);
+        for destination in ["{set}copy", "copy"] {
+            assert_eq!(servers.call(&format!("SUNIONSTORE {destination} set")).integer(), 120_000);
+        }
+        assert_eq!(servers.call(&format!("MSET{pairs}")).text(), "OK");
+        assert_eq!(servers.call(&format!("DEL{keys}")).integer(), 12_000);
+    });
+}

@@ -1,0 +1,277 @@
+//! Client overload, a stalled follower and a full disk: bounded memory, clear errors and automatic
+//! recovery.
+
+use std::io::{ErrorKind, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::{Cluster, fresh_folder};
+use crate::support::disks::Disk;
+use crate::support::node::{info, info_number, wait_for};
+use crate::support::resp::{Connection, Reply, command, slot};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn resident(address: SocketAddr) -> u64 {
+    info_number(address, "used_memory_rss")
+}
+
+/// The sum of a counter over the cores of a node.
+fn counted(address: SocketAddr, name: &str) -> u64 {
+    let fields = info(address).unwrap();
+    let cores = fields.iter().filter(|(field, _)| field.starts_with("core"));
+    let pairs = cores.flat_map(|(_, value)| value.split(','));
+    pairs.filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse::<u64>().ok()).sum()
+}
+
+/// A key that a node leads, different for every `number`.
+fn key_led_by(cluster: &Cluster, node: usize, number: usize) -> String {
+    cluster.keys_led_by(node, &format!("key-{number}")).next().unwrap()
+}
+
+fn set(client: &mut ClusterClient, key: &str, value: &str) {
+    let mut fate = client.call(&["SET", key, value], PATIENCE);
+    while fate == Fate::Maybe {
+        fate = client.call(&["SET", key, value], PATIENCE);
+    }
+    assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
+}
+
+/// Sends the same bytes again and again and reads nothing, until the other side has taken nothing
+/// for a while or ends the connection, or the time is over. How much was sent.
+fn flood(address: SocketAddr, bytes: &[u8], time: Duration) -> u64 {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
+    let (until, mut sent, mut stuck) = (Instant::now() + time, 0, 0);
+    // A command that is cut off in its middle goes on where it was.
+    let mut rest = bytes;
+    while Instant::now() < until && stuck < 4 {
+        match stream.write(rest) {
+            Ok(0) => break,
+            Ok(n) => {
+                (sent, stuck) = (sent + n as u64, 0);
+                rest = if n == rest.len() { bytes } else { &rest[n..] };
+            }
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => stuck += 1,
+            Err(_) => break,
+        }
+    }
+    sent
+}
+
+#[test]
+fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
+    let cluster = Cluster::start("flood");
+    let address = cluster.client(1);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let large = key_led_by(&cluster, 1, 0);
+    set(&mut client, &large, &"v".repeat(20_000));
+    let before = resident(address);
+
+    let get = command(&["GET", &large]).repeat(2000);
+    let set_large = command(&["SET", &large, &"w".repeat(20_000)]).repeat(10);
+    let small = Vec::from_iter(cluster.keys_led_by(1, "small").take(20));
+    let mut peak = before;
+    thread::scope(|scope| {
+        let floods: Vec<_> = (0..8)
+            .map(|n| {
+                let bytes = if n % 2 == 0 { &get } else { &set_large };
+                scope.spawn(move || flood(address, bytes, Duration::from_secs(6)))
+            })
+            .collect();
+        // Meanwhile a client that asks one thing at a time gets its answers.
+        let mut asked = 0;
+        while floods.iter().any(|flood| !flood.is_finished()) {
+            set(&mut client, &small[asked % 20], "x");
+            peak = peak.max(resident(address));
+            asked += 1;
+        }
+        assert!(asked >= 5, "only {asked} requests were answered beside the floods");
+        let sent: Vec<u64> = floods.into_iter().map(|flood| flood.join().unwrap()).collect();
+        println!("{asked} requests beside floods of {sent:?} bytes");
+    });
+    println!("resident memory grew by {} KiB at most", (peak - before) >> 10);
+    // Who floods with questions has 128 answers of 20 KB under way at most, and there are four.
+    assert!(peak - before < 300 << 20, "floods cost {} bytes", peak - before);
+    assert_eq!(client.read(&["GET", &small[1]], PATIENCE).text(), "x");
+}
+
+#[test]
+fn half_commands_cost_bounded_memory() {
+    let cluster = Cluster::start("halves");
+    let address = cluster.client(1);
+    let before = resident(address);
+    let whole = command(&["SET", "half", &"v".repeat(1_000_000)]);
+    let half = &whole[..900_000];
+    let mut open = Vec::new();
+    for _ in 0..400 {
+        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        // Some are cut off before they have said it all.
+        let _ = connection.send(half);
+        open.push(connection);
+    }
+    wait_for("some are cut off", PATIENCE, || counted(address, "clients_cut_off") > 0);
+    let grown = resident(address).saturating_sub(before);
+    println!("400 commands of 900 KB in part cost {} KiB", grown >> 10);
+    // 64 MiB are allowed; a buffer that grows has up to twice the room that it needs.
+    assert!(grown < 240 << 20, "{grown} bytes for commands in part");
+    // Small ones are taken at any time, and large ones when those have ended.
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    set(&mut client, &key_led_by(&cluster, 1, 0), "small");
+    drop(open);
+    set(&mut client, &key_led_by(&cluster, 1, 1), &"v".repeat(1_000_000));
+}
+
+#[test]
+fn a_byte_does_not_keep_the_room_of_what_came_before() {
+    let cluster = Cluster::start("rests");
+    let address = cluster.client(1);
+    let before = resident(address);
+    let mut said = command(&["NOTHING", &"v".repeat(1_000_000)]);
+    said.push(b'*');
+    let mut open = Vec::new();
+    for _ in 0..300 {
+        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        connection.send(&said).unwrap();
+        connection.receive().unwrap();
+        open.push(connection);
+    }
+    let grown = resident(address).saturating_sub(before);
+    assert!(grown < 150 << 20, "{grown} bytes for 300 that are unread");
+}
+
+fn signal(cluster: &mut Cluster, node: usize, signal: i32) {
+    let pid = cluster.process(node).pid() as i32;
+    // SAFETY: a plain system call; the process is ours and was not waited for.
+    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+}
+
+#[test]
+fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
+    let mut cluster = Cluster::start("still");
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let keys: Vec<String> = (0..10).map(|n| format!("key-{n}")).collect();
+    keys.iter().for_each(|key| set(&mut client, key, "first"));
+    let before = [1, 2].map(|node| resident(cluster.client(node)));
+    signal(&mut cluster, 3, libc::SIGSTOP);
+    // Its groups get other leaders, and every log grows by much more than any buffer holds.
+    let mut peak = before;
+    for round in 0..120 {
+        let value = format!("{round}-").repeat(100_000);
+        set(&mut client, &keys[round % 10], &value[..200_000.min(value.len())]);
+        if round % 10 == 0 {
+            let now = [1, 2].map(|node| resident(cluster.client(node)));
+            peak = [0, 1].map(|place| peak[place].max(now[place]));
+        }
+    }
+    let grown = [0, 1].map(|place| peak[place].saturating_sub(before[place]));
+    println!("resident memory grew by {:?} KiB", grown.map(|bytes| bytes >> 10));
+    assert!(grown.iter().all(|bytes| *bytes < 300 << 20), "{grown:?}");
+    signal(&mut cluster, 3, libc::SIGCONT);
+    wait_for("node 3 has all keys again", PATIENCE, || {
+        let of = |node| cluster.groups(node).map(|g| g.values().map(|g| g.keys).sum::<u64>());
+        of(3) == Some(10) && of(1) == Some(10)
+    });
+    // It is of use again: without node 1 nothing is decided without it.
+    cluster.kill(1);
+    keys.iter().for_each(|key| set(&mut client, key, "last"));
+}
+
+/// Mounts a small disk, which needs root.
+fn small_disk(folder: &Path, bytes: u64) -> Option<Disk> {
+    let skip = |why| test_support::skip(format!("cannot mount a small disk: {why}"));
+    Disk::mount(folder, "disk", bytes).map_err(skip).ok()
+}
+
+/// A cluster whose nodes from this one on have their data on a small disk.
+fn started_on(disk: &Disk, first: usize, name: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(name);
+    for node in 1..=3 {
+        let mut command = cluster.command(node);
+        command.env("FLAREDB_SEGMENT_BYTES", (1 << 20).to_string());
+        if node >= first {
+            command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
+        }
+        cluster.run(node, command);
+    }
+    cluster.wait_until_ready();
+    cluster
+}
+
+#[test]
+fn full_disks_refuse_writes_answer_reads_and_recover() {
+    let folder = fresh_folder();
+    let Some(disk) = small_disk(folder.path(), 160 << 20) else { return };
+    let mut cluster = started_on(&disk, 2, "full");
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let (address, key) = (cluster.client(1), key_led_by(&cluster, 1, 0));
+    set(&mut client, &key, "before");
+    let before = [1, 2, 3].map(|node| resident(cluster.client(node)));
+
+    // Nodes 2 and 3 take nothing more, so node 1 can commit nothing.
+    disk.fill();
+    // They wait in the same group in which others read.
+    let write = command(&["SET", &format!("write-{{{key}}}"), &"v".repeat(100_000)]);
+    let until = Instant::now() + PATIENCE;
+    let mut waiting = Vec::new();
+    let refusal = loop {
+        assert!(Instant::now() < until, "writes are not refused");
+        let mut connection = Connection::open(address, Duration::from_millis(100)).unwrap();
+        connection.send(&write).unwrap();
+        match connection.receive() {
+            Ok(Reply::Error(text)) => break text,
+            Ok(_) => {}
+            Err(_) => waiting.push(connection),
+        }
+    };
+    println!("{} writes wait, then a full disk answers: {refusal}", waiting.len());
+    assert!(refusal.starts_with("OVERLOADED") || refusal.starts_with("CLUSTERDOWN"), "{refusal}");
+    for node in 1..=3 {
+        assert!(cluster.process(node).is_running());
+        let grown = resident(cluster.client(node)).saturating_sub(before[node - 1]);
+        println!("resident memory of node {node} grew by {} KiB", grown >> 10);
+        assert!(grown < 100 << 20, "{grown} bytes");
+    }
+    let mut reader = Connection::open(address, PATIENCE).unwrap();
+    assert_eq!(reader.call(&["GET", &key]).unwrap().text(), "before", "reads go on");
+
+    // Everything goes on by itself when there is room again.
+    disk.empty();
+    set(&mut client, &key, "after");
+    assert_eq!(client.read(&["GET", &key], PATIENCE).text(), "after");
+    drop(waiting);
+    drop(cluster);
+    drop(disk);
+}
+
+#[test]
+fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
+    let folder = fresh_folder();
+    let Some(disk) = small_disk(folder.path(), 80 << 20) else { return };
+    let cluster = started_on(&disk, 3, "one-full");
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let led: Vec<_> = (0..4).map(|number| key_led_by(&cluster, 3, number)).collect();
+    // Group 6 stays on node 3, so it must stay small. These keys are in groups 1 to 4.
+    let keys = (0..).map(|number| format!("large-{number}"));
+    let others: Vec<_> = keys.filter(|key| slot(key) < 10_000).take(100).collect();
+    disk.fill();
+    // These take what room the log of node 3 had left.
+    let value = "v".repeat(100_000);
+    others.iter().for_each(|key| set(&mut client, key, &value));
+    wait_for("node 3 leads nothing", PATIENCE, || {
+        cluster.groups(1).is_some_and(|groups| groups.values().all(|g| g.leader != 3))
+    });
+    led.iter().for_each(|key| set(&mut client, key, "written"));
+    // An operator makes room by taking replicas away.
+    for group in 1..=5 {
+        cluster.admin(1, &format!("group remove-replica {group} 3")).unwrap();
+    }
+    wait_for("node 3 leads the group that it still has", PATIENCE, || {
+        cluster.groups(1).is_some_and(|groups| groups[&6].leader == 3)
+    });
+    drop(cluster);
+    drop(disk);
+}

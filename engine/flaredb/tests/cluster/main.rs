@@ -1,0 +1,42 @@
+//! Tests of real `flaredb` processes: clusters under faults, the tools and client libraries.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
+mod addresses;
+#[path = "../../../../net/tests/support/authority.rs"]
+mod authority;
+mod autopilot;
+mod backup;
+mod bad_input;
+mod chaos;
+mod cli;
+mod clients;
+mod cores;
+mod corruption;
+mod counting;
+mod crash;
+mod data_types;
+mod deployment;
+mod durability;
+mod health;
+mod hostile;
+mod http;
+mod inspect;
+mod large_values;
+mod limits;
+mod members;
+#[path = "../../../tests/support/moving_hosts.rs"]
+mod moving_hosts;
+mod repair;
+mod reshard;
+mod reshard_admin;
+mod routing;
+mod shutdown;
+mod snapshots;
+mod standalone;
+#[path = "../support/mod.rs"]
+mod support;
+mod transactions;
+
+// For `moving_hosts`.
+use support::hosts;

@@ -1,0 +1,457 @@
+//! Nodes and replicas come and go under load, through the commands an operator has.
+
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use linearizability::{Verdict, check};
+
+use crate::support;
+use crate::support::chaos::explain::explain;
+use crate::support::chaos::nemesis::Nemesis;
+use crate::support::chaos::worker::{self, Log, Shared};
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::{Cluster, admin};
+use crate::support::node::{ask, wait_for};
+use crate::support::resp::Reply;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How far the search may go for a single key.
+const PLACES: usize = 2_000_000;
+
+/// Clients whose every word is written down.
+struct Load {
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<Log>>,
+}
+
+impl Load {
+    fn start(cluster: &Cluster, seed: u64, clients: usize) -> Self {
+        let shared = Arc::new(Shared {
+            seed,
+            began: Instant::now(),
+            end: AtomicBool::new(false),
+            nodes: cluster.layout.clients.clone(),
+            answered: (0..clients).map(|_| AtomicU64::new(0)).collect(),
+        });
+        let clients = worker::start(&shared);
+        Self { shared, clients }
+    }
+
+    /// Every client is answered once more, then all that was said is judged.
+    fn end(self) {
+        let healed = self.shared.now();
+        wait_for("every client is answered again", PATIENCE, || {
+            assert!(self.clients.iter().all(|client| !client.is_finished()), "a client gave up");
+            self.shared.answered.iter().all(|at| at.load(Ordering::Relaxed) > healed)
+        });
+        self.shared.end.store(true, Ordering::Relaxed);
+        let mut log = Log::default();
+        self.clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
+        println!("{} answered, {} unknown, refused {:?}", log.known, log.unknown, log.refused);
+        for (key, history) in &log.histories {
+            let verdict = check(history, None, PLACES);
+            assert_eq!(verdict, Verdict::Linearizable, "{}", explain(key, history));
+        }
+    }
+}
+
+/// A client that repeats what was refused, and takes note of anything else.
+struct Steady {
+    end: Arc<AtomicBool>,
+    thread: JoinHandle<u64>,
+}
+
+impl Steady {
+    fn start(cluster: &Cluster) -> Self {
+        let end = Arc::new(AtomicBool::new(false));
+        let (stop, nodes) = (Arc::clone(&end), cluster.layout.clients.clone());
+        let thread = thread::spawn(move || {
+            let mut client = ClusterClient::new(&nodes);
+            let mut count = 0;
+            while !stop.load(Ordering::Relaxed) {
+                let key = format!("steady-{}", count % 97);
+                let fate = client.call(&["INCR", &key], PATIENCE);
+                let expected = Reply::Integer(count / 97 + 1);
+                assert_eq!(fate, Fate::Done(expected), "{key}");
+                count += 1;
+                thread::sleep(Duration::from_millis(2));
+            }
+            count as u64
+        });
+        Self { end, thread }
+    }
+
+    fn end(self) {
+        self.end.store(true, Ordering::Relaxed);
+        let count = self.thread.join().unwrap();
+        assert!(count > 0, "there was no load");
+        println!("{count} increments, each done once");
+    }
+}
+
+/// The voters of a group as a node reports them.
+fn voters(cluster: &Cluster, node: usize, group: u64) -> Option<String> {
+    let reply = ask(cluster.client(node), &["FLARE.ADMIN", "STATUS", &group.to_string()]).ok()?;
+    let Reply::Text(text) = reply else { return None };
+    let voters = text.split(' ').find_map(|word| word.strip_prefix("voters="))?;
+    Some(voters.to_owned())
+}
+
+fn wait_for_voters(cluster: &Cluster, nodes: &[usize], expected: &str) {
+    wait_for(&format!("all groups have the voters {expected}"), PATIENCE, || {
+        nodes.iter().all(|node| {
+            (1..=6).all(|group| voters(cluster, *node, group).as_deref() == Some(expected))
+        })
+    });
+}
+
+/// CLUSTER NODES, SLOTS and INFO of these nodes tell of these nodes, and of leaders for all slots.
+fn wait_for_map(cluster: &Cluster, nodes: &[usize]) {
+    wait_for(&format!("{nodes:?} own all slots"), PATIENCE, || {
+        nodes.iter().all(|node| {
+            let text = |words: &[&str]| match ask(cluster.client(*node), words) {
+                Ok(Reply::Text(text)) => text,
+                _ => String::new(),
+            };
+            let listed = text(&["CLUSTER", "NODES"]);
+            let named = |node: &usize| listed.contains(&format!("{}@", cluster.client(*node)));
+            listed.lines().count() == nodes.len()
+                && nodes.iter().all(named)
+                && text(&["CLUSTER", "INFO"]).contains("cluster_state:ok")
+        })
+    });
+}
+
+#[test]
+fn three_nodes_become_four_and_three_again_under_load() {
+    let mut cluster = Cluster::start("three-four-three");
+    assert_eq!(cluster.start_joiner(), 4);
+    let steady = Steady::start(&cluster);
+    let load = Load::start(&cluster, 3431, 6);
+    let (peer, client) = (cluster.peer(4), cluster.client(4));
+    let add = format!("node add 4 --peer {peer} --client {client}");
+    let wrong = cluster.admin(1, &format!("node add 4 --peer {client} --client {client}"));
+    assert!(wrong.unwrap_err().contains(&format!("use --peer {peer}")));
+    cluster.admin(1, &add).unwrap();
+    cluster.admin(2, &add).unwrap();
+    wait_for_map(&cluster, &[1, 2, 3, 4]);
+    println!("{}", cluster.admin(1, "group add-replica all 4").unwrap());
+    wait_for_voters(&cluster, &[1, 2, 3, 4], "1,2,3,4");
+    let again = cluster.admin(3, "group add-replica all 4").unwrap();
+    assert_eq!(again, "done: 6 groups have the requested placement\n", "a repeat has no steps");
+    // Leaders come to the new node by themselves.
+    wait_for("the new node leads", PATIENCE, || {
+        let groups = cluster.groups(4).unwrap_or_default();
+        groups.values().any(|group| group.leader == 4)
+    });
+    println!("{}", cluster.admin(4, "node drain 3 --leaders-only").unwrap());
+    let unwilling = cluster.admin(1, "group transfer 1 3").unwrap_err();
+    assert!(unwilling.contains("node 3 cannot accept leadership"), "{unwilling}");
+    println!("{}", cluster.admin(4, "group remove-replica all 3").unwrap());
+    wait_for_voters(&cluster, &[1, 2, 4], "1,2,4");
+    let held = cluster.admin(1, "node remove 1").unwrap_err();
+    assert!(held.contains("node 1 holds replicas of 6 groups; drain it first"), "{held}");
+    println!("{}", cluster.admin(1, "node remove 3").unwrap());
+    wait_for_map(&cluster, &[1, 2, 4]);
+    // A client that still asks node 3 is sent elsewhere, as long as there is a node 3.
+    steady.end();
+    cluster.kill(3);
+    load.end();
+    // All of it outlives the processes.
+    for node in [1, 2, 4] {
+        cluster.kill(node);
+        cluster.start_node(node);
+    }
+    wait_for_map(&cluster, &[1, 2, 4]);
+    wait_for_voters(&cluster, &[1, 2, 4], "1,2,4");
+}
+
+/// Runs a command by way of any of these nodes until it goes well: what was stopped goes on.
+fn insist(cluster: &Cluster, by: &[usize], words: &str) -> String {
+    let mut said = Vec::new();
+    for by in by.iter().cycle().take(20) {
+        match cluster.admin(*by, words) {
+            Ok(text) => return text,
+            Err(text) => said.push(text),
+        }
+        thread::sleep(Duration::from_millis(200));
+    }
+    panic!("{words} does not go well: {said:#?}");
+}
+
+fn add_node(cluster: &Cluster, node: usize) {
+    let (peer, client) = (cluster.peer(node), cluster.client(node));
+    insist(cluster, &[1], &format!("node add {node} --peer {peer} --client {client}"));
+}
+
+/// Enough that a newcomer needs snapshots.
+fn fill(cluster: &Cluster) {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let value = "x".repeat(4096);
+    for n in 0..300 {
+        let fate = client.call(&["SET", &format!("fill-{n}"), &value], PATIENCE);
+        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
+    }
+}
+
+#[test]
+fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
+    let mut cluster = Cluster::start("killed-midway");
+    cluster.start_joiner();
+    add_node(&cluster, 4);
+    fill(&cluster);
+    let load = Load::start(&cluster, 77, 4);
+    // The joiner and leaders, at different moments, and who conducts at every one.
+    for (round, killed) in [4usize, 1, 2, 4].into_iter().enumerate() {
+        let (old, new) = if round % 2 == 0 { (3, 4) } else { (4, 3) };
+        let words = format!("node replace {old} {new} --timeout 3s");
+        let mut command = Command::new(support::node::PROGRAM);
+        command.args(["admin", "--at", &cluster.client(1).to_string()]).args(words.split(' '));
+        let mut conducting = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        thread::sleep(Duration::from_millis(60 + 140 * round as u64));
+        println!("round {round}: node {killed} is killed, and so is who conducts");
+        cluster.kill(killed);
+        conducting.kill().unwrap();
+        // It may have been done before.
+        let _ = conducting.wait();
+        cluster.start_node(killed);
+        println!("{}", insist(&cluster, &[1, 2], &words));
+        let expected = if new == 4 { "1,2,4" } else { "1,2,3" };
+        wait_for_voters(&cluster, &[1, 2, new], expected);
+        let gone = |group| voters(&cluster, old, group).is_none();
+        wait_for("the old replicas are gone", PATIENCE, || (1..=6).all(gone));
+    }
+    load.end();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for n in 0..300 {
+        let Reply::Text(value) = client.read(&["GET", &format!("fill-{n}")], PATIENCE) else {
+            panic!("fill-{n} is lost");
+        };
+        assert_eq!(value.len(), 4096);
+    }
+}
+
+#[test]
+fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
+    let mut cluster = Cluster::prepare("removed-away");
+    // Whatever one shard hears must reach the others of its node.
+    cluster.layout.cores = 2;
+    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.wait_until_ready();
+    fill(&cluster);
+    cluster.kill(3);
+    cluster.prepare_joiner();
+    let (peer, client) = (cluster.peer(4), cluster.client(4));
+    let add = format!("node add 4 --peer {peer} --client {client}");
+    let down = cluster.admin(1, &add).unwrap_err();
+    assert!(down.contains("is unreachable"), "{down}");
+    cluster.start_node(4);
+    insist(&cluster, &[1], &add);
+    // Two want different replicas gone at the same time.
+    let both = thread::scope(|scope| {
+        let one = scope.spawn(|| insist(&cluster, &[1], "group remove-replica all 3"));
+        let other = scope.spawn(|| insist(&cluster, &[2], "group add-replica all 4"));
+        [one.join().unwrap(), other.join().unwrap()]
+    });
+    println!("{both:?}");
+    wait_for_voters(&cluster, &[1, 2, 4], "1,2,4");
+    cluster.start_node(3);
+    wait_for("node 3 holds nothing", PATIENCE, || {
+        (1..=6).all(|group| voters(&cluster, 3, group).is_none())
+            && ask(cluster.client(3), &["PING"]).is_ok()
+    });
+    // It comes back to a group it was removed from.
+    println!("{}", insist(&cluster, &[1], "group add-replica all 3"));
+    wait_for_voters(&cluster, &[1, 2, 3, 4], "1,2,3,4");
+    let removed = thread::scope(|scope| {
+        let one = scope.spawn(|| insist(&cluster, &[1], "group remove-replica all 2"));
+        let other = scope.spawn(|| insist(&cluster, &[4], "group remove-replica all 1"));
+        [one.join().unwrap(), other.join().unwrap()]
+    });
+    println!("{removed:?}");
+    wait_for_voters(&cluster, &[3, 4], "3,4");
+    // A node is emptied and leaves; what it held is elsewhere.
+    println!("{}", insist(&cluster, &[2], "node drain 4"));
+    wait_for("node 4 holds nothing", PATIENCE, || {
+        (1..=6).all(|group| voters(&cluster, 4, group).is_none())
+    });
+    println!("{}", insist(&cluster, &[1], "node remove 4"));
+    wait_for_map(&cluster, &[1, 2, 3]);
+    cluster.kill(4);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for n in 0..300 {
+        let reply = client.read(&["STRLEN", &format!("fill-{n}")], PATIENCE);
+        assert_eq!(reply, Reply::Integer(4096));
+    }
+}
+
+/// What a lost disk had promised nobody knows: with an empty memory it must not vote.
+#[test]
+fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {
+    let mut cluster = Cluster::start("lost-disk");
+    fill(&cluster);
+    cluster.kill(3);
+    std::fs::remove_dir_all(cluster.data(3)).unwrap();
+    let mut command = cluster.command(3);
+    command.arg("--join");
+    cluster.run(3, command);
+    wait_for("it answers", PATIENCE, || ask(cluster.client(3), &["PING"]).is_ok());
+    let load = Load::start(&cluster, 3, 4);
+    // Its leaders speak to it all the while.
+    thread::sleep(Duration::from_secs(3));
+    assert!((1..=6).all(|group| voters(&cluster, 3, group).is_none()));
+    println!("{}", insist(&cluster, &[1, 2], "group add-replica all 3"));
+    wait_for_voters(&cluster, &[1, 2, 3], "1,2,3");
+    load.end();
+    cluster.kill(1);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for n in 0..300 {
+        let reply = client.read(&["STRLEN", &format!("fill-{n}")], PATIENCE);
+        assert_eq!(reply, Reply::Integer(4096));
+    }
+}
+
+#[test]
+fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
+    let mut cluster = Cluster::start("made-anew");
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let groups = cluster.groups(1).unwrap();
+    let last = &groups[&6];
+    let key = (0..)
+        .map(|n| format!("k{n}"))
+        .find(|key| (last.first_slot..=last.last_slot).contains(&support::resp::slot(key)));
+    let key = key.unwrap();
+    for n in 1..=50 {
+        assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(n)));
+    }
+    let sure = cluster.admin(1, "group destroy 6").unwrap_err();
+    assert!(sure.contains("--yes"), "{sure}");
+    // One of them does not hear of it.
+    cluster.kill(3);
+    let silent = cluster.admin(1, "group destroy 6 --yes").unwrap_err();
+    assert!(silent.contains("is unreachable"), "{silent}");
+    assert!(voters(&cluster, 1, 6).is_none() && voters(&cluster, 2, 6).is_none());
+    let unsure = cluster.admin(1, "group create 6 --on 1,2,3").unwrap_err();
+    assert!(unsure.contains("node 3 is unreachable"), "{unsure}");
+    for node in [1, 2] {
+        cluster.kill(node);
+        cluster.start_node(node);
+    }
+    cluster.start_node(3);
+    wait_for("node 3 has heard", PATIENCE, || {
+        let there = |node| voters(&cluster, node, 6).is_some();
+        ask(cluster.client(1), &["PING"]).is_ok()
+            && ask(cluster.client(2), &["PING"]).is_ok()
+            && ask(cluster.client(3), &["PING"]).is_ok()
+            && !(1..=3).any(there)
+    });
+    println!("{}", insist(&cluster, &[2], "group create 6 --on 1,2,3"));
+    cluster.wait_until_ready();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    assert_eq!(client.read(&["GET", &key], PATIENCE), Reply::Nil);
+    assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(1)));
+    let there = cluster.admin(1, "group create 6 --on 1,2").unwrap_err();
+    assert!(there.contains("already exists"), "{there}");
+    let status = cluster.admin(3, "status").unwrap();
+    assert!(status.lines().any(|line| line.starts_with("6.1 ")), "{status}");
+    for node in 1..=3 {
+        cluster.kill(node);
+        cluster.start_node(node);
+    }
+    cluster.wait_until_ready();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(2)));
+}
+
+/// How many groups each of these nodes leads, as the first one says.
+fn led(cluster: &Cluster, nodes: &[usize]) -> Vec<usize> {
+    let groups = cluster.groups(nodes[0]).unwrap_or_default();
+    let count = |node: &usize| groups.values().filter(|g| g.leader == *node as u64).count();
+    nodes.iter().map(count).collect()
+}
+
+#[test]
+fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
+    let mut cluster = Cluster::start("spread");
+    cluster.kill(1);
+    wait_for("the others lead all", PATIENCE, || led(&cluster, &[2, 3]).iter().sum::<usize>() == 6);
+    cluster.start_node(1);
+    wait_for("leaders are spread", PATIENCE, || led(&cluster, &[2, 1, 3]) == [2, 2, 2]);
+    let elections = |cluster: &Cluster| {
+        let won = |node| support::node::info_number(cluster.client(node), "elections_won");
+        (1..=3).map(won).sum::<u64>()
+    };
+    let before = elections(&cluster);
+    thread::sleep(Duration::from_secs(3));
+    assert_eq!(elections(&cluster), before, "what is even stays");
+    // A node that ends hands over: nobody has to find out that it is gone.
+    let load = Load::start(&cluster, 5, 2);
+    let pid = cluster.pid(1);
+    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    let status = cluster.process(1).wait(PATIENCE);
+    assert!(status.success(), "{status}");
+    assert_eq!(led(&cluster, &[2, 3]).iter().sum::<usize>(), 6, "all is led when it has ended");
+    cluster.bury(1);
+    cluster.start_node(1);
+    cluster.wait_until_ready();
+    load.end();
+    // A leader goes where it is told to, and a node that drains leads nothing.
+    println!("{}", cluster.admin(2, "node drain 2 --leaders-only").unwrap());
+    assert_eq!(led(&cluster, &[2])[0], 0);
+    cluster.admin(2, "node drain 2 --undo").unwrap();
+    println!("{}", cluster.admin(3, "group transfer 4 2").unwrap());
+    let room = cluster.admin(3, "node drain 2").unwrap_err();
+    assert!(room.contains("no node is available to take"), "{room}");
+    assert!(!room.contains("draining is on"), "it was refused only when it was half done: {room}");
+    assert!(led(&cluster, &[2])[0] > 0);
+}
+
+/// For how long members change while nodes are killed and paused, in seconds.
+const SECONDS: u64 = 10;
+
+#[test]
+fn members_change_while_nodes_are_killed_and_paused() {
+    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let nanos = std::time::UNIX_EPOCH.elapsed().unwrap().subsec_nanos();
+    let seed = number("FLAREDB_CHAOS_SEED").unwrap_or(u64::from(nanos));
+    let seconds = number("FLAREDB_CHAOS_SECONDS").unwrap_or(SECONDS);
+    println!("FLAREDB_CHAOS_SECONDS={seconds} FLAREDB_CHAOS_SEED={seed}");
+    let mut cluster = Cluster::start("restless");
+    cluster.start_joiner();
+    add_node(&cluster, 4);
+    let load = Load::start(&cluster, seed, 6);
+    let end = Arc::new(AtomicBool::new(false));
+    let (stop, clients) = (Arc::clone(&end), cluster.layout.clients.clone());
+    let changing = thread::spawn(move || {
+        let (mut well, mut badly) = (0, 0);
+        for turn in 0.. {
+            if stop.load(Ordering::Relaxed) {
+                break;
+            }
+            let words = ["node replace 3 4", "node replace 4 3", "node drain 1 --leaders-only"];
+            let words = format!("{} --patience 3s", words[turn % 3]);
+            match admin(clients[turn % 4], &words) {
+                Ok(_) => well += 1,
+                Err(_) => badly += 1,
+            }
+            // What was given up is not finished by the next command: another is wanted by then.
+            let _ = admin(clients[3], "node drain 1 --undo");
+        }
+        (well, badly)
+    });
+    let mut nemesis = Nemesis::new(seed, load.shared.began);
+    while load.shared.began.elapsed() < Duration::from_secs(seconds) {
+        nemesis.strike(&mut cluster);
+    }
+    end.store(true, Ordering::Relaxed);
+    let (well, badly) = changing.join().unwrap();
+    println!("{well} commands went well, {badly} did not; faults: {}", nemesis.summary());
+    insist(&cluster, &[1, 2, 4], "node replace 4 3");
+    insist(&cluster, &[1, 2, 4], "group remove-replica all 4");
+    wait_for_voters(&cluster, &[1, 2, 3], "1,2,3");
+    cluster.wait_until_ready();
+    load.end();
+}

@@ -1,0 +1,109 @@
+//! The loss of a replica whose group a split created, so that no configuration file lists it.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use super::{TIMEOUT, corrupt_payload, prepare, reports, start_with, wait_until_witnessed};
+use crate::support::cluster::{Cluster, is_ready};
+use crate::support::node::{ask, wait_for};
+use crate::support::resp::{Reply, slot};
+
+const KEYS: usize = 100;
+
+/// Starts a cluster of one group, splits it, and then writes keys to both halves.
+fn split(name: &str, flags: &[&str]) -> Cluster {
+    let mut cluster = prepare(name).with_standalone();
+    cluster.layout.groups = 1;
+    (1..=3).for_each(|node| start_with(&mut cluster, node, flags));
+    cluster.wait_until_ready();
+    cluster.admin(1, "group split 1").unwrap();
+    super::write_keys(&cluster, "key", KEYS, 40);
+    cluster
+}
+
+/// Repeats a command until its reply is not an error.
+fn retry(addr: SocketAddr, words: &[&str]) -> Reply {
+    let mut reply = Reply::Nil;
+    wait_for(&words.join(" "), TIMEOUT, || {
+        reply = ask(addr, words).unwrap();
+        !matches!(reply, Reply::Error(_))
+    });
+    reply
+}
+
+fn lead(cluster: &Cluster, group: u64, node: usize) {
+    wait_for("the node leads the group", TIMEOUT, || {
+        for other in 1..=3 {
+            let words = ["FLARE.ADMIN", "TRANSFER", &group.to_string(), &node.to_string()];
+            ask(cluster.client(other), &words).unwrap();
+        }
+        reports(cluster, node).iter().any(|report| report.group.0 == group && report.established)
+    });
+}
+
+fn wipe(cluster: &mut Cluster, node: usize) {
+    wait_until_witnessed(cluster, node);
+    cluster.kill(node);
+    fs::remove_dir_all(cluster.data(node)).unwrap();
+}
+
+#[test]
+fn a_rebuilt_replica_is_counted_and_flushed() {
+    let flags = ["--on-wal-corruption", "repair"];
+    let mut cluster = split("split-rebuilt", &flags);
+    wipe(&mut cluster, 3);
+    start_with(&mut cluster, 3, &flags);
+    wait_for("both replicas are rebuilt", TIMEOUT, || {
+        reports(&cluster, 3).iter().filter(|r| !r.stopped && r.applied.0 > 0).count() == 2
+    });
+    lead(&cluster, 1, 1);
+    lead(&cluster, 2, 3);
+    let on_all = |words: &[&str]| [1, 2, 3].map(|node| retry(cluster.client(node), words));
+    assert_eq!(on_all(&["DBSIZE"]).iter().map(Reply::integer).sum::<i64>(), KEYS as i64);
+    assert_eq!(on_all(&["KEYS", "*"]).iter().map(|keys| keys.list().len()).sum::<usize>(), KEYS);
+    let node = cluster.client(3);
+    let size = retry(node, &["DBSIZE"]).integer();
+    assert_eq!(retry(node, &["SCAN", "0", "COUNT", "1000"]).list()[1].list().len() as i64, size);
+    assert!(retry(node, &["INFO", "keyspace"]).text().contains(&format!("keys={size},")));
+    assert_ne!(retry(node, &["RANDOMKEY"]), Reply::Nil);
+    wait_for("the node is ready", TIMEOUT, || is_ready(node));
+    on_all(&["FLUSHALL"]);
+    assert_eq!(retry(cluster.standalone_addr(1), &["DBSIZE"]).integer(), 0);
+}
+
+#[test]
+fn a_node_without_its_replica_knows_the_leader() {
+    let flags = ["--on-wal-corruption", "fail"];
+    let mut cluster = split("split-missing", &flags);
+    wipe(&mut cluster, 3);
+    start_with(&mut cluster, 3, &flags);
+    wait_for("the node lists the group with a leader", TIMEOUT, || {
+        cluster.groups(3).unwrap().get(&2).is_some_and(|group| group.leader != 0)
+    });
+}
+
+#[test]
+fn keyspace_commands_fail_on_a_stopped_replica() {
+    let flags = ["--on-wal-corruption", "isolate", "--replicas", "1"];
+    let mut cluster = split("split-stopped", &flags);
+    let node = (1..=3).find(|node| reports(&cluster, *node).iter().any(|r| r.group.0 == 2));
+    let node = node.unwrap();
+    // Later writes prove this one durable, so that its corruption is not taken for a torn write.
+    let first = cluster.groups(node).unwrap()[&2].first_slot;
+    let key = (0..KEYS).find(|n| slot(&format!("key-{n}")) >= first).unwrap();
+    cluster.kill(node);
+    corrupt_payload(&cluster, node, &format!("value-key-{key}."));
+    start_with(&mut cluster, node, &flags);
+    wait_for("the intact group has a leader", TIMEOUT, || {
+        reports(&cluster, node).iter().all(|report| report.stopped || report.established)
+    });
+    assert_eq!(reports(&cluster, node).iter().filter(|report| report.stopped).count(), 1);
+    for words in [&["DBSIZE"][..], &["KEYS", "*"], &["RANDOMKEY"], &["FLUSHDB"], &["FLUSHALL"]] {
+        wait_for("the node has started", TIMEOUT, || {
+            match ask(cluster.client(node), words).unwrap() {
+                Reply::Error(text) => !text.starts_with("LOADING"),
+                reply => panic!("{words:?} skipped the stopped group: {reply:?}"),
+            }
+        });
+    }
+}

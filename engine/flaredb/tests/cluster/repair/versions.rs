@@ -1,0 +1,90 @@
+//! A node knows the command versions of peers that are down, also right after it has started.
+
+use engine::Engine;
+use flaredb::config::{Config, Partial};
+
+use super::*;
+use crate::support::resp::{Connection, Reply};
+
+const MSET: [&str; 5] = ["MSET", "a", "1", "b", "1"];
+const RPUSH: [&str; 3] = ["RPUSH", "list", "item"];
+const UPGRADED: [&str; 2] = ["FLARE.ADMIN", "UPGRADED"];
+
+/// Returns the first reply of a node that may be starting.
+fn first_reply(cluster: &Cluster, node: usize, words: &[&str]) -> String {
+    let mut connection = None;
+    wait_for("the node listens", TIMEOUT, || {
+        connection = Connection::open(cluster.client(node), TIMEOUT).ok();
+        connection.is_some()
+    });
+    format!("{:?}", connection.unwrap().call(words).unwrap())
+}
+
+#[track_caller]
+fn assert_not_refused_by_version(cluster: &Cluster, node: usize, commands: &[&[&str]]) {
+    for words in commands {
+        let reply = first_reply(cluster, node, words);
+        assert!(!reply.contains("version"), "node {node}, {words:?}: {reply}");
+    }
+}
+
+#[test]
+fn no_node_refuses_by_version_while_others_are_down() {
+    let mut cluster = prepare("versions");
+    start_all(&mut cluster, "repair");
+    [1, 3].into_iter().for_each(|node| cluster.kill(node));
+    cluster.start_node(1);
+    assert_not_refused_by_version(&cluster, 1, &[&MSET, &RPUSH, &UPGRADED]);
+
+    // Only its own directory can tell node 2.
+    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    start(&mut cluster, 2, "repair");
+    assert_not_refused_by_version(&cluster, 2, &[&RPUSH, &UPGRADED]);
+
+    // Only node 2, which starts later, can tell an emptied node 1 about node 3.
+    cluster.kill(2);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    start(&mut cluster, 1, "repair");
+    assert!(first_reply(&cluster, 1, &UPGRADED).contains("version is unknown"));
+    start(&mut cluster, 2, "repair");
+    wait_for("node 1 learns the versions", TIMEOUT, || {
+        !first_reply(&cluster, 1, &UPGRADED).contains("version")
+    });
+}
+
+#[test]
+fn a_new_node_learns_the_version_of_one_that_is_down() {
+    let mut cluster = prepare("versions-join");
+    start_all(&mut cluster, "fail");
+    cluster.kill(3);
+    let node = cluster.start_joiner();
+    let (peer, client) = (cluster.peer(node), cluster.client(node));
+    cluster.admin(1, &format!("node add {node} --peer {peer} --client {client}")).unwrap();
+    assert_not_refused_by_version(&cluster, node, &[&MSET, &RPUSH]);
+    wait_for("the new node runs a transaction", TIMEOUT, || {
+        ask(client, &MSET).is_ok_and(|reply| reply == Reply::Text("OK".into()))
+    });
+}
+
+#[test]
+fn a_downgrade_is_learned_by_a_node_that_missed_it() {
+    let mut cluster = prepare("versions-downgrade");
+    start_all(&mut cluster, "fail");
+    [1, 3].into_iter().for_each(|node| cluster.kill(node));
+    let settings: Partial = toml::from_str(&cluster.layout.toml(3, &cluster.data(3))).unwrap();
+    let config = Config::merge(&settings, &Partial::default(), &Partial::default()).unwrap();
+    let (server, mut older) = (flaredb::Server::new(config.settings()), config.engine());
+    older.command_version = 1;
+    let machine = move |group| Box::new(server.state_machine(group, config.cluster_id())) as _;
+    let older = Engine::builder(older).state_machine(machine).start().unwrap();
+    let is_refused = |cluster: &Cluster, node| {
+        first_reply(cluster, node, &["EXISTS", "a", "b"]).contains("node 3 runs an older version")
+    };
+    wait_for("node 2 meets the older node", TIMEOUT, || is_refused(&cluster, 2));
+    older.shutdown();
+
+    start(&mut cluster, 1, "fail");
+    wait_for("node 1 hears of it", TIMEOUT, || is_refused(&cluster, 1));
+    start(&mut cluster, 3, "fail");
+    wait_for("the upgrade lifts the refusal", TIMEOUT, || !is_refused(&cluster, 1));
+}

@@ -1,0 +1,118 @@
+//! The standalone port of real processes, on which the cluster looks like one Redis server.
+
+mod access;
+mod batches;
+mod clients;
+mod databases;
+mod failover;
+mod groups;
+mod keyspace;
+mod notifications;
+mod routing;
+mod users;
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use test_support::ports::dev_port;
+
+use crate::support::cluster::{Cluster, GroupInfo, fresh_folder};
+use crate::support::node::{PROGRAM, Process, info, wait_for};
+use crate::support::resp::{Connection, Reply, slot};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn start(name: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(name).with_standalone();
+    cluster.start_all();
+    cluster
+}
+
+fn connect(addr: SocketAddr) -> Connection {
+    Connection::open(addr, TIMEOUT).unwrap()
+}
+
+/// Sends a command whose words are separated by spaces.
+fn call(connection: &mut Connection, line: &str) -> Reply {
+    connection.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+fn text(text: &str) -> Reply {
+    Reply::Text(text.to_owned())
+}
+
+fn key_of_each_group(cluster: &Cluster) -> Vec<String> {
+    let key_in = |group: GroupInfo| {
+        let mut keys = (0..).map(|n| format!("key:{n}"));
+        keys.find(|key| (group.first_slot..=group.last_slot).contains(&slot(key))).unwrap()
+    };
+    cluster.groups(1).unwrap().into_values().map(key_in).collect()
+}
+
+fn info_field(addr: SocketAddr, name: &str) -> Option<String> {
+    info(addr).unwrap().into_iter().find(|(field, _)| field == name).map(|(_, value)| value)
+}
+
+#[test]
+fn the_node_describes_itself_as_a_redis_server() {
+    const DISABLED: &str = "ERR This instance has cluster support disabled";
+    const NO_SUCH_DB: &str = "ERR DB index is out of range";
+    let cluster = start("identity");
+    let ports = [
+        (cluster.standalone_addr(2), "standalone", "0", "no"),
+        (cluster.client(2), "cluster", "1", "yes"),
+    ];
+    for (addr, mode, flag, enabled) in ports {
+        let (mut client, port) = (connect(addr), addr.port().to_string());
+        assert_eq!(call(&mut client, "HELLO 2").list()[8..10], [text("mode"), text(mode)]);
+        assert_eq!(info_field(addr, "redis_mode").unwrap(), mode);
+        assert_eq!(info_field(addr, "cluster_enabled").unwrap(), flag);
+        assert_eq!(info_field(addr, "tcp_port").unwrap(), port);
+        assert_eq!(call(&mut client, "CONFIG GET cluster-enabled").list()[1], text(enabled));
+        assert_eq!(call(&mut client, "CONFIG GET port").list()[1], text(&port));
+        assert_eq!(call(&mut client, "ROLE").list()[0], text("master"));
+        assert_eq!(call(&mut client, "WAIT 1 0"), Reply::Integer(1));
+        assert_eq!(call(&mut client, "SELECT 0"), text("OK"));
+    }
+
+    let mut client = connect(cluster.standalone_addr(2));
+    assert_eq!(call(&mut client, "RESET"), text("RESET"));
+    for (line, error) in [
+        ("CLUSTER SLOTS", DISABLED),
+        ("CLUSTER KEYSLOT a", DISABLED),
+        ("CLUSTER HELP", DISABLED),
+        ("CLUSTER x", "ERR unknown subcommand 'x'. Try CLUSTER HELP."),
+        ("READONLY", DISABLED),
+        ("READWRITE", DISABLED),
+        ("ASKING", DISABLED),
+        ("SELECT 16", NO_SUCH_DB),
+        ("SELECT -1", NO_SUCH_DB),
+    ] {
+        assert_eq!(call(&mut client, line), Reply::Error(error.to_owned()), "{line}");
+    }
+
+    let mut others = [cluster.standalone_addr(2), cluster.client(2)].map(connect);
+    others.iter_mut().for_each(|other| assert_eq!(call(other, "PING"), text("PONG")));
+    call(&mut client, &format!("CLIENT KILL LADDR {}", cluster.standalone_addr(2)));
+    assert!(others[0].is_closed_soon());
+    assert_eq!(call(&mut others[1], "PING"), text("PONG"));
+}
+
+#[test]
+fn dev_prints_a_standalone_port() {
+    let directory = fresh_folder();
+    let mut command = Command::new(PROGRAM);
+    command.args(["dev", "--cores", "1", "--port", &dev_port().to_string(), "--data"]);
+    command.arg(directory.path());
+    let mut dev = Process::spawn(command, &directory.path().join("log"));
+    wait_for("dev is up", TIMEOUT, || dev.output().contains("Ctrl-C"));
+    let output = dev.output();
+    let port = output.split_once("redis-cli -p ").unwrap().1.split(' ').next().unwrap();
+    let addr = SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
+    assert_eq!(info_field(addr, "redis_mode").unwrap(), "standalone");
+    let mut client = connect(addr);
+    assert_eq!(call(&mut client, "DBSIZE"), Reply::Integer(0));
+    dev.terminate(TIMEOUT);
+    assert!(client.is_closed_soon());
+}

@@ -1,0 +1,151 @@
+//! The standalone port has the password, TLS, protected mode and limits of the cluster port.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+use test_support::ports::{address, port_with};
+
+use super::{TIMEOUT, call, connect, text};
+use crate::authority::Authority;
+use crate::support::cluster::fresh_folder;
+use crate::support::hosts::Hosts;
+use crate::support::node::{PROGRAM, Process, wait_for};
+use crate::support::resp::Reply;
+use crate::support::tools;
+
+/// A cluster of one node with two cores, configured by flags and some lines of TOML.
+struct Node {
+    process: Process,
+    client: SocketAddr,
+    _directory: TempDir,
+}
+
+impl Node {
+    fn spawn(mut command: Command, standalone: SocketAddr, toml: &str) -> Self {
+        let directory = fresh_folder();
+        let client = SocketAddr::from(([127, 0, 0, 1], port_with(&[1])));
+        let config = directory.path().join("node.toml");
+        fs::write(&config, toml).unwrap();
+        command.args(["start", "--node=1", "--cluster=access", "--cores=2", "--pin=false"]);
+        command.arg(format!("--nodes=1={}/{client}", address()));
+        command.arg(format!("--standalone={standalone}")).arg("--config").arg(config);
+        command.arg("--data").arg(directory.path().join("data"));
+        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("FLAREDB_")) {
+            command.env_remove(name);
+        }
+        let process = Process::spawn(command, &directory.path().join("log"));
+        Self { process, client, _directory: directory }
+    }
+
+    /// Starts a node on a free standalone port, and returns that port too.
+    fn start(toml: &str) -> (Self, SocketAddr) {
+        let node = Self::spawn(Command::new(PROGRAM), ([127, 0, 0, 1], 0).into(), toml);
+        let addr = node.standalone_addr();
+        (node, addr)
+    }
+
+    /// Waits for the address in the start banner.
+    fn standalone_addr(&self) -> SocketAddr {
+        let printed = || {
+            let output = self.process.output();
+            output.split_once("standalone port: ")?.1.split_once('\n')?.0.parse().ok()
+        };
+        wait_for("the node prints its standalone port", TIMEOUT, || printed().is_some());
+        printed().unwrap()
+    }
+}
+
+/// Everything that the node sends before it closes the connection.
+fn read_until_closed(addr: SocketAddr, request: &[u8]) -> String {
+    let mut stream = TcpStream::connect(addr).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(request).unwrap();
+    let mut reply = Vec::new();
+    if let Err(error) = stream.read_to_end(&mut reply) {
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+    }
+    String::from_utf8_lossy(&reply).into_owned()
+}
+
+#[test]
+fn the_password_is_required() {
+    let (_node, addr) = Node::start("password = 'secret'");
+    let mut client = connect(addr);
+    for (line, code) in [("GET a", "NOAUTH"), ("FLUSHALL", "NOAUTH"), ("AUTH x", "WRONGPASS")] {
+        let reply = call(&mut client, line);
+        assert!(matches!(&reply, Reply::Error(e) if e.starts_with(code)), "{line}: {reply:?}");
+    }
+    assert_eq!(call(&mut client, "AUTH secret"), text("OK"));
+    assert_eq!(call(&mut client, "GET a"), Reply::Nil);
+}
+
+#[test]
+fn without_a_password_other_hosts_are_denied() {
+    if let Some(status) = Hosts::rerun() {
+        return assert!(status.success());
+    }
+    let Some(hosts) = Hosts::of_this_process() else { return };
+    let node = Node::spawn(hosts.at(1, Path::new(PROGRAM)), Hosts::clients()[0], "");
+    let reply = read_until_closed(node.standalone_addr(), b"PING\r\n");
+    assert!(reply.starts_with("-DENIED ") && reply.lines().count() == 1, "{reply}");
+}
+
+#[test]
+fn tls_is_required() {
+    let (directory, authority) = (fresh_folder(), Authority::new());
+    let [cert, key] = authority.sign(&["127.0.0.1"]);
+    let files = [("ca", &authority.pem), ("cert", &cert), ("key", &key)];
+    let [ca, cert, key] = files.map(|(name, pem)| {
+        let path = directory.path().join(name);
+        fs::write(&path, pem).unwrap();
+        path.display().to_string()
+    });
+    let (_node, addr) = Node::start(&format!("[client_tls]\ncert = '{cert}'\nkey = '{key}'"));
+    assert!(!read_until_closed(addr, b"PING\r\n").contains("PONG"));
+    let Some(cli) = tools::find("redis-cli") else { return };
+    // One connection for each core.
+    for _ in 0..2 {
+        let mut command = Command::new(&cli);
+        command.args(["-p", &addr.port().to_string(), "--tls", "--cacert", &ca, "INFO"]);
+        let output = tools::text(&tools::run(&mut command, "", TIMEOUT));
+        assert!(output.contains("redis_mode:standalone"), "{output}");
+    }
+}
+
+#[test]
+fn both_ports_share_the_client_limit_and_the_idle_timeout() {
+    let (node, addr) = Node::start("limits.connections_max = 2");
+    let mut clients = [node.client, addr].map(connect);
+    for client in &mut clients {
+        // The count of connections is published after the first reply.
+        (0..2).for_each(|_| assert_eq!(call(client, "PING"), text("PONG")));
+    }
+    for port in [node.client, addr] {
+        assert_eq!(read_until_closed(port, b""), "-ERR max number of clients reached\r\n");
+    }
+    assert_eq!(call(&mut clients[0], "CONFIG SET timeout 1"), text("OK"));
+    assert!(clients[1].is_closed_soon());
+}
+
+#[test]
+fn clients_are_spread_over_the_cores_even_if_each_core_has_a_port() {
+    let (_node, addr) = Node::start("client_endpoint = 'core'");
+    let mut clients = [addr; 4].map(connect);
+    clients.iter_mut().for_each(|client| assert_eq!(call(client, "PING"), text("PONG")));
+    let info = call(&mut clients[0], "INFO cores");
+    assert_eq!(info.text().matches(",connections_accepted=2,").count(), 2, "{info:?}");
+}
+
+#[test]
+fn a_port_in_use_stops_the_start() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = taken.local_addr().unwrap();
+    let mut node = Node::spawn(Command::new(PROGRAM), addr, "");
+    assert_eq!(node.process.wait(TIMEOUT).code(), Some(1));
+    let (output, port) = (node.process.output(), addr.port());
+    assert!(output.contains(&format!("port {port} on 127.0.0.1 is already in use")), "{output}");
+}

@@ -1,0 +1,84 @@
+//! Keyspace notifications and MONITOR.
+//!
+//! `FLAREDB_NOTIFIED_KEYS` sets the number of keys that each client writes.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::thread;
+
+use super::groups::Client;
+use super::{TIMEOUT, call, connect, start, text};
+use crate::support::node::wait_for;
+use crate::support::resp::{Connection, Reply};
+
+const CLIENTS: usize = 8;
+
+fn subscribe(addr: SocketAddr) -> Connection {
+    let mut connection = connect(addr);
+    call(&mut connection, "PSUBSCRIBE __keyevent@1__:*");
+    connection
+}
+
+/// Writes keys that soon expire, and checks that each subscriber gets each event exactly once.
+fn write_and_check(nodes: &[SocketAddr], subscribers: &mut [Connection], meanwhile: impl FnOnce()) {
+    let count = std::env::var("FLAREDB_NOTIFIED_KEYS").map_or(50, |it| it.parse().unwrap());
+    let key = |me: usize, n: usize| format!("key:{me}:{n}");
+    thread::scope(|scope| {
+        for me in 0..CLIENTS {
+            let sets = (0..count).map(move |n| format!("SET {} v PX 300", key(me, n)));
+            let lines = Vec::from_iter(["SELECT 1".to_owned()].into_iter().chain(sets));
+            scope.spawn(move || {
+                let mut connection = connect(nodes[me % 3]);
+                lines.iter().for_each(|line| assert_eq!(call(&mut connection, line), text("OK")));
+            });
+        }
+        meanwhile();
+    });
+    let keys = (0..CLIENTS).flat_map(|me| (0..count).map(move |n| key(me, n)));
+    let events = |key: String| ["set", "expired"].map(|it| format!("__keyevent@1__:{it} {key}"));
+    let expected = BTreeSet::from_iter(keys.flat_map(events));
+    for subscriber in subscribers {
+        let mut missing = expected.clone();
+        while !missing.is_empty() {
+            let message =
+                subscriber.receive().unwrap_or_else(|_| panic!("lost: {:?}", missing.first()));
+            let event = format!("{} {}", message.list()[2].text(), message.list()[3].text());
+            assert!(missing.remove(&event), "sent twice: {event}");
+        }
+    }
+}
+
+#[test]
+fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
+    let mut cluster = start("notifications");
+    cluster.wait_until_each_node_leads();
+    let nodes = cluster.layout.standalone.clone();
+    let has_parameter = |node: usize| {
+        let reply = Client::new(&nodes, node).repeat(&["CONFIG GET notify-keyspace-events".into()]);
+        reply[0].list()[1] == text("$xE")
+    };
+    assert_eq!(call(&mut connect(nodes[0]), "CONFIG SET notify-keyspace-events Ex$"), text("OK"));
+    assert!((0..3).all(has_parameter));
+    let mut subscribers = Vec::from_iter(nodes.iter().copied().map(subscribe));
+    write_and_check(&nodes, &mut subscribers, || _ = cluster.admin(1, "group split 2").unwrap());
+
+    // The replay of its log must not repeat an event.
+    cluster.kill(1);
+    cluster.start_node(1);
+    cluster.wait_until_ready();
+    wait_for("the restarted node has the parameter", TIMEOUT, || has_parameter(0));
+    cluster.wait_until_each_node_leads();
+    subscribers[0] = subscribe(nodes[0]);
+    write_and_check(&nodes, &mut subscribers, || ());
+
+    let (mut monitor, mut client) = (connect(nodes[1]), connect(nodes[1]));
+    assert_eq!(call(&mut monitor, "MONITOR"), text("OK"));
+    for line in ["SELECT 2", "CONFIG GET port", "AUTH ann secret", "SET \"k\" \x01"] {
+        call(&mut client, line);
+    }
+    for expected in [r#""SELECT" "2""#, r#""AUTH" "(redacted)" "(redacted)""#, r#""\"k\"" "\x01""#]
+    {
+        let Reply::Text(line) = monitor.receive().unwrap() else { panic!("not a status") };
+        assert!(line.contains(" [2 127.") && line.ends_with(expected), "{line}");
+    }
+}

@@ -1,0 +1,145 @@
+//! The users under contention, failures and changes of their home group.
+
+use std::fs;
+use std::path::Path;
+
+use super::{field, is_error, log_in, retry, set_user};
+use crate::standalone::{TIMEOUT, call, connect, start, text};
+use crate::support::cluster::Cluster;
+use crate::support::node::{ask, wait_for};
+use crate::support::resp::Reply;
+
+/// Starts a node, and asserts that the default user never gets at the data.
+fn start_closed(cluster: &mut Cluster, node: usize) {
+    cluster.start_node(node);
+    wait_for("the node asks for a password", TIMEOUT, || {
+        let Ok(reply) = ask(cluster.standalone_addr(node), &["GET", "k"]) else { return false };
+        assert!(is_error(&reply, "NOAUTH") || is_error(&reply, "not confirmed"), "{reply:?}");
+        is_error(&reply, "NOAUTH")
+    });
+}
+
+fn list(cluster: &Cluster, node: usize) -> Reply {
+    retry(&mut log_in(cluster.client(node), "admin"), "ACL LIST")
+}
+
+fn contains(path: &Path, text: &[u8]) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
+        // The rest of a WAL segment is empty.
+        Err(_) => fs::read(path)
+            .is_ok_and(|all| all.windows(text.len()).take(1 << 20).any(|it| it == text)),
+    }
+}
+
+#[test]
+fn contending_clients_lose_no_change_in_a_large_table() {
+    const USERS: usize = 500;
+    let cluster = start("users-contention");
+    set_user(&mut connect(cluster.client(1)), "shared");
+    // The changes that wait on one node are committed together.
+    std::thread::scope(|scope| {
+        for first in (0..USERS).step_by(4) {
+            let mut client = connect(cluster.client(1));
+            let rules = (first..first + 4).map(|n| format!("u{n} on >{n} ~{n}:* +@read"));
+            scope.spawn(move || rules.for_each(|rules| set_user(&mut client, &rules)));
+        }
+    });
+    std::thread::scope(|scope| {
+        for id in 0..8 {
+            let [mut client, mut other] = [id, id + 1].map(|n| connect(cluster.client(1 + n % 3)));
+            scope.spawn(move || {
+                for n in 0..5 {
+                    set_user(&mut client, &format!("shared +get ~{id}:{n}"));
+                    let line = format!("ACL DRYRUN shared GET {id}:{n}");
+                    assert_eq!(call(&mut other, &line), text("OK"));
+                }
+            });
+        }
+    });
+    for mut client in [1, 2, 3].map(|node| connect(cluster.client(node))) {
+        assert_eq!(call(&mut client, "ACL USERS").list().len(), USERS + 2);
+        let shared = call(&mut client, "ACL GETUSER shared");
+        assert_eq!(field(&shared, "keys").unwrap().text().split(' ').count(), 8 * 5);
+    }
+}
+
+#[test]
+fn users_survive_failover_restarts_and_a_wiped_node() {
+    let mut cluster = start("users-failures");
+    let mut leader = 0;
+    wait_for("the home group has a leader", TIMEOUT, || {
+        leader = cluster.groups(1).unwrap().get(&1).map_or(0, |group| group.leader as usize);
+        leader != 0
+    });
+    let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    set_user(&mut connect(cluster.client(leader)), "admin on >admin-secret ~* &* +@all");
+    let mut admin = log_in(cluster.standalone_addr(second), "admin");
+    assert_eq!(retry(&mut admin, "SET k v"), text("OK"));
+
+    // The old leader misses the change.
+    cluster.kill(leader);
+    set_user(&mut admin, "default off");
+    let users = list(&cluster, third);
+    [second, third].into_iter().for_each(|node| cluster.kill(node));
+    cluster.start_node(leader);
+    let mut stale = log_in(cluster.standalone_addr(leader), "admin");
+    assert!(call(&mut stale, "FLARE.ADMIN ME").text().starts_with("node="));
+    let mut default = connect(cluster.standalone_addr(leader));
+    assert_eq!(call(&mut default, "PING"), text("PONG"));
+    for line in ["GET k", "KEYS *", "SUBSCRIBE c", "ACL LIST", "FLARE.ADMIN PART 1 1 0"] {
+        assert!(is_error(&call(&mut default, line), "not confirmed"), "{line}");
+    }
+    [second, third].into_iter().for_each(|node| start_closed(&mut cluster, node));
+    assert_eq!(retry(&mut stale, "GET k"), text("v"));
+    assert!(is_error(&call(&mut default, "GET k"), "NOAUTH"));
+
+    assert!(contains(&cluster.data(third), b"on #") && !contains(&cluster.data(third), b"-secret"));
+    cluster.kill(third);
+    fs::remove_dir_all(cluster.data(third)).unwrap();
+    start_closed(&mut cluster, third);
+    (1..=3).for_each(|node| assert_eq!(list(&cluster, node), users));
+}
+
+#[test]
+fn users_survive_the_split_merge_and_destruction_of_their_group() {
+    let mut cluster = start("users-home");
+    let mut admin = connect(cluster.client(2));
+    set_user(&mut admin, "admin on >admin-secret ~* &* +@all");
+    cluster.admin(1, "group split 1").unwrap();
+    assert!(cluster.admin(1, "group merge 1 2").unwrap().contains("stays without slots"));
+    set_user(&mut admin, "merged on");
+
+    cluster.admin(1, "group destroy 1 --yes").unwrap();
+    cluster.kill(3);
+    cluster.start_node(3);
+    assert_eq!(list(&cluster, 3).list().len(), 3);
+    cluster.admin(1, "group create 20000 --on 1,2").unwrap();
+    set_user(&mut connect(cluster.client(3)), "moved on");
+    for node in 1..=3 {
+        let names = ["admin", "default", "merged", "moved"].map(text);
+        assert_eq!(retry(&mut connect(cluster.client(node)), "ACL USERS").list(), names);
+    }
+}
+
+#[test]
+fn a_cluster_without_users_needs_no_quorum_for_them() {
+    let mut cluster = start("users-none");
+    wait_for("node 1 knows that there are no users", TIMEOUT, || {
+        cluster.data(1).join("USERS").exists()
+    });
+    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.start_node(1);
+    wait_for("the node is up", TIMEOUT, || ask(cluster.client(1), &["PING"]).is_ok());
+    let mut client = connect(cluster.client(1));
+    assert_eq!(call(&mut client, "PUBLISH c 1"), Reply::Integer(0));
+    let users = call(&mut client, "ACL LIST");
+    assert_eq!(users.list(), [text("user default on configpass ~* &* +@all")]);
+
+    cluster.start_node(2);
+    wait_for("the first change is refused for lack of node 3", TIMEOUT, || {
+        let reply = call(&mut client, "ACL SETUSER u");
+        assert!(is_error(&reply, "CLUSTERDOWN the users were not changed"), "{reply:?}");
+        is_error(&reply, "node 3 is unreachable")
+    });
+}

@@ -1,0 +1,85 @@
+//! The command-line tools as restricted users, with the rules that the manual gives.
+
+use std::process::Command;
+
+use super::{is_error, log_in, retry, set_user, start_single};
+use crate::standalone::{call, connect, start, text};
+use crate::support::cluster::{flaredb, fresh_folder};
+use crate::support::node::PROGRAM;
+use crate::support::resp::Reply;
+use crate::support::tools::find;
+
+/// Returns the arguments of the ACL SETUSER for this user in the manual.
+fn documented(user: &str) -> String {
+    let manual = include_str!("../../../../../docs/USERS.md");
+    let (_, rest) = manual.split_once(&format!("ACL SETUSER {user} on >PASSWORD ")).unwrap();
+    format!("{user} on >{user}-secret {}", rest.lines().next().unwrap())
+}
+
+#[test]
+fn the_tools_work_with_their_documented_users_and_no_others() {
+    let (mut cluster, folder) = (start("users-tools"), fresh_folder());
+    let (at, file) = (cluster.client(1), folder.path().join("backup.rdb"));
+    let run = |user: &str, line: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.env("FLAREDB_USER", user).env("FLAREDB_PASSWORD", format!("{user}-secret"));
+        let output = command.args(line.split(' ')).arg(format!("--at={at}")).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    };
+    let mut admin = connect(cluster.standalone_addr(1));
+    assert_eq!(retry(&mut admin, "SET k v"), text("OK"));
+    let operator = "operator on >operator-secret +flare.admin +info +acl|list".to_owned();
+    for rules in [documented("backup"), documented("monitor"), operator, "default off".into()] {
+        set_user(&mut admin, &rules);
+    }
+
+    for options in ["", " --per-group"] {
+        run("backup", &format!("backup {}{options}", file.display())).unwrap();
+    }
+    assert!(run("monitor", "admin status").unwrap().contains("0-"));
+    assert_eq!(call(&mut admin, "ACL LOG"), Reply::List(Vec::new()));
+    assert!(run("monitor", &format!("backup {} --timeout 1s", file.display())).is_err());
+    for user in ["backup", "monitor"] {
+        assert!(run(user, "admin group destroy 2 --yes").unwrap_err().contains("NOPERM"));
+    }
+    // A request of a cut can also be an admin step.
+    let mut backup = log_in(at, "backup");
+    let step = ["\0", "\x0b", "\0"].map(|word| format!("{word}\0\0\0\0\0\0\0")).concat();
+    let reply = backup.call(&["FLARE.ADMIN", "CUT", &(1u64 << 39).to_string(), &step]).unwrap();
+    assert!(is_error(&reply, "NOPERM") && is_error(&call(&mut backup, "GET k"), "NOPERM"));
+
+    let node = cluster.start_joiner();
+    let (peer, client) = (cluster.peer(node), cluster.client(node));
+    let mut guest = log_in(client, "anybody");
+    assert!(is_error(&call(&mut guest, "FLARE.ADMIN NODES"), "NOPERM"));
+    run("operator", &format!("admin node add {node} --peer {peer} --client {client}")).unwrap();
+    let users = call(&mut backup, "ACL LIST");
+    assert_eq!(retry(&mut log_in(client, "operator"), "ACL LIST"), users);
+    assert!(is_error(&call(&mut guest, "PING"), "NOAUTH"));
+
+    // The users are in a backup and in a salvaged file, and Redis ignores them.
+    let salvaged = folder.path().join("salvaged.rdb").display().to_string();
+    cluster.kill(2);
+    flaredb(&["salvage", &salvaged, &cluster.data(2).display().to_string()]).unwrap();
+    for file in [file.display().to_string(), salvaged] {
+        let other = start_single("users-restored");
+        let restore = |flags: &[&str]| {
+            flaredb(&[&["restore", &file, "--at", &other.client(1).to_string()], flags].concat())
+        };
+        let mut admin = connect(other.client(1));
+        set_user(&mut admin, "monitor on >kept");
+        restore(&["--skip-users"]).unwrap();
+        assert_eq!(call(&mut admin, "ACL USERS").list().len(), 2);
+        assert_eq!(retry(&mut admin, "FLUSHALL"), text("OK"));
+        restore(&[]).unwrap();
+        let restored = call(&mut log_in(other.client(1), "backup"), "ACL LIST");
+        let differs = |line: &&Reply| !restored.list().contains(line);
+        let different = Vec::from_iter(users.list().iter().filter(differs));
+        assert!(matches!(different[..], [line] if line.text().starts_with("user monitor ")));
+        assert!(is_error(&call(&mut connect(other.client(1)), "GET k"), "NOAUTH"));
+    }
+    if let Some(check) = find("redis-check-rdb") {
+        assert!(Command::new(check).arg(&file).output().unwrap().status.success());
+    }
+}

@@ -1,0 +1,81 @@
+//! Takes backups, and restores them into a spare one-node server.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use flaredb::rdb::{Reader, Value};
+use tempfile::TempDir;
+use test_support::ports::address;
+
+use super::Snapshot;
+use super::client::{Client, Request, ok, snapshot};
+use crate::support::chaos::operator::run_at;
+use crate::support::cluster::{READY_PATIENCE, fresh_folder, is_ready};
+use crate::support::node::{PROGRAM, Process, wait_for};
+
+/// Keys per MGET, well below the limit of a transaction.
+const KEYS_PER_READ: usize = 1000;
+
+pub(crate) struct Backups {
+    spare: SocketAddr,
+    client: Client,
+    // Dropped before its directory.
+    _process: Process,
+    directory: TempDir,
+}
+
+impl Backups {
+    /// Starts the spare server, which ends with the calling thread.
+    pub(crate) fn start() -> Self {
+        let (directory, spare, peer) = (fresh_folder(), address(), address());
+        let (config, data) = (directory.path().join("node.toml"), directory.path().join("data"));
+        let text = format!(
+            "node = 1\ncluster = \"spare\"\ndata = \"{}\"\ncores = 1\npin = false\ngroups = 2\n\
+             [[nodes]]\nid = 1\npeer = \"{peer}\"\nclient = \"{spare}\"\n",
+            data.display()
+        );
+        fs::write(&config, text).unwrap();
+        let mut command = Command::new(PROGRAM);
+        command.env_clear().arg("start").arg("--config").arg(config);
+        let process = Process::spawn(command, &directory.path().join("spare.log"));
+        wait_for("the spare server is ready", READY_PATIENCE, || is_ready(spare));
+        Self { spare, client: Client::cluster(&[spare], 0), _process: process, directory }
+    }
+
+    /// Runs `flaredb backup` against a node. Returns the file's contents or the command's output.
+    pub(crate) fn take(&self, node: SocketAddr) -> Result<Snapshot, String> {
+        run_at(node, "backup", &["--timeout=30s", self.file().to_str().unwrap()])?;
+        let mut contents = Snapshot::new();
+        for entry in Reader::new(File::open(self.file()).unwrap()).unwrap() {
+            let entry = entry.unwrap();
+            let Value::String(value) = entry.value else { panic!("not a string: {entry:?}") };
+            let [key, value] = [entry.key, value].map(|bytes| String::from_utf8(bytes).unwrap());
+            assert_eq!(contents.insert(key.clone(), value), None, "the backup repeats {key}");
+        }
+        Ok(contents)
+    }
+
+    /// Restores the latest backup, and checks that the spare server then holds exactly `expected`.
+    pub(crate) fn assert_restores(&mut self, expected: &Snapshot) {
+        assert_eq!(self.client.retry(&Request::command(["FLUSHALL"])), ok());
+        run_at(self.spare, "restore", &[self.file().to_str().unwrap()]).unwrap();
+        let count = self.client.retry(&Request::command(["DBSIZE"])).integer();
+        assert_eq!(count as usize, expected.len(), "keys after the restore");
+        let restored = read_all(&mut self.client, &Vec::from_iter(expected.keys().cloned()));
+        for (key, value) in expected {
+            assert_eq!(restored.get(key), Some(value), "{key} after the restore");
+        }
+    }
+
+    fn file(&self) -> PathBuf {
+        self.directory.path().join("backup.rdb")
+    }
+}
+
+/// Reads any number of keys that no client is writing.
+pub(crate) fn read_all(client: &mut Client, keys: &[String]) -> Snapshot {
+    let read = |keys| snapshot(keys, client.retry(&Request::on_keys("MGET", keys)).list());
+    keys.chunks(KEYS_PER_READ).flat_map(read).collect()
+}

@@ -1,0 +1,71 @@
+//! Large transactions, within and past the limits.
+
+use super::client::{Client, Request, keys, ok};
+use super::{assert_no_locks, start};
+use crate::support::cluster::Cluster;
+use crate::support::resp::Reply;
+
+const KEYS_MAX: u64 = 100_000;
+/// Five values of this size exceed the 4 MiB limit, and four do not.
+const VALUE_BYTES: usize = 900 << 10;
+
+#[test]
+fn mset_and_mget_of_1000_keys_work_on_every_port() {
+    let cluster = start(Cluster::prepare("many-keys"));
+    let keys = keys("key", 1000);
+    let ports = [&cluster.layout.standalone[..], &cluster.layout.clients].concat();
+    for (at, &port) in ports.iter().enumerate() {
+        let value = |key: &String| format!("{key} through {port}");
+        let pairs = keys.iter().flat_map(|key| [key.clone(), value(key)]);
+        let mset = Request::command(["MSET".to_owned()].into_iter().chain(pairs));
+        // These clients fail on MOVED, which a cross-slot command must not get on either port.
+        assert_eq!(Client::standalone(&[port], 0).retry(&mset), ok());
+        let mut reader = Client::standalone(&[ports[(at + 1) % ports.len()]], 0);
+        let expected: Vec<_> = keys.iter().map(|key| Reply::Text(value(key))).collect();
+        assert_eq!(reader.retry(&Request::on_keys("MGET", &keys)).list(), expected);
+    }
+    assert_no_locks(&cluster);
+}
+
+#[test]
+fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
+    let mut cluster = Cluster::prepare("transaction-limits");
+    cluster.layout.snapshot_log_bytes = 64 << 20;
+    let cluster = start(cluster);
+    let mut client = Client::standalone(&cluster.layout.standalone, 0);
+    let (many, long) = (keys("key", KEYS_MAX + 1), "v".repeat(VALUE_BYTES));
+    let few = &many[..5];
+    assert_eq!(client.retry(&Request::set_all("MSET", few, "old")), ok());
+    // It is in another group than the first key.
+    for field in few {
+        client.retry(&Request::command(["HSET", "large", field, &long])).integer();
+    }
+
+    let set = |key: &String, value: &str| Request::command(["SET", key, value]);
+    let rename = Request::command(["RENAME", "large", &few[0]]);
+    let requests = [
+        ("MSET of too many keys", Request::set_all("MSET", &many, "new")),
+        ("DEL of too many keys", Request::on_keys("DEL", &many)),
+        ("MULTI of too many keys", Request::multi(many.iter().map(|key| set(key, "new")))),
+        ("MSET of too many bytes", Request::set_all("MSET", few, &long)),
+        ("MULTI of too many bytes", Request::multi(few.iter().map(|key| set(key, &long)))),
+        ("COPY of too many bytes", Request::command(["COPY", "large", &few[0], "REPLACE"])),
+        ("RENAME of too many bytes", rename.clone()),
+        ("MULTI with such a RENAME", Request::multi([set(&few[1], "new"), rename])),
+    ];
+    for (name, request) in requests {
+        let reply = client.retry(&request);
+        assert!(matches!(&reply, Reply::Error(e) if e.starts_with("ERR ")), "{name}: {reply:?}");
+        // The server may close a connection after an oversized command.
+        client.disconnect();
+        let values = client.retry(&Request::on_keys("MGET", few));
+        assert!(values.list().iter().all(|value| value.text() == "old"), "{name} wrote a key");
+        assert_eq!(client.retry(&Request::command(["HLEN", "large"])).integer(), 5, "{name}");
+        assert_eq!(client.retry(&Request::command(["DBSIZE"])).integer(), 6, "{name}");
+    }
+
+    assert_eq!(client.retry(&Request::set_all("MSET", &few[1..], &long)), ok());
+    assert_eq!(client.retry(&Request::set_all("MSET", &many[1..], "new")), ok());
+    assert_eq!(client.retry(&Request::on_keys("EXISTS", &many[1..])).integer(), KEYS_MAX as i64);
+    assert_no_locks(&cluster);
+}

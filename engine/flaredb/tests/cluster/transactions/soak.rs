@@ -1,0 +1,266 @@
+//! All workloads and backups together, under faults and resharding.
+
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use super::backups::{Backups, read_all};
+use super::client::{Client, Counts, Request, ok};
+use super::lists::{Lists, Session};
+use super::{Snapshot, assert_no_locks, atomicity, bank, start};
+use crate::support::chaos::nemesis::Nemesis;
+use crate::support::chaos::operator::{Operator, Progress};
+use crate::support::chaos::{Rng, StopOnDrop};
+use crate::support::cluster::Cluster;
+use crate::support::hosts::Hosts;
+
+/// The number of groups after each split or merge. The cycle starts from its last value.
+const GROUP_COUNTS: [usize; 6] = [5, 4, 5, 6, 5, 4];
+const SECONDS_PER_BACKUP: u64 = 6;
+/// One kill, one pause and one partition.
+const FAULTS_MIN: u64 = 3;
+/// How long a run may continue past its duration to reach its minimum counts.
+const OVERTIME: Duration = Duration::from_secs(180);
+
+#[derive(Clone, Copy)]
+enum Workload {
+    Lists,
+    ListsOnce,
+    Bank,
+    Atomicity,
+}
+
+/// Each workload with its number of clients on standalone ports and on cluster ports.
+const CLIENTS: [(Workload, u64, u64); 4] = [
+    (Workload::Lists, 3, 1),
+    (Workload::ListsOnce, 2, 1),
+    (Workload::Bank, 3, 1),
+    (Workload::Atomicity, 2, 1),
+];
+
+const BACKUPS: &str = "backups checked and restored";
+
+/// Events that must occur before a run ends.
+const REQUIRED: [&str; 11] = [
+    BACKUPS,
+    "lists: EXEC on a standalone port",
+    "lists: MGET on a cluster port",
+    "lists: FLARE.ONCE",
+    "bank: audits",
+    "bank: transfers",
+    "bank: transfers with WATCH",
+    "atomicity: MSET",
+    "atomicity: RENAME",
+    "splits",
+    "merges",
+];
+
+#[test]
+fn transactions_and_backups_are_strictly_serializable_under_faults() {
+    if let Some(status) = Hosts::rerun() {
+        assert!(status.success(), "in network namespaces: {status}");
+        return;
+    }
+    let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos();
+    let (seed, seconds) = (setting("SEED", nanos.into()), setting("SECONDS", 8));
+    println!("FLAREDB_TRANSACTIONS_SEED={seed} FLAREDB_TRANSACTIONS_SECONDS={seconds}");
+
+    let mut cluster = Cluster::prepare("transactions");
+    cluster.hosts = Hosts::of_this_process();
+    if cluster.hosts.is_some() {
+        (cluster.layout.peers, cluster.layout.clients) = (Hosts::peers(), Hosts::clients());
+    }
+    cluster.layout.groups = GROUP_COUNTS[GROUP_COUNTS.len() - 1];
+    cluster.layout.segment_bytes = Some(4 << 20);
+    cluster.layout.read_leases = seed % 2 == 1;
+    let mut cluster = start(cluster);
+    let mut client = Client::standalone(&cluster.layout.standalone, seed);
+    bank::set_up(&mut client);
+    atomicity::set_up(&mut client);
+
+    let run = Run::new(&cluster, seed);
+    run.load(&mut cluster, seconds);
+    // Checked early too, because an anomaly explains more than a failure to recover.
+    run.lists.check();
+
+    cluster.wait_until_ready();
+    assert_no_locks(&cluster);
+    let keys = [run.lists.keys(), bank::keys(), atomicity::keys()].concat();
+    let started = run.lists.now();
+    run.check_snapshot("the final read", started, &read_all(&mut client, &keys));
+    println!("list-append history: {:?}", run.lists.check());
+    for keys in keys.chunks(1000) {
+        assert_eq!(client.retry(&Request::set_all("MSET", keys, "writable")), ok());
+    }
+    assert_no_locks(&cluster);
+    println!("no lock remains, and all {} keys are writable", keys.len());
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    let text = std::env::var(format!("FLAREDB_TRANSACTIONS_{name}"));
+    text.map_or(default, |text| text.parse().unwrap())
+}
+
+/// The state that the threads of a run share.
+struct Run {
+    seed: u64,
+    began: Instant,
+    cluster_ports: Vec<SocketAddr>,
+    standalone_ports: Vec<SocketAddr>,
+    lists: Lists,
+    counts: Mutex<Counts>,
+    /// Set at the end, or as soon as a thread panics.
+    stop: AtomicBool,
+}
+
+impl Run {
+    fn new(cluster: &Cluster, seed: u64) -> Self {
+        let began = Instant::now();
+        Self {
+            seed,
+            began,
+            cluster_ports: cluster.layout.clients.clone(),
+            standalone_ports: cluster.layout.standalone.clone(),
+            lists: Lists::new(began),
+            counts: Mutex::default(),
+            stop: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs clients, backups, resharding and faults, and prints their counts.
+    fn load(&self, cluster: &mut Cluster, seconds: u64) {
+        let mut nemesis = Nemesis::new(self.seed, self.began);
+        thread::scope(|scope| {
+            let _stop = StopOnDrop(&self.stop);
+            let mut seed = self.seed << 8;
+            for (workload, standalone, cluster) in CLIENTS {
+                for n in 0..standalone + cluster {
+                    seed += 1;
+                    let client = match n < standalone {
+                        true => Client::standalone(&self.standalone_ports, seed),
+                        false => Client::cluster(&self.cluster_ports, seed),
+                    };
+                    scope.spawn(move || self.work(workload, client));
+                }
+            }
+            scope.spawn(|| self.back_up());
+            scope.spawn(|| self.reshard());
+            // Faults are injected here, because a node dies with the thread that started it.
+            self.inject_faults(cluster, &mut nemesis, seconds);
+        });
+        println!("after {:.0?}:\n{}", self.began.elapsed(), self.counts.lock().unwrap());
+        println!("faults: {}", nemesis.summary());
+    }
+
+    /// Returns when the duration has passed and every minimum count is reached.
+    fn inject_faults(&self, cluster: &mut Cluster, nemesis: &mut Nemesis, seconds: u64) {
+        let (mut rng, duration) = (Rng::new(self.seed, 2000), Duration::from_secs(seconds));
+        let mut faults = 0;
+        while self.is_running()
+            && (faults < FAULTS_MIN
+                || self.began.elapsed() < duration
+                || !self.has_reached(BACKUPS, seconds / SECONDS_PER_BACKUP, duration))
+        {
+            // A long run spends about half of its time without a fault.
+            self.sleep(300 + rng.below((seconds * 100).clamp(1, 5000)));
+            nemesis.strike_in_rotation(cluster);
+            cluster.wait_until_ready();
+            faults += 1;
+        }
+        while self.is_running() && !REQUIRED.iter().all(|name| self.has_reached(name, 1, duration))
+        {
+            self.sleep(50);
+        }
+    }
+
+    /// Returns whether an event has occurred `minimum` times. Panics if not by the end of overtime.
+    fn has_reached(&self, name: &str, minimum: u64, duration: Duration) -> bool {
+        let counts = self.counts.lock().unwrap();
+        let reached = counts.get(name) >= minimum;
+        let in_time = self.began.elapsed() < duration + OVERTIME;
+        assert!(reached || in_time, "fewer than {minimum} {name}:\n{counts}");
+        reached
+    }
+
+    fn work(&self, workload: Workload, mut client: Client) {
+        let _stop = StopOnDrop(&self.stop);
+        let mut session = None;
+        while self.is_running() {
+            match workload {
+                Workload::Lists => self.lists.step(&mut client),
+                Workload::ListsOnce => {
+                    let session = session.get_or_insert_with(|| Session::open(&mut client));
+                    self.lists.step_once(&mut client, session, &self.stop);
+                }
+                Workload::Bank => bank::step(&mut client),
+                Workload::Atomicity => atomicity::step(&mut client),
+            }
+            self.counts.lock().unwrap().merge(std::mem::take(&mut client.counts));
+            // Otherwise all clients would gather on the node that was killed longest ago.
+            if client.rng.below(50) == 0 {
+                client.disconnect();
+            }
+            self.sleep(client.rng.below(20));
+        }
+    }
+
+    fn back_up(&self) {
+        let _stop = StopOnDrop(&self.stop);
+        let (mut backups, mut rng) = (Backups::start(), Rng::new(self.seed, 2001));
+        while self.is_running() {
+            let started = self.lists.now();
+            match backups.take(*rng.pick(&self.cluster_ports)) {
+                Ok(contents) => {
+                    self.check_snapshot(&format!("the backup at {started}"), started, &contents);
+                    backups.assert_restores(&contents);
+                    self.count(BACKUPS);
+                }
+                Err(output) => {
+                    assert!(!output.contains("panicked"), "{output}");
+                    println!("backup failed: {}", output.lines().last().unwrap_or_default());
+                    self.count("backups failed");
+                }
+            }
+            self.sleep(rng.below(1000));
+        }
+    }
+
+    fn reshard(&self) {
+        let _stop = StopOnDrop(&self.stop);
+        let (progress, mut rng) = (Progress::default(), Rng::new(self.seed, 2002));
+        let mut operator = Operator::new(&self.cluster_ports, &progress, self.seed, true);
+        let mut groups = GROUP_COUNTS[GROUP_COUNTS.len() - 1];
+        for target in GROUP_COUNTS.into_iter().cycle().take_while(|_| self.is_running()) {
+            operator.reshard(target);
+            self.count(if target > groups { "splits" } else { "merges" });
+            groups = target;
+            self.sleep(rng.below(2000));
+        }
+    }
+
+    /// Checks a read of all keys that began at `started` and has just ended.
+    fn check_snapshot(&self, source: &str, started: u64, snapshot: &Snapshot) {
+        self.lists.record_snapshot(source, started, snapshot);
+        bank::check(source, snapshot);
+        atomicity::check(source, snapshot);
+    }
+
+    fn count(&self, name: &str) {
+        self.counts.lock().unwrap().add(name);
+    }
+
+    fn is_running(&self) -> bool {
+        !self.stop.load(Ordering::Relaxed)
+    }
+
+    /// Sleeps, but not past the end of the run.
+    fn sleep(&self, millis: u64) {
+        let until = Instant::now() + Duration::from_millis(millis);
+        while self.is_running() && Instant::now() < until {
+            let left = until.saturating_duration_since(Instant::now());
+            thread::sleep(left.min(Duration::from_millis(50)));
+        }
+    }
+}

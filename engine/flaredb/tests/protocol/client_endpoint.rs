@@ -1,0 +1,85 @@
+//! With one client port per core, clients see each core as a node.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+
+use flaredb::config::{Config, Partial};
+use flaredb::node::Node;
+use flaredb::resp::reply::Reply;
+use flaredb::slots::slot_of;
+use test_support::ports::port_with;
+
+use crate::one_node;
+use crate::one_node::{ask, connect, wait_until_ready};
+
+/// The first of two free ports in a row.
+fn two_ports() -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port_with(&[1])))
+}
+
+fn config(folder: &std::path::Path, clients: &[SocketAddr]) -> Result<Config, String> {
+    let more = Partial { client_endpoint: Some("core".into()), ..Partial::default() };
+    one_node::config(folder, clients, more).map_err(|error| error.to_string())
+}
+
+/// The ranges of slots with their ports and names, as CLUSTER SLOTS tells them.
+fn owners(stream: &mut TcpStream) -> Vec<(i64, i64, i64, Vec<u8>)> {
+    let Reply::Array(ranges) = ask(stream, "CLUSTER SLOTS") else { panic!("no ranges") };
+    let owner = |range: &Reply| match range {
+        Reply::Array(parts) => match &parts[..] {
+            [Reply::Integer(first), Reply::Integer(last), Reply::Array(owner)] => {
+                match &owner[..] {
+                    [_, Reply::Integer(port), Reply::Bulk(name), _] => {
+                        (*first, *last, *port, name.clone())
+                    }
+                    _ => panic!("{owner:?}"),
+                }
+            }
+            _ => panic!("{parts:?}"),
+        },
+        _ => panic!("{range:?}"),
+    };
+    ranges.iter().map(owner).collect()
+}
+
+#[test]
+fn clients_that_know_the_cluster_reach_the_right_core() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let first = two_ports();
+    let node = Node::start(&config(folder.path(), &[first]).unwrap()).unwrap();
+    let port = |core: u16| SocketAddr::new(first.ip(), first.port() + core);
+    let mut streams = [0, 1].map(|core| connect(port(core)));
+    wait_until_ready(&mut streams[0]);
+    let owners = owners(&mut streams[1]);
+    assert_eq!(owners.len(), 4, "neighbouring groups are of different cores: {owners:?}");
+    let names = streams.each_mut().map(|stream| ask(stream, "CLUSTER MYID"));
+    assert_ne!(names[0], names[1]);
+    let Reply::Bulk(lines) = ask(&mut streams[1], "CLUSTER NODES") else { panic!("no nodes") };
+    let lines = String::from_utf8(lines).unwrap();
+    let own = lines.lines().find(|line| line.contains("myself")).unwrap();
+    assert!(own.contains(&format!(":{}@", port(1).port())), "{lines}");
+
+    for n in 0..200 {
+        let key = format!("key{n}");
+        let slot = i64::from(slot_of(key.as_bytes()));
+        let owner = owners.iter().find(|(from, to, ..)| (*from..=*to).contains(&slot)).unwrap();
+        let core = usize::try_from(owner.2 - i64::from(first.port())).unwrap();
+        assert_eq!(Reply::Bulk(owner.3.clone()), names[core]);
+        assert_eq!(ask(&mut streams[core], &format!("SET {key} {n}")), Reply::Status(b"OK".into()));
+    }
+    assert_eq!(node.metrics().total("mesh_requests"), Some(0), "each core had its own");
+    // The other one serves it as well.
+    for stream in &mut streams {
+        assert_eq!(ask(stream, "GET key7"), Reply::Bulk(b"7".into()));
+    }
+    assert_eq!(node.metrics().total("mesh_requests"), Some(1));
+    node.shutdown();
+}
+
+#[test]
+fn ports_of_cores_must_not_be_those_of_other_nodes() {
+    let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+    let folder = std::path::Path::new("/nowhere");
+    assert!(config(folder, &[at(7001), at(7003)]).is_ok());
+    let error = config(folder, &[at(7002), at(7001)]).unwrap_err();
+    assert!(error.contains("shares a client port"), "{error}");
+}

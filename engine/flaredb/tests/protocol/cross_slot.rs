@@ -1,0 +1,280 @@
+//! Commands across slots, with the mail between the groups carried by hand.
+
+mod batches;
+mod blocking;
+mod collections;
+mod databases;
+mod groups;
+mod limits;
+mod resend;
+mod scripts;
+mod values;
+mod work;
+
+use engine::{GroupId, LogId, NodeId, NodeSpec, Op, StateMachine, Ticket};
+use flaredb::kv::handoff::Control;
+use flaredb::kv::{COMMAND_VERSION, CutTransactions, Held};
+use flaredb::slots::SlotRange;
+
+use crate::common::{Client, Host, OTHER};
+
+/// With two groups, `bar` is in the first and `foo` in the second.
+fn two_groups() -> (Host, Client) {
+    let mut host = Host::new(2);
+    let client = host.connect();
+    (host, client)
+}
+
+/// A transaction that its coordinator has begun.
+struct Begun {
+    group: GroupId,
+    entry: LogId,
+    ticket: Ticket,
+}
+
+fn begin(host: &mut Host, client: &mut Client, command: &str) -> Begun {
+    client.feed(host, format!("{command}\r\n").as_bytes());
+    let Some((group, Op::Write(entry), ticket)) = client.requests.pop_front() else {
+        panic!("{command} is not a write");
+    };
+    Begun { group, entry: host.apply(group, &entry).unwrap_err(), ticket }
+}
+
+/// Delivers all mail and returns the raw reply.
+fn finish(host: &mut Host, client: &mut Client, begun: Begun) -> String {
+    while host.deliver_mail() {}
+    let outcome = host.take_completed(begun.group, begun.entry).unwrap();
+    client.settle(host, begun.ticket, outcome);
+    String::from_utf8(client.send(host, b"")).unwrap()
+}
+
+#[test]
+fn keys_in_several_slots_need_every_node_upgraded() {
+    let (mut host, mut client) = two_groups();
+    host.view.note_command_version(OTHER, 2);
+    let refusal = "-CROSSSLOT Keys in request don't hash to the same slot, and node 2 runs an \
+                   older version; upgrade it first";
+    assert_eq!(client.text(&mut host, "MSET foo 1 bar 2"), refusal);
+    // The standalone port then sends a pipeline one command at a time.
+    let replies = host.connect_standalone().send(&mut host, "INCR foo\r\n".repeat(5).as_bytes());
+    assert_eq!(replies, b":1\r\n:2\r\n:3\r\n:4\r\n:5\r\n");
+    assert!(host.logs[1].iter().all(|(_, entry)| host.groups[1].command_version(entry) == 0));
+}
+
+#[test]
+fn a_command_waits_briefly_for_the_version_of_a_new_node() {
+    let (mut host, mut client) = two_groups();
+    let mut nodes = host.view.nodes().to_vec();
+    nodes.push(NodeSpec { id: NodeId(3), ..nodes[0].clone() });
+    host.view.note_nodes(nodes);
+    let mut impatient = host.connect();
+    let tick = |host: &mut Host, client: &mut Client| {
+        let (_, _, ticket) = client.requests.pop_front().expect("the connection is paused");
+        client.settle(host, ticket, Ok(Default::default()));
+    };
+    impatient.feed(&host, b"MSET foo 1 bar 2\r\n");
+    host.unix_ms += 3000;
+    tick(&mut host, &mut impatient);
+    assert!(impatient.send(&mut host, b"").starts_with(b"-CROSSSLOT"));
+
+    client.feed(&host, b"RPUSH list 1\r\nMSET foo 1 bar 2\r\n");
+    tick(&mut host, &mut client);
+    client.feed(&host, b"");
+    host.view.note_command_version(NodeId(3), COMMAND_VERSION);
+    tick(&mut host, &mut client);
+    assert_eq!(client.send(&mut host, b""), b":1\r\n+OK\r\n");
+}
+
+#[test]
+fn a_pipeline_on_the_standalone_port_shares_log_entries() {
+    let (mut host, _) = two_groups();
+    let mut client = host.connect_standalone();
+    let pipeline = "INCR foo\r\nINCR bar\r\n".repeat(50) + "PING\r\n" + &"GET foo\r\n".repeat(9);
+    let replies = String::from_utf8(client.send(&mut host, pipeline.as_bytes())).unwrap();
+    let counts: String = (1..=50).map(|n| format!(":{n}\r\n:{n}\r\n")).collect();
+    assert_eq!(replies, counts + "+PONG\r\n" + &"$2\r\n50\r\n".repeat(9));
+    assert!(host.logs.iter().all(|log| log.len() < 10));
+
+    // Reads that are too long together are repeated one at a time.
+    client.raw(&mut host, &[b"SET", b"foo", &[b'x'; 1 << 20]]);
+    let replies = client.send(&mut host, "GET foo\r\n".repeat(14).as_bytes());
+    assert_eq!(replies.len(), 14 * ((1 << 20) + "$1048576\r\n\r\n".len()));
+}
+
+#[test]
+fn a_read_of_several_groups_is_logged_only_if_a_key_was_written_meanwhile() {
+    let (mut host, mut client) = two_groups();
+    let mut writer = host.connect();
+    client.text(&mut host, "MSET foo 1 bar 1");
+    let logged = host.logs.concat().len();
+    assert_eq!(client.text(&mut host, "MGET foo bar"), "['1' '1']");
+    assert_eq!(host.logs.concat().len(), logged);
+
+    client.feed(&host, b"MGET foo bar\r\n");
+    assert!(client.step(&mut host));
+    writer.text(&mut host, "INCR bar");
+    writer.text(&mut host, "DECR bar");
+    assert_eq!(client.send(&mut host, b""), b"*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
+    assert!(host.logs.concat().len() > logged + 2);
+}
+
+#[test]
+fn a_watched_key_does_not_expire_between_its_check_and_the_commit() {
+    for second in ["MSETNX foo 1", "COPY bar foo"] {
+        let (mut host, mut client) = two_groups();
+        for command in ["SET bar 5 PX 100", "WATCH bar", "MULTI", "INCR bar", second] {
+            client.text(&mut host, command);
+        }
+        let exec = begin(&mut host, &mut client, "EXEC");
+        host.unix_ms += 1000;
+        host.connect().text(&mut host, "SET {bar}other 1");
+        assert_eq!(finish(&mut host, &mut client, exec), "*2\r\n:6\r\n:1\r\n", "{second}");
+        assert_eq!(client.text(&mut host, "GET bar"), "nil");
+    }
+}
+
+#[test]
+fn a_retry_that_overlaps_its_first_attempt_gets_the_same_reply() {
+    let (mut host, mut first) = two_groups();
+    let mut second = host.connect();
+    let session = first.text(&mut host, "FLARE.SESSION OPEN");
+    let exec = format!("FLARE.ONCE {} 0 0 EXEC", &session[1..]);
+    let [one, two] = [&mut first, &mut second].map(|client| {
+        client.send(&mut host, b"MULTI\r\nINCR foo\r\nINCR bar\r\n");
+        begin(&mut host, client, &exec)
+    });
+    assert_eq!(finish(&mut host, &mut first, one), "*2\r\n:1\r\n:1\r\n");
+    assert_eq!(finish(&mut host, &mut second, two), "*2\r\n:1\r\n:1\r\n");
+    assert_eq!(first.text(&mut host, "MGET foo bar"), "['1' '1']");
+}
+
+#[test]
+fn a_rename_keeps_deadlines_and_refuses_a_large_value() {
+    let (mut host, mut client) = two_groups();
+    let at = host.unix_ms + 900_000;
+    client.text(&mut host, "HSET foo f 1 g 2");
+    client.text(&mut host, &format!("HPEXPIREAT foo {at} FIELDS 1 f"));
+    client.text(&mut host, &format!("PEXPIREAT foo {}", at + 1));
+    // A long outage of the destination is no reason to doubt its clock.
+    let rename = begin(&mut host, &mut client, "RENAME foo bar");
+    assert!(host.deliver(2, 1) && host.deliver(1, 2));
+    host.unix_ms += 120_000;
+    assert_eq!(finish(&mut host, &mut client, rename), "+OK\r\n");
+    assert_eq!(client.text(&mut host, "HPEXPIRETIME bar FIELDS 2 f g"), format!("[:{at} :-1]"));
+    assert_eq!(client.text(&mut host, "PEXPIRETIME bar"), format!(":{}", at + 1));
+
+    for field in [b"a", b"b", b"c", b"d"] {
+        client.raw(&mut host, &[b"HSET", b"bar", field, &[b'x'; 1 << 20]]);
+    }
+    assert!(client.text(&mut host, "RENAME bar foo").contains("exceed 4 MiB"));
+    assert_eq!(
+        [client.text(&mut host, "HLEN bar"), client.text(&mut host, "HLEN foo")],
+        [":6", ":0"]
+    );
+    // The destination's size does not matter.
+    client.raw(&mut host, &[b"SET", b"foo", b""]);
+    assert_eq!(client.text(&mut host, "RENAMENX foo bar"), ":0");
+    assert_eq!(client.text(&mut host, "RENAME foo bar"), "OK");
+    assert_eq!(client.text(&mut host, "MGET foo bar"), "[nil '']");
+}
+
+#[test]
+fn a_handoff_waits_for_the_locks_on_its_slots() {
+    let mut host = Host::new(3);
+    let mut client = host.connect();
+    // Now `bar` is in group 1 and `foo` in group 3.
+    let mset = begin(&mut host, &mut client, "MSET bar 1 foo 2");
+    let (to, range) = (GroupId(2), SlotRange::ALL);
+    host.apply(GroupId(1), &Control::Start { to, range, retire: false, batch_bytes: 512 }.encode())
+        .unwrap();
+    while host.deliver(1, 2) | host.deliver(2, 1) {}
+    assert!(!host.groups[0].ownership().outgoing.unwrap().released);
+    assert_eq!(finish(&mut host, &mut client, mset), "+OK\r\n");
+    assert!(host.groups[0].ownership().partitions.is_empty());
+    assert_eq!(client.text(&mut host, "MGET bar foo"), "['1' '2']");
+}
+
+#[test]
+fn a_handoff_carries_the_replies_that_transactions_cache_meanwhile() {
+    let mut host = Host::new(3);
+    let mut client = host.connect();
+    let session = client.text(&mut host, "FLARE.SESSION OPEN");
+    // Only the slot of `bar` leaves group 1, which also has `b`. The copy is complete at once.
+    let (to, range) = (GroupId(2), SlotRange { first: 5061, last: 5061 });
+    host.apply(GroupId(1), &Control::Start { to, range, retire: false, batch_bytes: 512 }.encode())
+        .unwrap();
+    let exec = format!("FLARE.ONCE {} 0 0 EXEC", &session[1..]);
+    for _attempt in 0..2 {
+        client.send(&mut host, b"MULTI\r\nINCR bar\r\nINCR b\r\n");
+        let begun = begin(&mut host, &mut client, &exec);
+        assert_eq!(finish(&mut host, &mut client, begun), "*2\r\n:1\r\n:1\r\n");
+        assert_eq!(host.server.slot_table().group_of(5061), to);
+    }
+}
+
+#[test]
+fn a_cut_shows_a_transaction_whole_from_its_commit_point_on() {
+    let (mut host, mut client) = two_groups();
+    client.text(&mut host, "MSET bar old foo old");
+    begin(&mut host, &mut client, "MSET bar new foo new");
+    for ((from, to), expected) in [((1, 2), "old"), ((2, 1), "new"), ((1, 2), "new")] {
+        assert!(host.deliver(from, to));
+        let mut cut = CutTransactions::default();
+        host.groups.iter().for_each(|kv| cut.add(kv));
+        let completed = cut.finish();
+        let all = host.groups.iter().chain([&completed]);
+        let unlocked = all.flat_map(|kv| kv.contents().filter(|(key, ..)| !kv.is_locked(key)));
+        let is_expected =
+            |held| matches!(held, Held::String(value) if value == expected.as_bytes());
+        assert_eq!(Vec::from_iter(unlocked.map(|(.., held)| is_expected(held))), [true; 2]);
+    }
+}
+
+#[test]
+fn the_formats_do_not_change() {
+    let (mut host, mut client) = two_groups();
+    host.view.note_command_version(OTHER, 5);
+    client.send(&mut host, b"HSET foo f 1\r\nSET bar 1 PX 5000\r\nWATCH bar\r\n");
+    client.send(&mut host, b"MULTI\r\nCOPY foo {bar}2\r\nMGET foo bar\r\nDEL foo\r\nPING\r\n");
+    client.feed(&host, b"EXEC\r\n");
+    // After this refusal the node sends the transaction without a session of its own.
+    let (_, _, ticket) = client.requests.pop_front().unwrap();
+    client.settle(&host, ticket, Err(engine::RequestError::TooLarge));
+    begin(&mut host, &mut client, "");
+    assert!(host.deliver(2, 1));
+    let mut queued = host.connect();
+    begin(&mut host, &mut queued, "INCR bar");
+    let mut bytes = Vec::new();
+    loop {
+        for kv in &mut host.groups {
+            kv.begin_snapshot();
+            while kv.snapshot_piece(1 << 16, &mut bytes) {}
+        }
+        if !host.deliver_mail() {
+            break;
+        }
+    }
+    bytes.extend(host.logs.concat().into_iter().flat_map(|(_, entry)| entry));
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 2_820_872_010);
+}
+
+#[test]
+fn checked_entries_are_written_only_once_every_node_is_upgraded() {
+    let (mut host, mut client) = two_groups();
+    let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
+    for version in [5, 6] {
+        host.view.note_command_version(OTHER, version);
+        let once = format!("FLARE.ONCE {session} {version} 0");
+        for commands in [
+            "MULTI\r\nGET bar\r\nDEL bar\r\nEXEC".to_owned(),
+            "MULTI\r\nGET bar\r\nDEL foo\r\nEXEC".to_owned(),
+            format!("{once} INCR bar"),
+            format!("{once} DEL bar foo"),
+        ] {
+            let before = host.logs[0].len();
+            client.send(&mut host, format!("{commands}\r\n").as_bytes());
+            let needed = host.groups[0].command_version(&host.logs[0][before].1);
+            assert_eq!(needed == 6, version == 6, "{commands} needs version {needed}");
+        }
+    }
+}

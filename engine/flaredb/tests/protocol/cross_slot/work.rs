@@ -1,0 +1,254 @@
+//! The work limit of transactions, transactions that are not logged, and reads in steps.
+
+use engine::{Op, StateMachine};
+
+use super::two_groups;
+use crate::common::{Client, Host, OTHER};
+
+/// Sends a command with `count` times `words`, in which `#` stands for a number.
+fn fill(host: &mut Host, client: &mut Client, command: &str, words: &str, count: usize) {
+    for first in (0..count).step_by(2000) {
+        let numbers = first..count.min(first + 2000);
+        let words = numbers.map(|n| format!(" {}", words.replace('#', &n.to_string())));
+        assert!(
+            !client.text(host, &format!("{command}{}", String::from_iter(words))).starts_with('-')
+        );
+    }
+}
+
+/// Returns the reply to EXEC.
+fn exec(host: &mut Host, client: &mut Client, commands: &[&str]) -> String {
+    client.send(host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
+    client.text(host, "EXEC")
+}
+
+fn key_counts(host: &Host) -> Vec<u64> {
+    host.groups.iter().map(|kv| kv.contents().count() as u64).collect()
+}
+
+#[test]
+fn a_transaction_over_the_work_limit_has_no_effect() {
+    let (mut host, mut client) = two_groups();
+    // A scan of this list is 327,700 units of work.
+    for _ in 0..20 {
+        client.raw(&mut host, &[b"RPUSH", b"{foo}list", &[b'x'; 1 << 20]]);
+    }
+    client.raw(&mut host, &[b"SET", b"{foo}text", &[b'x'; 1 << 20]]);
+    let before = key_counts(&host);
+    for (slow, count) in [("LREM {foo}list 0 y", 310), ("SETRANGE {foo}text 0 y", 6200)] {
+        // In one slot, in one group and across groups.
+        for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
+            let commands = [vec![first], vec![slow; count]].concat();
+            let reply = exec(&mut host, &mut client, &commands);
+            assert!(reply.contains("exceeds the limit on work"), "{first}, {slow}: {reply}");
+            assert_eq!(key_counts(&host), before);
+            assert_eq!(client.text(&mut host, "GETRANGE {foo}text 0 0"), "'x'");
+        }
+    }
+    let commands = [vec!["SET bar 1"], vec!["LREM {foo}list 0 y"; 300]].concat();
+    assert!(exec(&mut host, &mut client, &commands).starts_with("[OK :0"));
+}
+
+#[test]
+fn versions_8_and_9_are_written_only_once_every_node_is_upgraded() {
+    let (mut host, mut client) = two_groups();
+    fill(&mut host, &mut client, "SADD foo", "m#", 100_001);
+    for version in [7, 8, 9] {
+        host.view.note_command_version(OTHER, version);
+        host.logs.iter_mut().flatten().for_each(|(_, entry)| entry.clear());
+        let stored = client.text(&mut host, "SUNIONSTORE {foo}copy foo");
+        assert_eq!(stored == ":100001", version == 9, "{stored}");
+        exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK {foo}z 0 1"]);
+        for (kv, log) in host.groups.iter().zip(&host.logs) {
+            let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
+            assert_eq!(needed.max(Some(7)), Some(version));
+        }
+    }
+}
+
+#[test]
+fn a_pipeline_of_slow_commands_on_large_values_is_not_one_entry() {
+    let mut host = Host::new(2);
+    let mut client = host.connect_standalone();
+    for (elements, is_batch) in [(10, true), (100_000, false)] {
+        fill(&mut host, &mut client, "RPUSH foo", "m#", elements);
+        let logged = host.logs[1].len();
+        let replies = client.send(&mut host, "LREM foo 0 x\r\n".repeat(50).as_bytes());
+        assert_eq!(replies, ":0\r\n".repeat(50).as_bytes());
+        assert_eq!(host.logs[1].len() - logged, if is_batch { 1 } else { 51 });
+    }
+}
+
+#[test]
+fn reads_across_groups_have_the_work_limit_and_long_ones_leave_their_batch() {
+    let (mut host, mut client) = two_groups();
+    client.text(&mut host, "SET bar 1");
+    for _ in 0..20 {
+        client.raw(&mut host, &[b"RPUSH", b"foo", &[b'x'; 1 << 20]]);
+    }
+    let (logged, commands) = (host.logs.concat().len(), [vec!["GET bar"], vec!["LPOS foo y"; 310]]);
+    assert!(exec(&mut host, &mut client, &commands.concat()).contains("limit on work"));
+
+    let mut client = host.connect_standalone();
+    let (steps, pipeline) = (host.read_steps, "GET bar\r\n".repeat(3) + "LRANGE foo 0 9\r\n");
+    assert!(client.send(&mut host, pipeline.as_bytes()).len() > 10 << 20);
+    assert!(host.read_steps - steps > 10);
+    assert_eq!(host.logs.concat().len(), logged);
+}
+
+#[test]
+fn a_transaction_without_writes_is_not_logged() {
+    let (mut host, mut client) = two_groups();
+    let mut other = host.connect();
+    client.send(&mut host, b"SET foo 1 PX 5000\r\nRPUSH {foo}list a b\r\nWATCH foo\r\n");
+    let reads = ["GET foo", "PING", "PTTL foo", "LRANGE {foo}list 0 -1"];
+    let logged = host.logs[1].len();
+    host.unix_ms += 2000;
+    assert_eq!(exec(&mut host, &mut client, &reads), "['1' PONG :3000 ['a' 'b']]");
+    client.text(&mut host, "WATCH foo");
+    other.text(&mut host, "INCR foo");
+    assert_eq!(exec(&mut host, &mut client, &reads), "nil");
+    assert_eq!(host.logs[1].len(), logged + 1);
+
+    // No reply may show an expiry that is not in the log.
+    host.unix_ms += 4000;
+    assert_eq!(exec(&mut host, &mut client, &reads), "[nil PONG :-2 ['a' 'b']]");
+    assert_eq!(host.logs[1].len(), logged + 2);
+}
+
+#[test]
+fn a_long_read_takes_steps_and_has_the_reply_of_a_whole_one() {
+    const ELEMENTS: usize = 20_000;
+    let (mut host, mut client) = two_groups();
+    for (command, words) in [
+        ("RPUSH {t}list", "m#"),
+        ("SADD {t}set", "m#"),
+        ("SADD {t}other", "m#0"),
+        ("ZADD {t}zset", "#.5 m#"),
+        ("HSET {t}hash", "f# v#"),
+    ] {
+        fill(&mut host, &mut client, command, words, ELEMENTS);
+    }
+    client.send(&mut host, "XADD {t}stream * f v\r\n".repeat(ELEMENTS).as_bytes());
+    for command in [
+        "LRANGE {t}list 3 -3",
+        "SMEMBERS {t}set",
+        "SRANDMEMBER {t}set 15000",
+        "SRANDMEMBER {t}set -30000",
+        "SUNION {t}set {t}other",
+        "SDIFF {t}set {t}other",
+        "SINTER {t}set {t}other",
+        "SINTERCARD 2 {t}set {t}other LIMIT 1900",
+        "ZRANGE {t}zset 3 -3 WITHSCORES",
+        "ZREVRANGEBYSCORE {t}zset 19000 7",
+        "ZRANDMEMBER {t}zset 30000 WITHSCORES",
+        "ZUNION 3 {t}zset {t}set {t}other WEIGHTS -1 2 3 WITHSCORES",
+        "ZINTER 2 {t}zset {t}set",
+        "ZDIFF 2 {t}zset {t}other WITHSCORES",
+        "XRANGE {t}stream - +",
+        "XREVRANGE {t}stream + - COUNT 19000",
+        "XREAD COUNT 8192 STREAMS {t}stream {t}none {t}stream {t}stream 0 0 + 0",
+        "HGETALL {t}hash",
+        "HVALS {t}hash",
+        "DUMP {t}hash",
+        "DUMP {t}list",
+        "DUMP {t}set",
+        "DUMP {t}zset",
+    ] {
+        client.feed(&host, format!("{command}\r\n").as_bytes());
+        let Some((group, op @ Op::Read(query), _)) = client.requests.front() else { panic!() };
+        let (mut whole, steps) = (Vec::new(), host.read_steps);
+        host.groups[group.0 as usize - 1].read(query, &mut whole);
+        assert!(host.perform(*group, op).unwrap() == whole && whole[0] != b'-', "{command}");
+        assert!(host.read_steps - steps >= 4, "{command}");
+        client.send(&mut host, b"");
+    }
+}
+
+#[test]
+fn a_read_in_steps_is_refused_when_it_reaches_the_reply_limit() {
+    let (mut host, mut client) = two_groups();
+    for _ in 0..33 {
+        client.raw(&mut host, &[b"RPUSH", b"foo", &[b'x'; 1 << 20]]);
+    }
+    assert!(client.text(&mut host, "LRANGE foo 0 -1").contains("longer than 32 MiB"));
+    fill(&mut host, &mut client, "RPUSH foo", "m#", 5000);
+    assert!(client.text(&mut host, "DUMP foo").contains("longer than 32 MiB"));
+}
+
+#[test]
+fn the_formats_of_version_9_do_not_change() {
+    let (mut host, mut client) = two_groups();
+    exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK foo 0 1"]);
+    assert!(host.logs[1].iter().any(|(_, entry)| entry[1] == 41), "mail of version 9");
+    client.text(&mut host, "ZREMRANGEBYRANK foo 0 1");
+    let (_, entry) = host.logs[1].last().unwrap();
+    assert_eq!(entry[10], 0x82, "earlier versions stop only at an unknown type or command");
+    let bytes = Vec::from_iter(host.logs.concat().into_iter().flat_map(|(_, entry)| entry));
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5552_d5c9);
+}
+
+/// Gives the set commands of a transaction the flag of version 8, which is no longer written.
+fn of_version_8(mut entry: Vec<u8>) -> bytes::Bytes {
+    for at in 0..entry.len() {
+        if let [1, 28 | 33, _, _, _, _, _, _, _, _, kind @ 0x81..=0x82, _, resp @ 2, ..] =
+            &mut entry[at..]
+        {
+            (*kind, *resp) = (*kind - 0x80, 6);
+        }
+    }
+    entry.into()
+}
+
+/// The transactions have a work limit of 1,000. Each command is repeated until it is refused, which
+/// pins the count of its work. The mail in the logs has the trials and the votes.
+#[test]
+fn the_formats_and_work_counts_of_version_8_do_not_change() {
+    let (mut host, mut client) = two_groups();
+    // Later versions store the order of a hash.
+    host.view.note_command_version(OTHER, 12);
+    for (command, words) in [
+        ("RPUSH {foo}l", "m#"),
+        ("SADD {foo}s", "m#"),
+        ("ZADD {foo}z", "# m#"),
+        ("HSET {foo}h", "f# v"),
+    ] {
+        fill(&mut host, &mut client, command, words, 3);
+    }
+    client.raw(&mut host, &[b"SET", b"{foo}t", &[b'x'; 6400]]);
+    let (logged, mut bytes) = (Vec::from_iter(host.logs.iter().map(Vec::len)), Vec::new());
+    let mut most_steps = |command: &str| {
+        let is_served = |count: &usize| {
+            let commands = [vec!["LTRIM bar 0 0"], vec![command; *count]].concat();
+            client.send(&mut host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
+            client.feed(&host, b"EXEC\r\n");
+            // After this refusal the node sends the transaction without a session of its own.
+            let (_, _, ticket) = client.requests.pop_front().unwrap();
+            client.settle(&host, ticket, Err(engine::RequestError::TooLarge));
+            let Some((_, Op::Write(entry), _)) = client.requests.front_mut() else { panic!() };
+            let at = entry.windows(4).position(|it| it == [0x80, 0xc2, 0xd7, 0x2f]).unwrap();
+            *entry =
+                of_version_8([&entry[..at], &[0xe8, 0x87, 0x80, 0], &entry[at + 4..]].concat());
+            client.send(&mut host, b"").starts_with(b"*")
+        };
+        (1..).take_while(is_served).count()
+    };
+    let commands = [
+        "LREM {foo}l 0 x",
+        "LRANGE {foo}l 0 -1",
+        "SUNIONSTORE {foo}d {foo}s",
+        "ZINTER 2 {foo}z {foo}s",
+        "ZRANGESTORE {foo}d {foo}z 0 -1",
+        "SSCAN {foo}s 0 MATCH *x",
+        "HSCAN {foo}h 0",
+        "HRANDFIELD {foo}h",
+        "COPY {foo}h {foo}d REPLACE",
+        "SETRANGE {foo}t 0 x",
+    ];
+    assert_eq!(commands.map(&mut most_steps), [126, 35, 4, 5, 6, 14, 13, 20, 5, 11]);
+    assert!(host.logs[1].iter().any(|(_, entry)| entry[1] == 40), "mail of version 8");
+    for (log, from) in host.logs.iter().zip(logged) {
+        log[from..].iter().for_each(|(_, entry)| bytes.extend_from_slice(entry));
+    }
+    assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5806_4052);
+}

@@ -1,5 +1,0 @@
-//! Support for `cluster_reshard`.
-
-pub(crate) mod checks;
-pub(crate) mod clients;
-pub(crate) mod dataset;

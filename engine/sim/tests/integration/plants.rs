@@ -1,0 +1,183 @@
+//! Checks that a few seeds detect selected planted bugs through the expected invariant. `sim
+//! plants` checks all of them.
+
+use sim::{
+    CutPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario,
+    TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
+};
+
+use crate::seeds;
+
+fn assert_found(plant: Plant, invariant: &str) {
+    let scenario = Scenario::from(Options { plant: Some(plant), ..Options::default() });
+    seeds::assert_found(plant, scenario, 50, invariant);
+}
+
+#[test]
+fn careless_hosts_are_found() {
+    assert_found(Plant::AckBeforeDurable, "Committed Is Durable");
+    assert_found(Plant::CountAckTwice, "Committed Is Durable");
+    assert_found(Plant::ForgetHardState, "Sound Nodes Start");
+    assert_found(Plant::AnswerTwice, "One Answer");
+}
+
+#[test]
+fn careless_state_machines_are_found() {
+    assert_found(Plant::ApplyTwice, "Equal States");
+    assert_found(Plant::SkipApply, "Equal States");
+    assert_found(Plant::LocalClock, "Equal States");
+}
+
+#[test]
+fn careless_disks_are_found() {
+    assert_found(Plant::CutTail, "Recovery Forgets Nothing");
+    assert_found(Plant::FullDiskSaysYes, "Log Continuity");
+}
+
+#[test]
+fn careless_clients_and_commands_are_found() {
+    assert_found(Plant::HalfCommand, "Linearizability");
+    assert_found(Plant::UnknownMeansAgain, "Linearizability");
+    assert_found(Plant::WatchedNotCompared, "Linearizability");
+    assert_found(Plant::OnceMeansAgain, "Linearizability");
+}
+
+#[test]
+fn what_depends_on_addresses_is_found() {
+    let planted = Options { plant: Some(Plant::HashOrder), ..Options::default() };
+    let differs = |seed| run(seed, planted).hash != run_elsewhere(seed, planted).hash;
+    // Connections that die together are not in every seed.
+    assert!([10, 5, 3].into_iter().any(differs));
+}
+
+#[test]
+fn careless_readers_are_found() {
+    assert_found(Plant::AnyReplicaReads, "Linearizability");
+}
+
+#[test]
+fn messaging_bugs_are_found() {
+    for (plant, invariant) in [
+        (MessagingPlant::SendBeforeCommit, "Mail Committed"),
+        (MessagingPlant::AcceptGap, "Mail Order"),
+        (MessagingPlant::AcceptDuplicate, "Mail Order"),
+        (MessagingPlant::TrimOnSend, "Mail Drains"),
+        (MessagingPlant::MailboxNotInSnapshot, "Equal States"),
+        (MessagingPlant::NewLeaderNoResend, "Mail Drains"),
+        (MessagingPlant::WrongGeneration, "Mail Address"),
+        (MessagingPlant::ResendLostWrite, "Write Once"),
+        (MessagingPlant::PipelineNotFenced, "Pipeline Fence"),
+        (MessagingPlant::ReplyAcrossReconnect, "True Outcome"),
+        (MessagingPlant::FollowerReadSkipsWait, "Linearizability"),
+        (MessagingPlant::FollowerReadJoinsRound, "Linearizability"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.messaging_plant = Some(plant);
+        seeds::assert_found(plant, scenario, plant.seeds(), invariant);
+    }
+}
+
+#[test]
+fn handoff_bugs_are_found() {
+    for (plant, invariant) in [
+        (ReshardPlant::OwnershipNotChecked, "Linearizability"),
+        (ReshardPlant::ServeBeforeRelease, "One Owner"),
+        (ReshardPlant::CancelAfterRelease, "One Owner"),
+        (ReshardPlant::DeletionNotTracked, "Equal Contents"),
+        (ReshardPlant::LaterPartitionsNotTracked, "Equal Contents"),
+        (ReshardPlant::RenameNotTracked, "Copy Verified"),
+        (ReshardPlant::SessionsDropped, "Once Replays"),
+        (ReshardPlant::ClockDropped, "Equal Contents"),
+        (ReshardPlant::HiddenPartitionExpires, "Equal Contents"),
+        (ReshardPlant::FailedImportAcknowledged, "Equal Contents"),
+        (ReshardPlant::LeftoversRevive, "Equal Contents"),
+        (ReshardPlant::ReroutedWriteOvertaken, "Pipeline Order"),
+        (ReshardPlant::NewGroupOwnsAllSlots, "One Owner"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.reshard_plant = Some(plant);
+        seeds::assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
+fn collection_bugs_are_found() {
+    use sim::CollectionPlant;
+    for (plant, invariant) in [
+        (CollectionPlant::PageNotTracked, "Equal Contents"),
+        (CollectionPlant::ProbedKeyNotLocked, "No Duplicates"),
+        (CollectionPlant::CommitWakesNobody, "Prompt Wake-up"),
+        (CollectionPlant::UncertainPopRetried, "No Loss"),
+        (CollectionPlant::FailedProbeIgnored, "No Loss"),
+        (CollectionPlant::ConsumersNotWoken, "Prompt Wake-up"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.collection_plant = Some(plant);
+        seeds::assert_found(plant, scenario, sim::COLLECTION_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
+fn cut_bugs_are_found() {
+    for (plant, invariant) in [
+        (CutPlant::CutWithoutPause, "Cut Instant"),
+        (CutPlant::ExpiredPauseAccepted, "Cut Instant"),
+        (CutPlant::UnsettledCutAccepted, "Cut Settled"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.cut_plant = Some(plant);
+        seeds::assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
+fn transaction_bugs_are_found() {
+    for (plant, invariant) in [
+        (ReshardPlant::ReadIgnoresLock, "Complete Keyspace"),
+        (ReshardPlant::AbsentKeyNotLocked, "Linearizability"),
+        (ReshardPlant::WatchedKeyNotLocked, "Strict Serializability"),
+        (ReshardPlant::ParticipantTimesOut, "Complete Keyspace"),
+        (ReshardPlant::AbortAfterCommit, "Client Errors"),
+        (ReshardPlant::LocksNotRestored, "Equal States"),
+        (ReshardPlant::LockedKeyExpires, "Watched Expiry"),
+        (ReshardPlant::WaitsWithLaterLocks, "Client Errors"),
+        (ReshardPlant::SecondReadSkipped, "Linearizability"),
+        (ReshardPlant::ReadComparesValues, "Linearizability"),
+        (ReshardPlant::ReleaseWithLockHeld, "Once Replays"),
+        (ReshardPlant::OnceRetryBeginsAgain, "Strict Serializability"),
+        (ReshardPlant::WaitingCommandOvertaken, "Pipeline Order"),
+        (ReshardPlant::CutIgnoresCommits, "Cut Contents"),
+        (ReshardPlant::ResentWithoutFence, "Strict Serializability"),
+        (ReshardPlant::BatchRepliesSwapped, "Strict Serializability"),
+        (ReshardPlant::OrphanedBatchRestarted, "Strict Serializability"),
+    ] {
+        let mut scenario = Scenario::default().with_transactions(true);
+        scenario.reshard_plant = Some(plant);
+        seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
+fn script_bugs_are_found() {
+    for (plant, invariant) in [
+        (sim::ScriptPlant::RollbackSkipped, "Equal States"),
+        (sim::ScriptPlant::KeysNotWatched, "Strict Serializability"),
+        (sim::ScriptPlant::ConflictCached, "Client Errors"),
+        (sim::ScriptPlant::AbortKeepsWrites, "Linearizability"),
+        (sim::ScriptPlant::MissingPartIgnored, "Strict Serializability"),
+        (sim::ScriptPlant::AnswersNotCompared, "Strict Serializability"),
+        (sim::ScriptPlant::AlwaysInPlace, "Linearizability"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.script_plant = Some(plant);
+        seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
+fn a_kept_origin_stamp_is_found() {
+    let mut scenario = Scenario::default();
+    let plant = TransactionPlant::OriginStampKept;
+    scenario.transaction_plant = Some(plant);
+    seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, "Leader Stamp");
+}

@@ -1,0 +1,119 @@
+//! The features for embedders, on real nodes: on-disk state, clients, faults and placement.
+
+mod clients;
+mod faults;
+mod on_disk;
+mod placement;
+mod processes;
+#[path = "../../examples/range_store/range.rs"]
+mod range;
+#[path = "../../examples/range_store/server.rs"]
+mod server;
+#[path = "../../examples/range_store/store.rs"]
+mod store;
+mod transactions;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use engine::{
+    AdminStep, Client, Engine, EngineBuilder, EngineConfig, GroupId, NodeId, NodeSpec, TestCluster,
+};
+use tempfile::TempDir;
+
+use crate::support;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+/// These two share a shard on every node.
+const GROUP: GroupId = GroupId(1);
+const NEIGHBOUR: GroupId = GroupId(3);
+
+fn wait_for(name: &str, holds: impl FnMut() -> bool) {
+    support::wait_for(name, TIMEOUT, holds);
+}
+
+fn data_dir() -> TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+/// Counts the snapshot files in a data directory.
+fn snapshot_files(data: &Path) -> usize {
+    let shards = data.read_dir().unwrap().flatten();
+    shards.flat_map(|shard| shard.path().join("snapshots").read_dir()).flatten().count()
+}
+
+/// Four groups on three nodes, which others can join. The odd nodes have two shards.
+struct Cluster {
+    nodes: TestCluster,
+    _dir: TempDir,
+}
+
+impl Cluster {
+    fn new(
+        configure: impl Fn(u64, EngineBuilder) -> EngineBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let _ = tracing_subscriber::fmt().with_test_writer().with_thread_names(true).try_init();
+        let build = move |config: EngineConfig| {
+            let (node, mebibyte) = (config.node.0, 1 << 20);
+            let config = EngineConfig {
+                shards: 1 + node as usize % 2,
+                segment_bytes: mebibyte,
+                snapshot_log_bytes: mebibyte,
+                ..config
+            };
+            configure(node, Engine::builder(config))
+        };
+        let dir = data_dir();
+        let cluster = Self { nodes: TestCluster::new(dir.path(), 3, 4, build).unwrap(), _dir: dir };
+        assert!((1..=3).all(|node| cluster.engine(node).wait_for_leaders(TIMEOUT)));
+        cluster.wait_until_healthy();
+        cluster
+    }
+
+    fn wait_until_healthy(&self) {
+        wait_for("healthy groups", || self.client(2).health(TIMEOUT).groups.is_empty());
+    }
+
+    fn data(&self, node: u64) -> PathBuf {
+        self.nodes.data_dir(NodeId(node))
+    }
+
+    fn spec(&mut self, node: u64) -> NodeSpec {
+        self.nodes.spec(NodeId(node)).unwrap()
+    }
+
+    fn engine(&self, node: u64) -> &Engine {
+        self.nodes.engine(NodeId(node))
+    }
+
+    fn start(&mut self, node: u64) {
+        self.nodes.start(NodeId(node)).unwrap();
+    }
+
+    fn stop(&mut self, node: u64) {
+        self.nodes.stop(NodeId(node));
+    }
+
+    fn restart_all(&mut self) {
+        (1..=3).for_each(|node| self.stop(node));
+        (1..=3).for_each(|node| self.start(node));
+    }
+
+    fn client(&self, node: u64) -> Client {
+        self.nodes.client(NodeId(node))
+    }
+
+    fn leads(&self, node: u64, group: GroupId) -> bool {
+        let status = self.client(node).admin_step(group, AdminStep::status()).wait();
+        status.is_ok_and(|status| status.leads && status.established)
+    }
+
+    fn make_leader(&self, node: u64, group: GroupId) {
+        wait_for("the transfer", || {
+            let transfer = AdminStep::transfer(NodeId(node)).on_leader();
+            self.client(node).admin_step(group, transfer).wait().is_ok() && self.leads(node, group)
+        });
+    }
+}

@@ -1,0 +1,96 @@
+//! A group that has lost what it acknowledged does not run; the others do.
+
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use engine::{
+    ApplyBatch, Engine, EngineConfig, GroupId, OnDamage, RequestError, StartError, StateMachine,
+};
+use wal::inspect::{Files, Item, walk};
+
+/// How many commands there were.
+#[derive(Default)]
+struct Count(u64);
+
+impl StateMachine for Count {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        while let Some((_, _, reply)) = batch.next_entry() {
+            self.0 += 1;
+            reply.extend_from_slice(&self.0.to_be_bytes());
+        }
+    }
+    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(&self.0.to_be_bytes());
+    }
+    fn digest(&self) -> u64 {
+        self.0
+    }
+}
+
+fn start(data: &Path, on_log_damage: OnDamage) -> Result<Engine, StartError> {
+    let segment_bytes = 1 << 20;
+    let config =
+        EngineConfig { on_log_damage, segment_bytes, pin: false, ..EngineConfig::single(data, 3) };
+    Engine::builder(config).state_machine(|_| Box::<Count>::default()).start()
+}
+
+/// Asks until the group has a leader.
+fn write(engine: &Engine, group: u64) -> Result<Vec<u8>, RequestError> {
+    let until = Instant::now() + Duration::from_secs(20);
+    loop {
+        match engine.client().write(GroupId(group), vec![7; 600]).wait() {
+            Err(RequestError::NoLeader) if Instant::now() < until => {}
+            other => return other.map(|reply| reply.to_vec()),
+        }
+    }
+}
+
+/// Damages the payload of the newest entry of a group that has one.
+fn damage(wal: &Path, group: u64) {
+    let mut found = None;
+    walk(&mut Files::open(wal).unwrap(), &mut |item| {
+        if let Item::Batch(batch) = item {
+            let long = |record: &wal::inspect::Record<'_>| {
+                record.header.group == group && record.header.is_entry() && record.data.len() > 500
+            };
+            let last = batch.records().filter(long).last();
+            found = last.map(|record| (batch.segment, record.offset)).or(found);
+        }
+        ControlFlow::Continue(())
+    })
+    .unwrap();
+    let (segment, offset) = found.unwrap();
+    let path = wal.join(segment.to_string());
+    let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
+    file.write_all_at(b"damage", offset + 200).unwrap();
+    file.sync_all().unwrap();
+}
+
+#[test]
+fn a_group_that_lost_an_entry_neither_votes_nor_answers_and_the_others_serve() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let engine = start(folder.path(), OnDamage::Fail).unwrap();
+    for count in 1..=5_u64 {
+        for group in 1..=3 {
+            assert_eq!(write(&engine, group), Ok(count.to_be_bytes().to_vec()));
+        }
+    }
+    engine.shutdown();
+    damage(&folder.path().join("core-000/wal"), 2);
+    let Err(refused) = start(folder.path(), OnDamage::Fail) else { panic!("it started") };
+    assert!(matches!(refused, StartError::Wal { .. }), "{refused}");
+    assert!(refused.to_string().contains("group 2"), "{refused}");
+    for count in 6..=8_u64 {
+        let engine = start(folder.path(), OnDamage::Isolate).unwrap();
+        for group in [1, 3] {
+            assert_eq!(write(&engine, group), Ok(count.to_be_bytes().to_vec()));
+        }
+        assert_eq!(write(&engine, 2), Err(RequestError::Stopped));
+        let view = engine.view();
+        assert_eq!(view.leader(GroupId(2)), None, "it would win an election with its own vote");
+        assert_eq!(view.shards()[0].groups_faulted.read(), 1);
+        engine.shutdown();
+    }
+}

@@ -1,0 +1,214 @@
+//! Slow state machines on three real nodes: groups take turns and keep their leaders, unless a
+//! shard hangs.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use std::{fs, thread};
+
+use engine::{
+    ApplyBatch, Client, Engine, EngineConfig, Event, GroupId, GroupSpec, NodeId, Pending,
+    StateMachine, TlsFiles,
+};
+use tempfile::TempDir;
+
+use crate::authority::Authority;
+use crate::support::{nodes, wait_for};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// Each node leads one on each of its two shards.
+const GROUPS: u64 = 6;
+
+/// What the state machines of one node share.
+#[derive(Default)]
+struct Shared {
+    /// The slow commands and queries that have ended.
+    slow: AtomicU64,
+    /// While this is set, a command does not end.
+    hangs: AtomicBool,
+}
+
+/// A command or query is a time to sleep. The reply is the number of slow ones so far.
+struct Sleeper(Arc<Shared>);
+
+impl Sleeper {
+    fn run(&self, millis: &[u8], reply: &mut Vec<u8>) {
+        let millis = u64::from_le_bytes(millis.try_into().unwrap());
+        thread::sleep(Duration::from_millis(millis));
+        reply.extend(self.0.slow.fetch_add(u64::from(millis > 0), Relaxed).to_le_bytes());
+    }
+}
+
+impl StateMachine for Sleeper {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        while let Some((_, command, reply)) = batch.next_entry() {
+            wait_for("the end of the hang", TIMEOUT, || !self.0.hangs.load(Relaxed));
+            self.run(command, reply);
+        }
+    }
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
+        self.run(query, reply);
+    }
+    fn digest(&self) -> u64 {
+        0
+    }
+}
+
+fn sleep(millis: u64) -> Vec<u8> {
+    millis.to_le_bytes().to_vec()
+}
+
+fn number(reply: &[u8]) -> u64 {
+    u64::from_le_bytes(reply.try_into().unwrap())
+}
+
+fn certificates(ca: &Authority, node: u64, dir: &Path) -> TlsFiles {
+    let [cert, key] = ca.sign(&[&format!("node-{node}.example")]);
+    let [cert, key, ca] = [("cert", &cert), ("key", &key), ("ca", &ca.pem)].map(|(name, pem)| {
+        let path = dir.join(format!("{name}-{node}.pem"));
+        fs::write(&path, pem).unwrap();
+        path
+    });
+    TlsFiles { cert, key, ca, domain: "example".to_owned() }
+}
+
+struct Cluster {
+    nodes: Vec<(Engine, Arc<Shared>)>,
+    _dir: TempDir,
+}
+
+impl Cluster {
+    /// Returns once each node leads its share of the groups, and knows the other leaders.
+    fn start(configure: impl Fn(&mut EngineConfig, &Path)) -> Self {
+        let (dir, specs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), nodes(3));
+        let start = |node: u64| {
+            let replicas = |id: u64| (0..3).map(|k| NodeId((id + k) % 3 + 1)).collect();
+            let groups =
+                (1..=GROUPS).map(|id| GroupSpec { id: GroupId(id), replicas: replicas(id) });
+            let mut config = EngineConfig {
+                groups: groups.collect(),
+                shards: 2,
+                pin: false,
+                segment_bytes: 1 << 20,
+                ..EngineConfig::new(NodeId(node), specs.clone(), dir.path().join(node.to_string()))
+            };
+            configure(&mut config, dir.path());
+            let shared = Arc::<Shared>::default();
+            let own = Arc::clone(&shared);
+            let builder = Engine::builder(config);
+            let builder = builder.state_machine(move |_| Box::new(Sleeper(Arc::clone(&own))));
+            (builder.start().unwrap(), shared)
+        };
+        let cluster = Self { nodes: (1..=3).map(start).collect(), _dir: dir };
+        wait_for("balanced leaders", TIMEOUT, || {
+            let is_balanced =
+                |engine: &Engine| engine.view().shards().iter().all(|s| s.groups_led.read() == 1);
+            let is_known = |group: GroupId| {
+                let leaders = cluster.nodes.iter().map(|(engine, _)| engine.view().leader(group));
+                let leaders = Vec::from_iter(leaders);
+                leaders.iter().all(|leader| leader.is_some() && *leader == leaders[0])
+            };
+            cluster.write_all()
+                && cluster.nodes.iter().all(|(engine, _)| is_balanced(engine))
+                && (1..=GROUPS).map(GroupId).all(is_known)
+        });
+        cluster
+    }
+
+    fn write(&self, group: u64, millis: u64) -> Pending {
+        self.nodes[0].0.client().forwarding().write(GroupId(group), sleep(millis))
+    }
+
+    fn write_all(&self) -> bool {
+        (1..=GROUPS).all(|group| self.write(group, 0).wait().is_ok())
+    }
+
+    fn leader(&self, group: u64) -> &(Engine, Arc<Shared>) {
+        let leader = self.nodes[0].0.view().leader(GroupId(group)).unwrap();
+        &self.nodes[leader.0 as usize - 1]
+    }
+
+    /// Runs `act`, and asserts that no node sees a leader change or a peer disconnect meanwhile.
+    fn assert_stable(&self, act: impl FnOnce()) {
+        let events = Vec::from_iter(self.nodes.iter().map(|(engine, _)| engine.events()));
+        let view = self.nodes[0].0.view();
+        let leaders = Vec::from_iter((1..=GROUPS).map(|id| view.leader(GroupId(id))));
+        act();
+        assert!(self.write_all());
+        for event in events.iter().flat_map(|events| std::iter::from_fn(|| events.take())) {
+            let is_change = match event {
+                // The event of the last transfer may follow the update of the view.
+                Event::Leader { group, leader, .. } => leader != leaders[group.0 as usize - 1],
+                _ => matches!(event, Event::PeerDown { .. }),
+            };
+            assert!(!is_change, "{event:?}");
+        }
+    }
+
+    fn await_slow(&self, count: u64) {
+        let has_all = |(_, shared): &(Engine, Arc<Shared>)| shared.slow.load(Relaxed) == count;
+        wait_for("all replicas", TIMEOUT, || self.nodes.iter().all(has_all));
+    }
+}
+
+fn assert_leaders_outlast_slow_entries(cluster: &Cluster) {
+    cluster.assert_stable(|| {
+        // On shard 1 alone, and then on both shards.
+        cluster.write(1, 2500).wait().unwrap();
+        cluster.await_slow(1);
+        for write in [cluster.write(1, 2500), cluster.write(2, 2500)] {
+            write.wait().unwrap();
+        }
+        cluster.await_slow(3);
+    });
+}
+
+#[test]
+fn an_entry_that_takes_seconds_causes_no_election() {
+    assert_leaders_outlast_slow_entries(&Cluster::start(|_, _| {}));
+}
+
+#[test]
+fn an_entry_that_takes_seconds_causes_no_election_with_tls_and_leases() {
+    let ca = Authority::new();
+    assert_leaders_outlast_slow_entries(&Cluster::start(|config, dir| {
+        config.tls = Some(certificates(&ca, config.node.0, dir));
+        config.read_leases = true;
+    }));
+}
+
+#[test]
+fn a_hung_shard_loses_its_leaders() {
+    let cluster = Cluster::start(|_, _| {});
+    let (hung, shared) = cluster.leader(1);
+    let node = hung.view().node();
+    shared.hangs.store(true, Relaxed);
+    let _write = hung.client().write(GroupId(1), sleep(0));
+    let (other, _) = cluster.nodes.iter().find(|(engine, _)| engine.view().node() != node).unwrap();
+    wait_for("a new leader", TIMEOUT, || {
+        other.view().leader(GroupId(1)).is_some_and(|l| l != node)
+    });
+    other.client().forwarding().write(GroupId(1), sleep(0)).wait().unwrap();
+    shared.hangs.store(false, Relaxed);
+}
+
+#[test]
+fn a_group_is_served_between_the_slow_requests_of_its_neighbour() {
+    const SLOW: u64 = 100;
+    let cluster = Cluster::start(|_, _| {});
+    let (leader, shared) = cluster.leader(1);
+    let client = leader.client();
+    cluster.assert_stable(|| {
+        for submit in [Client::read, Client::write] {
+            let before = shared.slow.load(Relaxed);
+            let pending = Vec::from_iter((0..SLOW).map(|_| submit(&client, GroupId(1), sleep(30))));
+            wait_for("the first request", TIMEOUT, || shared.slow.load(Relaxed) > before);
+            // Group 3 is on the same shards.
+            client.forwarding().write(GroupId(3), sleep(0)).wait().unwrap();
+            assert!(shared.slow.load(Relaxed) < before + SLOW);
+            let order = pending.into_iter().map(|reply| number(&reply.wait().unwrap()));
+            assert!(order.eq(before..before + SLOW));
+        }
+    });
+}
