@@ -307,7 +307,7 @@ fn start(mut config: Config) -> ExitCode {
         }
     }
     let stop = stop_flag();
-    let node = match Node::start(&config) {
+    let node = match Node::start_with(&config, |server| backup::schedule::load(&config, server)) {
         Ok(node) => node,
         Err(error) => return fail(startup::exit_code(&error), &error),
     };

@@ -33,6 +33,14 @@ impl Node {
     /// # Errors
     /// [`StartError`] if the engine or a listener cannot start. Nothing is left running.
     pub fn start(config: &Config) -> Result<Self, StartError> {
+        Self::start_with(config, |_| ())
+    }
+
+    /// Like [`Node::start`], and calls `prepare` before the node serves any client.
+    pub(crate) fn start_with(
+        config: &Config,
+        prepare: impl FnOnce(&Server),
+    ) -> Result<Self, StartError> {
         // First: a port that is taken is known before anything runs.
         let listener = config.http.map(engine::bind_listener).transpose()?;
         let standalone = config.standalone.map(engine::bind_listener).transpose()?;
@@ -41,6 +49,7 @@ impl Node {
         let access = Access::new(values.http_password.as_deref(), http_tls);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
+        prepare(&server);
         let users = users::Replication::load(&server, config);
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));

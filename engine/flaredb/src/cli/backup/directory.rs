@@ -34,11 +34,16 @@ impl Directory {
 
     /// Returns the times of the backups up to `now`, oldest first. Later ones were taken while the
     /// clock was ahead, and must neither delay nor displace new ones.
-    pub(super) fn backups(&self, now: u64) -> io::Result<Vec<u64>> {
+    fn backups(&self, now: u64) -> io::Result<Vec<u64>> {
         let mut times = self.times(".rdb")?;
         times.retain(|time| *time <= now);
         times.sort_unstable();
         Ok(times)
+    }
+
+    /// Returns the time of the newest backup up to `now`, or `None` if the directory is unreadable.
+    pub(super) fn newest(&self, now: u64) -> Option<u64> {
+        self.backups(now).ok()?.pop()
     }
 
     /// Deletes all but the newest `keep` of the backups up to `now`.

@@ -32,6 +32,15 @@ const START_DELAY: Duration = Duration::from_secs(2);
 /// The shards get nine tenths of a CPU that they share with a backup.
 const NICENESS: i32 = 10;
 
+/// Publishes the schedule and the newest backup, so that a restarted node never reports none.
+pub(crate) fn load(config: &Config, server: &Server) {
+    let values = config.values();
+    if let Some(path) = values.backup_dir {
+        let newest = Directory::new(path, &config.cluster, config.node).newest(unix_seconds());
+        server.backups().note_schedule(values.backup_interval, newest);
+    }
+}
+
 /// Starts the thread if `backup_dir` is set. Dropping it abandons a running backup.
 pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>> {
     let values = config.values();
@@ -45,7 +54,6 @@ pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>
         link: Link { client: client.forwarding(), stopped },
         server,
     };
-    schedule.until_due();
     Thread::spawn("backup", stop, move || schedule.run()).map(Some)
 }
 
@@ -114,7 +122,7 @@ impl Schedule {
     fn until_due(&self) -> Duration {
         let now = unix_seconds();
         // The attempt that follows reports an unreadable directory.
-        let newest = self.directory.backups(now).ok().and_then(|mut times| times.pop());
+        let newest = self.directory.newest(now);
         self.server.backups().note_schedule(self.interval, newest);
         let remaining = |time| self.interval.saturating_sub(Duration::from_secs(now - time));
         newest.map_or(Duration::ZERO, remaining)

@@ -1,6 +1,6 @@
 //! Scheduled backups.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 use test_support::ports;
 
@@ -73,7 +73,16 @@ fn failures_are_reported_and_a_restart_keeps_the_schedule() {
     await_backup_after(site.client, 0);
     let time = info_number(site.client, "rdb_last_save_time");
     node.terminate(TIMEOUT);
-    let _node = site.start(flaredb(), &settings);
+    // Other files slow the listing down, which must end before the first reply.
+    fs::write(site.path("other"), "").unwrap();
+    for number in 0..20_000 {
+        fs::hard_link(site.path("other"), site.path(&format!("backups/{number}.txt"))).unwrap();
+    }
+    let _node = Process::spawn(site.command(flaredb(), &settings), &site.path("log"));
+    let deadline = Instant::now() + TIMEOUT;
+    while ask(site.client, &["PING"]).is_err() {
+        assert!(Instant::now() < deadline, "the node does not reply");
+    }
     assert_eq!(info_number(site.client, "rdb_last_save_time"), time);
     assert_eq!(backups(&site.path("backups")).len(), 1);
     shows(&format!("{:?}", site.call("BGSAVE")), "run `flaredb backup` or set backup_dir");
