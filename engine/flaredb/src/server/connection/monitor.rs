@@ -5,6 +5,7 @@ use std::io::Write;
 use engine::ProtocolContext;
 
 use super::Connection;
+use crate::command::permissions::check;
 use crate::command::{self, Once};
 use crate::resp::Args;
 use crate::spec::{ADMIN, NO_AUTH};
@@ -20,13 +21,14 @@ impl Connection {
         }
     }
 
-    /// Administrative commands are left out.
+    /// Administrative commands, and those that the user may not run, are left out.
     fn feed_monitors(&self, mut args: Args<'_>, context: &ProtocolContext<'_>) {
         let spec = Once::strip(&mut args).ok().and_then(|_| command::find(args.at(0)));
         let Some(spec) = spec.filter(|spec| spec.allows(args.len())) else { return };
         let is_admin = spec.has(ADMIN)
             || spec.sub(&args).map_or(true, |it| it.is_some_and(|it| it.has(ADMIN)));
-        if is_admin || !self.session.is_authenticated() {
+        let user = self.session.user();
+        if is_admin || user.is_none_or(|user| check(user.permissions(), spec, &args).is_err()) {
             return;
         }
         let (micros, mut line) = (context.unix_micros(), Vec::new());

@@ -81,4 +81,14 @@ fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
         let Reply::Text(line) = monitor.receive().unwrap() else { panic!("not a status") };
         assert!(line.contains(" [2 127.") && line.ends_with(expected), "{line}");
     }
+
+    let add_user = "ACL SETUSER ann on >secret +get ~own";
+    wait_for("a user is added", TIMEOUT, || call(&mut client, add_user) == text("OK"));
+    for line in ["AUTH ann secret", "SET own 1", "GET other", "GET own"] {
+        call(&mut client, line);
+    }
+    for expected in [r#""AUTH" "(redacted)" "(redacted)""#, r#""GET" "own""#] {
+        let line = monitor.receive().unwrap();
+        assert!(line.text().ends_with(expected), "a refused command is shown: {line:?}");
+    }
 }
