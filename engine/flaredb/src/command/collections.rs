@@ -85,11 +85,11 @@ fn run(call: &mut Call<'_>) -> CommandResult {
         }
     }
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
-    let seed = || match id.command().has(SIZED) {
+    let parameter = || match id.command().has(SIZED) {
         true => call.session.server().settings().value_bytes_max as u64,
         false => call.session.next_seed(call.micros),
     };
-    let mut data = Operation::encode(id, is_resp3, seed, now, call.args.from(1));
+    let mut data = Operation::encode(id, is_resp3, parameter, now, call.args.from(1));
     if call.spec.has(BULK) && call.server().command_version(call.view) >= BULK_VERSION {
         data = Operation::with_bulk_limits(data);
     }

@@ -10,6 +10,7 @@ use super::checked::is_checked;
 use super::entry::{
     CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, ONCE, Step, TRANSACTION,
 };
+use super::field_order::is_ordered;
 use super::keys::Keys;
 use super::script::{ExcerptQuery, ScriptCall, is_call, is_verdict};
 use super::sessions::Numbered;
@@ -43,7 +44,7 @@ impl<'a> Mutation<'a> {
             Some((stamp, write)) if is_checked(data) => {
                 Some((stamp, Self::Checked(write, work_limit(data))))
             }
-            Some((stamp, write)) => Some((stamp, Self::Ordered(write))),
+            Some((stamp, write)) => is_ordered(data).then_some((stamp, Self::Ordered(write))),
             None => Operation::of_entry(data).map(|(stamp, it)| (stamp, Self::Collection(it))),
         }
     }

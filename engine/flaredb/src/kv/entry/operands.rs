@@ -13,6 +13,13 @@ pub enum Life {
     At(i64),
 }
 
+impl Life {
+    /// Whether this sets an expiry time.
+    pub(crate) fn is_timed(self) -> bool {
+        matches!(self, Self::In(_) | Self::At(_))
+    }
+}
+
 /// The condition of a SET.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence<'a> {

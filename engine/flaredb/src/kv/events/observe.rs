@@ -127,7 +127,6 @@ impl Partition {
     fn observe_write(&mut self, write: Write<'_>, keys: &[Key<'_>], answer: Answer<'_>) {
         let Some(&key) = keys.first() else { return };
         let is_refused = matches!(answer, Answer::Integer(0) | Answer::Nil);
-        let is_timed = |life| matches!(life, Life::In(_) | Life::At(_));
         let (class, name) = match write {
             Write::Set { life, presence, answer: form, .. } => {
                 let is_set = match presence {
@@ -139,7 +138,7 @@ impl Partition {
                 };
                 if !is_set {
                     return;
-                } else if !is_timed(life) {
+                } else if !life.is_timed() {
                     (Classes::STRING, "set")
                 } else {
                     self.notify(Classes::STRING, "set", key.name);
@@ -155,7 +154,7 @@ impl Partition {
             Write::SetRange { part: [_, ..], .. } => (Classes::STRING, "setrange"),
             Write::Expire { when, .. } if when.has(ExpireIf::REPEATED) => return,
             Write::Expire { life, .. } | Write::GetExpire { life, .. }
-                if !is_refused && key.after.is_some() && is_timed(life) =>
+                if !is_refused && key.after.is_some() && life.is_timed() =>
             {
                 (Classes::GENERIC, "expire")
             }
@@ -174,7 +173,7 @@ impl Partition {
             Write::Copy { to, .. } if !is_refused => {
                 return self.notify(Classes::GENERIC, "copy_to", to);
             }
-            Write::HashSetFor { life, .. } if !is_refused && is_timed(life) => {
+            Write::HashSetFor { life, .. } if !is_refused && life.is_timed() => {
                 self.notify(Classes::HASH, "hset", key.name);
                 (Classes::HASH, if self.is_past(life) { "hdel" } else { "hexpire" })
             }
@@ -187,7 +186,7 @@ impl Partition {
             Write::HashExpire { life, answer: form, .. }
                 if has_changed_field(key, form, answer) =>
             {
-                let name = if is_timed(life) { "hexpire" } else { "hpersist" };
+                let name = if life.is_timed() { "hexpire" } else { "hpersist" };
                 (Classes::HASH, if self.is_past(life) { "hdel" } else { name })
             }
             _ => return self.notify_deletions(keys),

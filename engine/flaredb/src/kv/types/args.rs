@@ -23,7 +23,8 @@ pub(crate) struct Args<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context {
     pub(super) stamp: u64,
-    pub(super) seed: u64,
+    /// A random seed, a string limit or a time, depending on the command.
+    pub(super) parameter: u64,
     pub(super) sees_groups: bool,
 }
 
@@ -76,17 +77,17 @@ impl<'a> Args<'a> {
 
     /// The only source of randomness, equal on all replicas. Zero without the `RANDOM` flag.
     pub(crate) fn seed(&self) -> u64 {
-        self.context.seed
+        self.context.parameter
     }
 
     /// The length to which a command with the `SIZED` flag may extend a string.
     pub(super) fn string_bytes_max(&self) -> u64 {
-        self.context.seed.min(STRING_BYTES_MAX)
+        self.context.parameter.min(STRING_BYTES_MAX)
     }
 
     /// The time of a write with [`ExactForm::WithTime`](super::ExactForm), given the group clock.
     pub(super) fn write_time(&self, clock_ms: u64) -> u64 {
-        Some(self.context.seed).filter(|unix_ms| *unix_ms > 0).unwrap_or(clock_ms)
+        Some(self.context.parameter).filter(|unix_ms| *unix_ms > 0).unwrap_or(clock_ms)
     }
 
     /// The time of a read, given the group clock, which stands still while nothing is written.

@@ -45,26 +45,27 @@ impl<'a> Operation<'a> {
     pub(crate) fn encode<'w>(
         id: CommandId,
         is_resp3: bool,
-        seed: impl FnOnce() -> u64,
+        parameter: impl FnOnce() -> u64,
         stamp: u64,
         args: impl Iterator<Item = &'w [u8]> + Clone,
     ) -> Bytes {
-        let seed = if id.command().has(RANDOM | SIZED) { seed() } else { 0 };
-        Self::encode_in(Context { stamp, seed, sees_groups: false }, id, is_resp3, args)
+        let parameter = if id.command().has(RANDOM | SIZED) { parameter() } else { 0 };
+        Self::encode_in(Context { stamp, parameter, sees_groups: false }, id, is_resp3, args)
     }
 
     pub(super) fn encode_in<'w>(
-        Context { stamp, seed, sees_groups }: Context,
+        Context { stamp, parameter, sees_groups }: Context,
         id: CommandId,
         is_resp3: bool,
         args: impl Iterator<Item = &'w [u8]> + Clone,
     ) -> Bytes {
         let operation = if id.command().writes() { entry::COLLECTION } else { query::COLLECTION };
-        let size = 3 + if seed > 0 { 10 } else { 1 } + args.clone().map(bytes_size).sum::<usize>();
+        let size =
+            3 + if parameter > 0 { 10 } else { 1 } + args.clone().map(bytes_size).sum::<usize>();
         let mut out = start(operation, stamp, size);
-        let kind = id.family() as u8 | if sees_groups { SEES_GROUPS } else { 0 };
-        out.extend_from_slice(&[kind, id.number(), 2 + u8::from(is_resp3)]);
-        put_varint(&mut out, seed);
+        let family = id.family() as u8 | if sees_groups { SEES_GROUPS } else { 0 };
+        out.extend_from_slice(&[family, id.number(), 2 + u8::from(is_resp3)]);
+        put_varint(&mut out, parameter);
         args.for_each(|arg| put_bytes(&mut out, arg));
         out.into()
     }
@@ -102,10 +103,11 @@ impl<'a> Operation<'a> {
     /// The command version that introduced the command, or `None` if this build does not have it.
     pub(in crate::kv) fn version(data: &[u8]) -> Option<u8> {
         match header(data) {
-            Some((_, _, [kind, number, rest @ ..])) => {
-                let since = id_of(*kind, *number)?.command().since();
-                let since = if kind & SEES_GROUPS != 0 { since.max(GROUPS_VERSION) } else { since };
-                Some(since.max(limits_of(*kind, rest.first().copied().unwrap_or(0)).0))
+            Some((_, _, [family, number, rest @ ..])) => {
+                let since = id_of(*family, *number)?.command().since();
+                let since =
+                    if family & SEES_GROUPS != 0 { since.max(GROUPS_VERSION) } else { since };
+                Some(since.max(limits_of(*family, rest.first().copied().unwrap_or(0)).0))
             }
             _ => Some(COLLECTION_VERSION),
         }
@@ -114,25 +116,28 @@ impl<'a> Operation<'a> {
     fn decode(data: &'a [u8], expected: u8) -> Option<(u64, Self)> {
         let (_, stamp, operands) = header(data).filter(|(operation, ..)| *operation == expected)?;
         let mut reader = Reader(operands);
-        let (kind, number) = (reader.u8()?, reader.u8()?);
+        let (family, number) = (reader.u8()?, reader.u8()?);
         let resp = reader.u8().filter(|resp| matches!(resp & !RAISED, 2 | 3))?;
-        let (id, is_resp3) = (id_of(kind, number)?, resp & !RAISED == 3);
-        let (_, limits) = limits_of(kind, resp);
-        let (seed, args) = (reader.varint()?, reader.list()?);
+        let (id, is_resp3) = (id_of(family, number)?, resp & !RAISED == 3);
+        let (_, limits) = limits_of(family, resp);
+        let (parameter, args) = (reader.varint()?, reader.list()?);
         let is_valid = id.command().allows(args.len() + 1);
-        let context = Context { stamp, seed, sees_groups: kind & SEES_GROUPS != 0 };
+        let context = Context { stamp, parameter, sees_groups: family & SEES_GROUPS != 0 };
         is_valid.then_some((stamp, Self { id, is_resp3, limits, context, args }))
     }
 
     /// Whether an entry is a command that can be [prepared](super::preparation).
     #[inline]
     pub(super) fn may_run_in_steps(data: &[u8]) -> bool {
-        let Some((entry::COLLECTION, _, &[kind, number, ..])) = header(data) else { return false };
-        id_of(kind, number).is_some_and(|id| id.command().large_removal.is_some())
+        let Some((entry::COLLECTION, _, &[family, number, ..])) = header(data) else {
+            return false;
+        };
+        id_of(family, number).is_some_and(|id| id.command().large_removal.is_some())
     }
 
     pub(super) fn has_same_effect(&self, other: &Operation<'_>) -> bool {
-        (self.id, self.limits, self.context.seed) == (other.id, other.limits, other.context.seed)
+        (self.id, self.limits, self.context.parameter)
+            == (other.id, other.limits, other.context.parameter)
             && self.args.iter().eq(other.args.iter())
     }
 
@@ -235,8 +240,8 @@ impl<'a> Operation<'a> {
 }
 
 /// Returns the limits that the flags select, after the command version that introduced them.
-fn limits_of(kind: u8, resp: u8) -> (u8, &'static Limits) {
-    if kind & BULK != 0 {
+fn limits_of(family: u8, resp: u8) -> (u8, &'static Limits) {
+    if family & BULK != 0 {
         (BULK_VERSION, Limits::BULK)
     } else if matches!(resp ^ RAISED, 2 | 3) {
         (WORK_VERSION, Limits::RAISED)
@@ -245,6 +250,6 @@ fn limits_of(kind: u8, resp: u8) -> (u8, &'static Limits) {
     }
 }
 
-fn id_of(kind: u8, number: u8) -> Option<CommandId> {
-    CommandId::new(*Family::ALL.get(usize::from(kind & !(BULK | SEES_GROUPS)))?, number)
+fn id_of(family: u8, number: u8) -> Option<CommandId> {
+    CommandId::new(*Family::ALL.get(usize::from(family & !(BULK | SEES_GROUPS)))?, number)
 }

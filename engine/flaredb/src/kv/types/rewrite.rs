@@ -28,7 +28,7 @@ impl<'a> Operation<'a> {
 
     /// Encodes the form of [`ExactForm::WithTime`](super::ExactForm).
     pub(in crate::kv) fn with_time(&self, unix_ms: u64) -> Bytes {
-        let (context, args) = (Context { seed: unix_ms, ..self.context() }, self.args());
+        let (context, args) = (Context { parameter: unix_ms, ..self.context() }, self.args());
         Self::encode_in(context, self.id(), self.is_resp3(), args.from(1).iter().copied())
     }
 

@@ -100,7 +100,7 @@ fn set_many(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
 impl<'a> Operation<'a> {
     /// Whether an MSETEX gives its keys an expiry time.
     pub(in crate::kv) fn sets_expiry(&self) -> bool {
-        SetMany::parse(&self.args()).is_ok_and(|it| matches!(it.life, Life::In(_) | Life::At(_)))
+        SetMany::parse(&self.args()).is_ok_and(|it| it.life.is_timed())
     }
 
     /// Divides a valid MSETEX without a condition into one for each key.
