@@ -57,12 +57,12 @@ pub(super) const PARTS: [Plan; 12] = [
             (
                 "disk space with one live entry per segment",
                 "≤ 1.4 × live data + 4 segments",
-                "cargo test -p wal --test budget",
+                "cargo test -p wal --test integration budget::",
             ),
             (
                 "crash states with data loss, or false or missed corruption",
                 "0 in 100,000",
-                "cargo test -p wal --test crash",
+                "cargo test -p wal --test integration crash::",
             ),
         ],
     },
