@@ -2,7 +2,7 @@
 //! invariants.
 //!
 //! `RAFT_SEEDS` (how many), `RAFT_SEED` (the first) and `RAFT_STEPS` (per seed) widen the run:
-//! `RAFT_SEEDS=10000 cargo test -p raft-core --profile checked --test integration properties:: -- --nocapture`.
+//! `RAFT_SEEDS=10000 cargo test -p raft-core --profile checked properties:: -- --nocapture`.
 
 use crate::common::cluster::Cluster;
 

@@ -4,7 +4,7 @@
 //! A file consists of blocks separated by empty lines. A block is either comments (`#`), or
 //! commands, a line `----` and their output. `examples/raft-script.rs` runs the same commands, and
 //! its `--help` explains them. After a change,
-//! `RAFT_REWRITE=1 cargo test -p raft-core --test integration transcripts::` regenerates the output. Review every
+//! `RAFT_REWRITE=1 cargo test -p raft-core transcripts::` regenerates the output. Review every
 //! difference against the thesis.
 
 #[path = "../script/mod.rs"]
