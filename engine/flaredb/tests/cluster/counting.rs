@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
+use crate::support::node::wait_for;
 use crate::support::resp::Reply;
 use crate::support::tools;
 
@@ -142,6 +143,12 @@ fn counters_count_what_succeeded_while_leaders_are_killed() {
         let stop = Arc::clone(&stop);
         move || count_here(nodes, &stop)
     });
+    // On a busy machine, an interpreter can take longer to start than the kills last.
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for name in clients.iter().map(|client| client.name).chain(["redis-rs"]) {
+        let counter = format!("{name}:0");
+        wait_for(&counter, PATIENCE, || client.read(&["GET", &counter], PATIENCE) != Reply::Nil);
+    }
     for _ in 0..kills {
         thread::sleep(Duration::from_millis(700));
         let (leader, _) = cluster.busiest_leader();
@@ -154,6 +161,5 @@ fn counters_count_what_succeeded_while_leaders_are_killed() {
     stop.store(true, Ordering::Relaxed);
     let mut said: Vec<_> = clients.into_iter().map(|client| (client.name, client.end())).collect();
     said.push(("the redis crate", here.join().unwrap()));
-    let mut client = ClusterClient::new(&cluster.layout.clients);
     said.iter().for_each(|(name, said)| check(name, said, &mut client));
 }
