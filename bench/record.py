@@ -1,0 +1,195 @@
+#!/usr/bin/env python3
+"""Runs the commands of results.toml, and rewrites RESULTS.md and the README's figures.
+
+Needs Python 3.11, a checkout without changes, and the peers on PATH (see README.md).
+"""
+
+import argparse
+import json
+import os
+import re
+import shlex
+import shutil
+import statistics
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from typing import Any
+
+BENCH = Path(__file__).resolve().parent
+ROOT = BENCH.parent
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+OUTPUT = TARGET / "results"
+CHART = "groups-rate.svg"
+BUILD = "cargo build --release -p flaredb -p chainfire -p bench --features bench/peers"
+SERVERS = {
+    "Redis": "redis-server",
+    "Valkey": "valkey-server",
+    "etcd": "etcd",
+    "NATS": "nats-server",
+}
+CRATES = {
+    "omnipaxos": "omnipaxos",
+    "raft-rs": "raft",
+    "raft-engine": "raft-engine",
+    "okaywal": "okaywal",
+}
+
+Json = dict[str, Any]
+# The median of each quantity, by its name and its system.
+Figures = dict[tuple[str, str], float]
+
+
+def output_of(*command: str | Path) -> str:
+    return subprocess.check_output(command, cwd=ROOT, text=True).strip()
+
+
+def version_in(text: str) -> str:
+    return str(re.findall(r"\d+\.\d+\.\d+", text)[0])
+
+
+def describe_setup(data: Path) -> Json:
+    """Returns the facts that the harness does not record. Exits if a peer is missing."""
+    for program in [*SERVERS.values(), "dragonboat-node"]:
+        if not shutil.which(program):
+            sys.exit(f"{program} is not on PATH; see bench/README.md")
+    versions = {
+        name: version_in(output_of(it, "--version")) for name, it in SERVERS.items()
+    }
+    modules = (BENCH / "dragonboat/go.mod").read_text()
+    versions["dragonboat"] = version_in(modules.split("lni/dragonboat")[1])
+    packages = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
+    locked = {package["name"]: package["version"] for package in packages}
+    versions |= {name: locked[crate] for name, crate in CRATES.items()}
+    return {
+        "peers": ", ".join(f"{name} {version}" for name, version in versions.items()),
+        "rust": version_in(output_of("rustc", "--version")),
+        "file_system": output_of("df", "--output=fstype", data).split()[-1],
+    }
+
+
+def result_path(section: Json, number: int) -> Path:
+    return OUTPUT / f"{section['name']}-{number}.json"
+
+
+def measure(sections: list[Json], data: Path) -> None:
+    if output_of("git", "status", "--porcelain", "-uno"):
+        sys.exit(
+            "the checkout has changes; commit them, so that the results name a commit"
+        )
+    setup = describe_setup(data)
+    subprocess.run(BUILD.split(), cwd=ROOT, check=True)
+    shutil.rmtree(OUTPUT, ignore_errors=True)
+    OUTPUT.mkdir()
+    (OUTPUT / "setup.json").write_text(json.dumps(setup))
+    for section in sections:
+        for number, line in enumerate(section["commands"]):
+            words = [
+                {"DIR": str(data), "CHARTS": str(OUTPUT)}.get(word, word)
+                for word in shlex.split(line)[1:]
+            ]
+            command = [str(TARGET / "release/bench"), *words]
+            command += ["--json", str(result_path(section, number))]
+            if subprocess.run(command, cwd=ROOT, check=False).returncode != 0:
+                print(f"failed: {line}", file=sys.stderr)
+
+
+def load(section: Json) -> list[Json]:
+    numbers = range(len(section["commands"]))
+    return [json.loads(result_path(section, it).read_text()) for it in numbers]
+
+
+def figures_of(results: list[Json]) -> Figures:
+    return {
+        (figure["what"], figure["who"]): statistics.median(figure["rounds"])
+        for result in results
+        for figure in result["figures"]
+    }
+
+
+def shown(value: float) -> str:
+    """Formats a figure with at least three significant digits."""
+    return f"{value:,.0f}" if value >= 99.95 or value == 0 else f"{value:#.3g}"
+
+
+def ratio(ours: float, theirs: float) -> str:
+    """Divides the figures as they are printed."""
+    first, second = (float(shown(it).replace(",", "")) for it in (ours, theirs))
+    return f"{first / second:.2f}"
+
+
+def markdown_table(rows: list[list[str]], alignment: str) -> str:
+    lines = ["| " + " | ".join(row) + " |" for row in rows]
+    lines.insert(1, "|---|" + f"{alignment}|" * (len(rows[0]) - 1))
+    return "\n".join(lines)
+
+
+def render_table(table: Json, figures: Figures) -> str:
+    rows = [[table["heading"], *(column[0] for column in table["columns"])]]
+    if "ratio" in table:
+        rows[0].append(table["ratio"][0])
+    for label, key in table["rows"]:
+        names = [
+            (what.format(key), who.format(key)) for _, what, who in table["columns"]
+        ]
+        values = [figures.get(name) for name in names]
+        if all(value is None for value in values):
+            sys.exit(f"no figure for {names}")
+        cells = ["" if value is None else shown(value) for value in values]
+        for place, (what, who) in enumerate(names):
+            if table.get("p99") and (f"{what}, p99", who) in figures:
+                cells[place] += f" ({shown(figures[f'{what}, p99', who])})"
+        if "ratio" in table:
+            ours, theirs = (values[place] for place in table["ratio"][1:])
+            cells.append(ratio(ours, theirs) if ours and theirs else "")
+        rows.append([label, *cells])
+    return markdown_table(rows, "--:")
+
+
+def render_headline(rows: list[list[str]], figures: dict[str, Figures]) -> str:
+    table = [["Workload", "Per second", "Compared with", "Per second", "Ratio"]]
+    for label, peer, section, what, who, peer_what, peer_who in rows:
+        ours = figures[section][what, who]
+        theirs = figures[section][peer_what or what, peer_who]
+        table.append([label, shown(ours), peer, shown(theirs), ratio(ours, theirs)])
+    return markdown_table(table, "---")
+
+
+def render(plan: Json) -> None:
+    results = {section["name"]: load(section) for section in plan["section"]}
+    every = [result for some in results.values() for result in some]
+    if len({result["machine"]["commit"] for result in every}) != 1:
+        sys.exit("the results are of different commits")
+    figures = {name: figures_of(some) for name, some in results.items()}
+    setup = json.loads((OUTPUT / "setup.json").read_text())
+    parts = [plan["introduction"].format(**every[0]["machine"], **setup)]
+    for section in plan["section"]:
+        parts += [f"## {section['title']}", section["text"]]
+        parts.append("\n".join(["```", *section["commands"], "```"]))
+        parts += [render_table(it, figures[section["name"]]) for it in section["table"]]
+        parts += [section["notes"]] if "notes" in section else []
+    readme = (ROOT / "README.md").read_text()
+    old = re.findall(r"(?m)^\| Workload .*(?:\n\|.*)+", readme)[0]
+    new = render_headline(plan["headline"], figures)
+    (ROOT / "README.md").write_text(readme.replace(old, new))
+    (BENCH / "RESULTS.md").write_text("\n\n".join(it.strip() for it in parts) + "\n")
+    shutil.copyfile(OUTPUT / CHART, BENCH / CHART)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    mode = parser.add_mutually_exclusive_group(required=True)
+    mode.add_argument("--dir", type=Path, help="directory on the disk under test")
+    mode.add_argument(
+        "--render", action="store_true", help="use the last run, in target/results"
+    )
+    arguments = parser.parse_args()
+    plan = tomllib.loads((BENCH / "results.toml").read_text())
+    if not arguments.render:
+        measure(plan["section"], arguments.dir.resolve())
+    render(plan)
+
+
+if __name__ == "__main__":
+    main()
