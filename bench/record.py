@@ -22,7 +22,8 @@ ROOT = BENCH.parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 OUTPUT = TARGET / "results"
 CHART = "groups-rate.svg"
-BUILD = "cargo build --release -p flaredb -p chainfire -p bench --features bench/peers"
+# Built alone, flaredb has the features that its users get.
+BUILDS = ["-p flaredb", "-p chainfire -p bench --features bench/peers"]
 SERVERS = {
     "Redis": "redis-server",
     "Valkey": "valkey-server",
@@ -79,7 +80,8 @@ def measure(sections: list[Json], data: Path) -> None:
             "the checkout has changes; commit them, so that the results name a commit"
         )
     setup = describe_setup(data)
-    subprocess.run(BUILD.split(), cwd=ROOT, check=True)
+    for packages in BUILDS:
+        output_of("cargo", "build", "--release", *packages.split())
     shutil.rmtree(OUTPUT, ignore_errors=True)
     OUTPUT.mkdir()
     (OUTPUT / "setup.json").write_text(json.dumps(setup))
