@@ -131,9 +131,9 @@ def render_table(table: Json, figures: Figures) -> str:
     rows = [[table["heading"], *(column[0] for column in table["columns"])]]
     if "ratio" in table:
         rows[0].append(table["ratio"][0])
-    for label, key in table["rows"]:
+    for label, *keys in table["rows"]:
         names = [
-            (what.format(key), who.format(key)) for _, what, who in table["columns"]
+            (what.format(*keys), who.format(*keys)) for _, what, who in table["columns"]
         ]
         values = [figures.get(name) for name in names]
         if all(value is None for value in values):
