@@ -146,6 +146,9 @@ def render_table(table: Json, figures: Figures) -> str:
             ours, theirs = (values[place] for place in table["ratio"][1:])
             cells.append(ratio(ours, theirs) if ours and theirs else "")
         rows.append([label, *cells])
+    for heading, *cells in zip(*rows):
+        if not any(cells):
+            sys.exit(f"no figure in the column {heading} of {table['heading']}")
     return markdown_table(rows, "--:")
 
 
@@ -170,6 +173,11 @@ def render(plan: Json) -> None:
         parts += [f"## {section['title']}", section["text"]]
         parts.append("\n".join(["```", *section["commands"], "```"]))
         parts += [render_table(it, figures[section["name"]]) for it in section["table"]]
+        for result in results[section["name"]]:
+            reasons = (
+                " ".join(it.split(";")[0].split()) for it in result.get("invalid", [])
+            )
+            parts += [f"An invalid round is left out: {it}." for it in reasons]
         parts += [section["notes"]] if "notes" in section else []
     readme = (ROOT / "README.md").read_text()
     old = re.findall(r"(?m)^\| Workload .*(?:\n\|.*)+", readme)[0]
