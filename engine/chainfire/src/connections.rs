@@ -1,8 +1,6 @@
 //! Accepts client connections and enforces their limits and timeouts.
 
 use std::future::Future;
-use std::io;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +15,7 @@ use server_common::connections::{Activity, ConnectionLimit};
 use server_common::files;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use x509_cert::Certificate;
@@ -38,8 +36,6 @@ const IDLE_GRACE: Duration = Duration::from_millis(500);
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// Delay after a failed accept, to avoid a busy loop.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum connections waiting to be accepted.
-const LISTEN_BACKLOG: u32 = 4096;
 /// Maximum concurrent connections, regardless of the open file limit.
 const CONNECTIONS_MAX: usize = 1 << 16;
 
@@ -47,14 +43,6 @@ const CONNECTIONS_MAX: usize = 1 << 16;
 /// snapshots and peers.
 fn connection_limit() -> usize {
     files::client_limit(files::limit(), 0).min(CONNECTIONS_MAX)
-}
-
-/// Listens with a backlog large enough for all clients of a failed member to reconnect at once.
-pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(LISTEN_BACKLOG)
 }
 
 /// Accepts clients until `stop` resolves, then waits for their connections to close.

@@ -15,7 +15,7 @@ use crate::api::Member;
 use crate::config::Config;
 use crate::grpc::{Authenticator, Availability, Router, Shared};
 use crate::machine::Machine;
-use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError};
+use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError, listen};
 use crate::options::ServerOptions;
 use crate::store::Command;
 use crate::store::command::What;
@@ -60,9 +60,8 @@ impl Server {
         let resolved = spawn_blocking(move || Addresses::resolve(&settings.0, &settings.1)).await;
         let addresses = resolved.map_err(|error| StartError::Thread(error.into()))??;
         let (client, tls) = (addresses.client, config.client_tls()?);
-        let bound = |error| StartError::Bind { address: addresses.listen_client, error };
         // Bind first, to detect a port conflict before anything starts.
-        let listener = connections::listen(addresses.listen_client).map_err(bound)?;
+        let listener = listen(addresses.listen_client).await?;
         let bytes = Arc::new(AtomicUsize::new(0));
         let auth_enabled = Arc::new(AtomicBool::new(false));
         let published = (Arc::clone(&bytes), Arc::clone(&auth_enabled));

@@ -4,10 +4,12 @@
 //! asked for it ends. A test can therefore restart a node on the same port.
 
 use std::cell::RefCell;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as Name, UnixListener};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use socket2::{Domain, Socket, Type};
 
 /// The first port and the size of the range. `flaredb dev` also uses ports 10,000 higher.
 const FIRST: u16 = 10_000;
@@ -42,7 +44,10 @@ pub fn port_with(offsets: &[u16]) -> u16 {
 fn reserve(port: u16) -> Option<UnixListener> {
     let name = Name::from_abstract_name(format!("flaredb-tests-{port}")).ok()?;
     let reservation = UnixListener::bind_addr(&name).ok()?;
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
+    // The probe does not listen, or a child that another thread is starting would keep the port.
+    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
+    probe.set_reuse_address(true).ok()?;
+    probe.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()).ok()?;
     Some(reservation)
 }
 

@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{ConfState, Index, LogId, Message, NodeId, SnapshotStatus, Tick};
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 use wal::uring::DriverError;
@@ -158,8 +157,7 @@ impl<M: StateMachine> Host<M> {
         let peers = config.members.iter().map(|(member, address)| (*member, *address));
         let reported =
             net::ask_versions(config.cluster_id, config.node, peers, config.tls.as_ref());
-        let listener = TcpListener::bind(address).await;
-        let listener = listener.map_err(|error| StartError::Bind { address, error })?;
+        let listener = super::listen(address).await?;
         let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
         let mut incarnations = Incarnations::read(&config.data);
         let latest = reported.incarnation(config.node).max(incarnations.latest());

@@ -11,6 +11,7 @@ mod identity;
 mod incarnations;
 mod joining;
 mod leader;
+mod listener;
 mod log;
 mod options;
 mod peer_addresses;
@@ -48,6 +49,7 @@ pub use health::{Condition, NodeHealth};
 use host::{AnswerFn, Host, Request};
 #[cfg(feature = "server")]
 pub(crate) use identity::check_data_directory;
+pub(crate) use listener::listen;
 pub use options::{NodeOptions, OnLogDamage};
 use pending_proposals::Responder;
 use rpc::Proposal;

@@ -5,6 +5,7 @@
 mod adapter;
 mod directories;
 mod nodes;
+mod ports;
 mod same_log;
 #[cfg(feature = "server")]
 mod server;

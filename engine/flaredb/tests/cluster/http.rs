@@ -10,6 +10,8 @@ use flaredb::node::Node;
 use serde_json::json;
 use test_support::ports::address;
 
+use crate::support::chaos::eventually;
+
 fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
     let flags = Partial {
         node: Some(1),
@@ -174,7 +176,8 @@ fn a_node_shows_how_it_is() {
     }
 
     node.shutdown();
-    assert!(TcpStream::connect(addr).is_err(), "the port is closed");
+    // A child that another test is starting may still have the listener.
+    eventually(|| TcpStream::connect(addr).err().ok_or_else(|| "the port is open".to_owned()));
 }
 
 /// Sends an inline command and returns everything that the node replies.
