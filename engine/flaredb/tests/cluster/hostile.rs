@@ -1,8 +1,7 @@
 //! All hostile clients at once, and one that behaves: it gets every answer, and the node's memory
 //! is bounded. How long its answers take, alone and among the others, is printed.
 //!
-//! `PROGRAM=$PWD/target/release/flaredb CONNECTIONS=10000 SECONDS=30 cargo test -p flaredb --test
-//! cluster_hostile -- --nocapture` is the whole thing; without them it is a small one.
+//! `PROGRAM=$PWD/target/release/flaredb CONNECTIONS=10000 SECONDS=30` selects the full size.
 //! `KINDS=greedy,flood` leaves out the other kinds. With `APART=1` they bother another cluster:
 //! what answers take longer then is due to the processors that all share, not to the node.
 //!
