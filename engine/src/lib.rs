@@ -92,6 +92,7 @@ pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{TaskError, TaskHandle};
 pub use io::disk::snapshot_files::SnapshotFiles;
 pub use io::identity::{check_data_directory, key_groups_of, shards_of};
+pub use io::runtime::SmallIoPages;
 #[doc(hidden)]
 pub use net::prometheus;
 pub use net::shard_counts_fit;

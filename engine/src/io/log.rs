@@ -12,6 +12,10 @@ use super::runtime::MEMLOCK_KIB;
 use crate::api::error::StartError;
 use crate::api::log_sync::LogSync;
 
+/// The locked memory that WAL buffers never use, in KiB. All processes of a user share the limit,
+/// and a node needs it for its rings, whereas registering buffers is optional.
+const MEMLOCK_RESERVE_KIB: u64 = 64 << 10;
+
 /// Resolves [`LogSync::Auto`] for the disk that holds `data`.
 pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartError> {
     if sync != LogSync::Auto {
@@ -73,11 +77,11 @@ pub(crate) fn memlock_kib() -> Option<u64> {
     answered.then_some(limit.rlim_cur / 1024)
 }
 
-/// Returns each shard's budget of locked WAL memory. Together they use half of what the rings
-/// leave, so that other processes of this user can still start.
+/// Returns each shard's budget of locked WAL memory. Together they use half of what the rings and
+/// [`MEMLOCK_RESERVE_KIB`] leave.
 fn lockable_bytes(shards: usize) -> usize {
-    let rings_kib = MEMLOCK_KIB * shards as u64;
-    let left_kib = memlock_kib().unwrap_or(0).saturating_sub(rings_kib);
+    let reserved_kib = MEMLOCK_RESERVE_KIB + MEMLOCK_KIB * shards as u64;
+    let left_kib = memlock_kib().unwrap_or(0).saturating_sub(reserved_kib);
     let bytes = left_kib.saturating_mul(1024) / 2 / shards.max(1) as u64;
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }

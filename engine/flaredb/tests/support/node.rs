@@ -150,7 +150,7 @@ pub(crate) fn peak_bytes(pid: u32) -> u64 {
     memory_bytes(pid, "VmHWM:")
 }
 
-fn memory_bytes(pid: u32, field: &str) -> u64 {
+pub(crate) fn memory_bytes(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));

@@ -4,20 +4,23 @@
 //! [`Pause`] only when glommio may have work for an embedder's tasks. See decision 0096.
 
 mod alarm;
+mod allocator;
 mod doorbell;
 mod processors;
 
 use std::cell::{Cell, OnceCell};
+use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use glommio::{Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
+use glommio::{GlommioError, Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 
 use self::alarm::Alarm;
 pub(crate) use self::alarm::resume_loop;
+pub use self::allocator::SmallIoPages;
 use self::doorbell::Doorbell;
 pub(crate) use self::processors::{can_pin, processors};
 use crate::api::error::StartError;
@@ -25,6 +28,8 @@ use crate::api::panics::panic_message;
 
 /// The locked memory that glommio needs to start an executor, in KiB.
 pub(crate) const MEMLOCK_KIB: u64 = 512;
+/// The size of the buffer that glommio registers with its rings. It allows no smaller one.
+const IO_MEMORY_BYTES: usize = 64 << 10;
 /// How long after a reactor poll `yield_if_needed` starts to yield. It is set on the loop's task
 /// queue, not on the executor, whose first poll the alarm cannot guard.
 const PREEMPT_AFTER: Duration = Duration::from_millis(1);
@@ -102,10 +107,15 @@ struct Driver {
 struct Stopped;
 
 fn run_thread(placement: Placement, open: Open) -> Result<(), StartError> {
-    let builder = LocalExecutorBuilder::new(placement).io_memory(64 << 10).ring_depth(64);
+    let builder = LocalExecutorBuilder::new(placement).io_memory(IO_MEMORY_BYTES).ring_depth(64);
     // By default, blocking work would run on the shard's own CPU.
     let builder = builder.blocking_thread_pool_placement(PoolPlacement::Unbound(1));
-    let executor = builder.make().map_err(thread_error)?;
+    let executor = builder.make().map_err(|error| match error {
+        GlommioError::IoError(error) if error.kind() == ErrorKind::OutOfMemory => {
+            StartError::Uring(error)
+        }
+        error => thread_error(error),
+    })?;
     let driver = Rc::new(Driver { open: Cell::new(Some(open)), ..Driver::default() });
     loop {
         let panic = match catch_unwind(AssertUnwindSafe(|| executor.run(driver.start()))) {

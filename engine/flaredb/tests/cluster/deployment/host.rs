@@ -7,6 +7,7 @@ use test_support::ports;
 
 use super::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
 use super::*;
+use crate::support::node::memory_bytes;
 
 fn allowed_cpus(task: &Path) -> String {
     let status = fs::read_to_string(task.join("status")).unwrap();
@@ -43,6 +44,17 @@ fn a_node_that_may_not_pin_runs_unpinned() {
     let (site, mut command) = (Site::new(), flaredb());
     deny(&mut command, libc::SYS_sched_setaffinity);
     shows(&site.start(command, "pin = true").output(), "cannot pin threads");
+}
+
+#[test]
+fn a_node_leaves_the_usual_locked_memory_limit_to_others() {
+    for cores in [1, 2] {
+        let (site, mut command) = (Site::new(), Command::new("prlimit"));
+        command.args([&format!("--memlock={}", 8 << 20), PROGRAM]);
+        let node = site.start(command, &format!("cores = {cores}"));
+        let pinned = memory_bytes(node.pid(), "VmPin:");
+        assert!(pinned <= cores * (256 << 10), "{cores} cores pin {pinned} bytes");
+    }
 }
 
 #[test]
