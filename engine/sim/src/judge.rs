@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     /// Groups whose replicas are not equal, or that nobody leads.
-    fn disagreements(&mut self) -> Vec<String> {
+    pub(crate) fn disagreements(&mut self) -> Vec<String> {
         let mut broken = Vec::new();
         for group in self.groups() {
             if !self.must_recover(group) {

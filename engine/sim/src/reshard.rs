@@ -200,6 +200,8 @@ pub(crate) struct Reshard {
     /// Shared with the state machines.
     ownership: Rc<RefCell<OwnershipCheck>>,
     phase: Phase,
+    /// How often the end of the run was postponed.
+    postponements: u32,
     /// When a group last applied a protocol step.
     last_step_at: Nanos,
     last_id: u64,

@@ -68,6 +68,7 @@ impl Cluster {
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
             Event::Quiet => self.quiet = true,
+            Event::Judge if self.postpone_judgement() => {}
             Event::Judge => {
                 self.judge();
                 self.check_quiescence();

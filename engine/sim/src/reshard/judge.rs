@@ -15,6 +15,7 @@ const TRAFFIC: Nanos = 500 * NANOS_PER_MS;
 /// How long the cluster may take to settle after healing.
 const SETTLING_MAX: Nanos = 40_000 * NANOS_PER_MS;
 const CHECK_INTERVAL: Nanos = 250 * NANOS_PER_MS;
+const POSTPONEMENTS_MAX: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -77,6 +78,19 @@ impl Cluster {
         } else {
             self.schedule(self.now + CHECK_INTERVAL, ReshardEvent::CheckSettled);
         }
+    }
+
+    /// Schedules the end of the run again if replicas differ. Keys still expire without traffic,
+    /// and followers learn only from the next heartbeat that such an entry has committed.
+    pub(crate) fn postpone_judgement(&mut self) -> bool {
+        let may_wait =
+            self.plan.reshard.is_some() && self.reshard.postponements < POSTPONEMENTS_MAX;
+        if !may_wait || self.disagreements().is_empty() {
+            return false;
+        }
+        self.reshard.postponements += 1;
+        self.queue.push(self.now + CHECK_INTERVAL, Event::Judge);
+        true
     }
 
     pub(crate) fn judge_reshard(&mut self) -> Broken {

@@ -136,6 +136,12 @@ fn a_cut_may_lack_what_a_leader_with_a_full_disk_has_not_applied() {
 }
 
 #[test]
+fn a_key_may_expire_just_before_the_replicas_are_compared() {
+    let failure = Scenario::default().with_cuts(true).run(18).report.failure;
+    assert_eq!(failure, None, "`sim run --reshard --cuts --seed 18` shows the trace");
+}
+
+#[test]
 fn collections_survive_faults_and_handoffs_deterministically() {
     let (mut scenario, mut counts) = (Scenario::default(), sim::CollectionCounts::default());
     scenario.collections = true;
