@@ -244,7 +244,8 @@ fn a_folder_that_cannot_be_written_is_named() {
 
 #[test]
 fn too_little_lockable_memory_is_named() {
-    let cluster = Cluster::prepare("memlock");
+    let mut cluster = Cluster::prepare("memlock");
+    cluster.layout.cores = 2;
     let folder = fresh_folder();
     let mut command = cluster.command(1);
     let limit = libc::rlimit { rlim_cur: 16 << 10, rlim_max: 16 << 10 };
@@ -255,5 +256,5 @@ fn too_little_lockable_memory_is_named() {
             _ => Err(std::io::Error::last_os_error()),
         });
     }
-    assert_does_not_start(command, folder.path(), &["memory", "ulimit -l"]);
+    assert_does_not_start(command, folder.path(), &["memory", "ulimit -l 1024"]);
 }

@@ -53,7 +53,7 @@ fn a_node_leaves_the_usual_locked_memory_limit_to_others() {
         command.args([&format!("--memlock={}", 8 << 20), PROGRAM]);
         let node = site.start(command, &format!("cores = {cores}"));
         let pinned = memory_bytes(node.pid(), "VmPin:");
-        assert!(pinned <= cores * (256 << 10), "{cores} cores pin {pinned} bytes");
+        assert!((1..=cores * (256 << 10)).contains(&pinned), "{cores} cores pin {pinned} bytes");
     }
 }
 
