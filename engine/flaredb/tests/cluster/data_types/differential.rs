@@ -289,11 +289,21 @@ impl Run {
         let name = &command[0];
         let [ours, theirs] = [ours, theirs].map(|reply| normalize(name, reply, self.is_newer));
         if ours != theirs && self.difference.is_none() {
+            if shape(&ours) == shape(&theirs) && self.lists_a_set_unsorted(command) {
+                return;
+            }
             let shown: Vec<_> = command.iter().map(|word| format!("{word:.50}")).collect();
             let (shown, difference) = (format!("{shown:?}"), difference(&ours, &theirs));
             let text = format!("seed {}: {context}{shown:.500} {difference}", self.seed);
             self.difference = Some(text);
         }
+    }
+
+    /// Such a reply has no defined order. Any key may have become a set.
+    fn lists_a_set_unsorted(&mut self, command: &[String]) -> bool {
+        command[0].starts_with("SORT")
+            && command.iter().any(|word| word == "nosort")
+            && self.theirs.call(&[b"TYPE", command[1].as_bytes()]).bytes() == b"set"
     }
 }
 
