@@ -191,6 +191,9 @@ mod tests {
 
     #[test]
     fn memory_in_use_is_seen() {
+        if test_support::ran_in_own_process() {
+            return;
+        }
         let before = memory();
         let block = std::hint::black_box(vec![7_u8; 32 << 20]);
         assert!(memory() >= before + (16 << 20), "{}", block.len());
