@@ -278,7 +278,8 @@ impl std::fmt::Debug for EngineBuilder {
 
 fn check_memlock(shards: usize) -> Result<(), StartError> {
     let need_kib = runtime::MEMLOCK_KIB * shards as u64;
-    // A limit between the two may be enough, depending on the kernel.
+    // Only a limit below the need of one shard is refused. A limit between that and `need_kib` may
+    // be enough, depending on the kernel.
     match log::memlock_kib().filter(|have_kib| *have_kib < runtime::MEMLOCK_KIB) {
         Some(have_kib) => Err(StartError::Memlock { have_kib, need_kib, shards }),
         None => Ok(()),
