@@ -59,6 +59,17 @@ struct Times {
     high: f64,
 }
 
+impl Times {
+    /// A ratio whose variation is unknown.
+    fn unbounded(middle: f64) -> Self {
+        Self { middle, low: 0.0, high: f64::INFINITY }
+    }
+
+    fn is_bounded(self) -> bool {
+        self.high.is_finite()
+    }
+}
+
 /// Compares and prints; true if nothing has become slower.
 pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
     let (before, after) = (read(&args.before)?, read(&args.after)?);
@@ -67,7 +78,7 @@ pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
     }
     println!();
     println!("{:<56} {:>24} {:>24}  ", "figure", "speedup", "normalised speedup");
-    let (mut slower, mut compared) = (0, 0);
+    let (mut slower, mut compared, mut undecided) = (0, 0, 0);
     for figure in after.figures.0.iter().filter(|figure| figure.role == Role::Ours) {
         let Some(earlier) = before.figures.of(&figure.what, &figure.who) else {
             continue;
@@ -77,6 +88,7 @@ pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
         let beside = beside(&before.figures, &after.figures, figure);
         let change = judge(own, beside, args.tolerance);
         slower += usize::from(change == Change::Slower);
+        undecided += usize::from(!own.is_bounded() || beside.is_some_and(|it| !it.is_bounded()));
         let word = match change {
             Change::Slower => "SLOWER",
             Change::Faster => "faster",
@@ -95,6 +107,9 @@ pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
     println!();
     println!("speedup: 2.00 is twice the rate or half the cost (99 % confidence interval)");
     println!("normalised: relative to the run's peers and limits; SLOWER: worse by both measures");
+    if undecided > 0 {
+        println!("{undecided} figures have too few rounds for a verdict; measure more rounds");
+    }
     println!("{slower} of {compared} figures regressed");
     Ok(slower == 0)
 }
@@ -154,12 +169,16 @@ fn times(before: &[f64], after: &[f64]) -> Times {
         median((0..rounds.len()).map(one).collect::<Vec<f64>>())
     };
     if before.is_empty() || after.is_empty() {
-        return Times { middle: 1.0, low: 0.0, high: f64::INFINITY };
+        return Times::unbounded(1.0);
+    }
+    let middle = median(after.iter().copied()) / median(before.iter().copied());
+    if before.len() == 1 || after.len() == 1 {
+        // Every resample of one round is the same, which would give noise an interval of width 0.
+        return Times::unbounded(middle);
     }
     let mut ratios: Vec<f64> =
         (0..RESAMPLES).map(|_| resampled(after) / resampled(before)).collect();
     ratios.sort_by(f64::total_cmp);
-    let middle = median(after.iter().copied()) / median(before.iter().copied());
     Times { middle, low: ratios[TAIL], high: ratios[RESAMPLES - 1 - TAIL] }
 }
 
@@ -216,6 +235,15 @@ mod tests {
         let before = figures(&[100.0, 70.0, 97.0], &[50.0, 51.0, 49.0]);
         let after = figures(&[75.0, 99.0, 69.0], &[50.0, 52.0, 49.0]);
         assert_eq!(change(&before, &after), Change::None);
+    }
+
+    #[test]
+    fn a_single_round_gives_no_verdict() {
+        let (fast, slow) = (figures(&[100.0], &[50.0]), figures(&[70.0], &[50.0]));
+        assert_eq!(change(&fast, &slow), Change::None);
+        assert_eq!(change(&slow, &fast), Change::None);
+        assert_eq!(change(&figures(&[100.0, 101.0], &[50.0, 50.0]), &slow), Change::None);
+        assert_eq!(show(times(&[100.0], &[70.0])), "0.70 (0.00..inf)");
     }
 
     #[test]
