@@ -125,11 +125,22 @@ pub(crate) async fn leader(nodes: &[RaftNode<List>]) -> usize {
 
 /// Posts a text; the code and the text of the answer.
 pub(crate) fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
+    try_post(address, path, body, PATIENCE).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// Like [`post`], but returns an error if the server is silent for `timeout`.
+pub(crate) fn try_post(
+    address: SocketAddr,
+    path: &str,
+    body: &str,
+    timeout: Duration,
+) -> std::io::Result<(u16, String)> {
     let mut stream = posting(address, path, body);
+    stream.set_read_timeout(Some(timeout))?;
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
+    stream.read_to_string(&mut answer)?;
     let (head, text) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_owned())
+    Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_owned()))
 }
 
 /// The same; the answer is still to come. HTTP/1.0 has no chunks.

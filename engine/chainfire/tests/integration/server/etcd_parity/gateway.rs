@@ -1,5 +1,8 @@
 //! The JSON gateway.
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
 use super::pair;
@@ -102,13 +105,24 @@ fn plain_message(mut value: Value) -> Value {
     if value["header"] == json!({}) { json!({}) } else { value }
 }
 
+/// etcd can leave a membership change that closely follows another without a reply.
+fn post_to_etcd(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
+    if path.starts_with("/v3/cluster/member/") {
+        if let Ok(reply) = support::try_post(address, path, body, Duration::from_secs(5)) {
+            return reply;
+        }
+    }
+    support::post(address, path, body)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn json_is_answered_as_etcds_gateway_answers() {
     let Some(pair) = pair().await else { return };
     let mut other = Vec::new();
     for (path, body) in POSTED.into_iter().chain(LENIENT.into_iter().filter(|_| pair.is_old())) {
-        let post = |address| plain(support::post(address, &format!("/v3/{path}"), body));
-        let [theirs, ours] = pair.addresses.map(post);
+        let [etcd, chainfire] = pair.addresses;
+        let theirs = plain(post_to_etcd(etcd, &format!("/v3/{path}"), body));
+        let ours = plain(support::post(chainfire, &format!("/v3/{path}"), body));
         if ours != theirs {
             other.push(format!("{path} {body}\nours   {ours:?}\ntheirs {theirs:?}"));
         }
