@@ -6,11 +6,14 @@ pub mod ports;
 
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 use std::{env, thread};
 
 /// Set in a process that [`ran_in_own_process`] started.
 const OWN_PROCESS: &str = "FLAREDB_TEST_OWN_PROCESS";
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Reports that the calling test omits a check because a tool or privilege is missing.
 ///
@@ -22,6 +25,20 @@ pub fn skip(reason: impl Display) {
     assert!(!is_ci, "CI is set, so this check cannot be skipped: {reason}");
     // Unlike `eprintln!`, this is also shown for a test that passes.
     let _ = writeln!(io::stderr(), "skipped: {reason}");
+}
+
+/// Connects with a read timeout, so that a silent server fails the test instead of hanging it.
+///
+/// # Panics
+/// If the connection fails.
+#[must_use]
+#[track_caller]
+pub fn connect(address: SocketAddr) -> TcpStream {
+    let open = |stream: TcpStream| stream.set_read_timeout(Some(READ_TIMEOUT)).map(|()| stream);
+    match TcpStream::connect(address).and_then(open) {
+        Ok(stream) => stream,
+        Err(error) => panic!("failed to connect to {address}: {error}"),
+    }
 }
 
 /// Returns the arguments with which the test binary runs only the calling test.

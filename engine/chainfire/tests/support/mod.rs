@@ -145,7 +145,7 @@ pub(crate) fn try_post(
 
 /// The same; the answer is still to come. HTTP/1.0 has no chunks.
 pub(crate) fn posting(address: SocketAddr, path: &str, body: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(address).unwrap();
+    let mut stream = test_support::connect(address);
     let length = body.len();
     write!(stream, "POST {path} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
     stream

@@ -100,7 +100,7 @@ fn run(command: &mut Command) -> (i32, String) {
 
 /// Returns the whole response to a plaintext HTTP request with these header lines.
 fn get(http: SocketAddr, path: &str, headers: &str) -> String {
-    let mut stream = TcpStream::connect(http).unwrap();
+    let mut stream = test_support::connect(http);
     stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).unwrap();
     io::read_to_string(stream).unwrap()
 }

@@ -33,7 +33,7 @@ fn get(addr: SocketAddr, path: &str) -> (u16, String) {
 
 /// The same, asked for under this name.
 fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(addr).unwrap();
+    let mut stream = test_support::connect(addr);
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -182,7 +182,7 @@ fn a_node_shows_how_it_is() {
 
 /// Sends an inline command and returns everything that the node replies.
 fn call(addr: SocketAddr, line: &str) -> String {
-    let mut stream = TcpStream::connect(addr).unwrap();
+    let mut stream = test_support::connect(addr);
     write!(stream, "{line}\r\nQUIT\r\n").unwrap();
     let mut reply = String::new();
     stream.read_to_string(&mut reply).unwrap();

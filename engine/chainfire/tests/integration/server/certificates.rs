@@ -1,7 +1,7 @@
 //! Certificate rotation on running nodes.
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Authority {
         let config = ClientConfig::builder().with_root_certificates(roots);
         let config = Arc::new(config.with_client_auth_cert(vec![cert], key).unwrap());
         let mut tls = ClientConnection::new(config, server.ip().into()).unwrap();
-        let mut stream = TcpStream::connect(server).unwrap();
+        let mut stream = test_support::connect(server);
         let agreed = tls.complete_io(&mut stream).is_ok();
         // With TLS 1.3 a client hears what is thought of its certificate when it reads on.
         tls.send_close_notify();

@@ -9,7 +9,7 @@ mod services;
 
 use std::fmt::Debug;
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -272,7 +272,7 @@ impl Pair {
 
 /// Returns the status code and body. `head` is the request line and any headers.
 fn http(address: SocketAddr, head: &str, body: &str) -> (u16, String) {
-    let mut stream = TcpStream::connect(address).unwrap();
+    let mut stream = test_support::connect(address);
     let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).unwrap();
     let response = std::io::read_to_string(stream).unwrap();

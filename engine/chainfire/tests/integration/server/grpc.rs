@@ -1,7 +1,7 @@
 //! Edge cases of the gRPC, JSON and HTTP endpoints.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use chainfire::api::request_op::Request;
 use chainfire::api::watch_request::RequestUnion;
@@ -199,7 +199,7 @@ async fn probes_and_monitors_learn_how_the_node_is() {
     let address = node.address;
     let page = async |path: &'static str| {
         let read = move || {
-            let mut stream = TcpStream::connect(address).unwrap();
+            let mut stream = test_support::connect(address);
             write!(stream, "GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
             let mut text = String::new();
             stream.read_to_string(&mut text).unwrap();
@@ -304,7 +304,7 @@ async fn probes_speak_tls_without_http_2() {
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let read = move || {
         let tls = ClientConnection::new(tls.into(), client.ip().into()).unwrap();
-        let mut stream = StreamOwned::new(tls, TcpStream::connect(client).unwrap());
+        let mut stream = StreamOwned::new(tls, test_support::connect(client));
         write!(stream, "GET /version HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).unwrap();

@@ -96,7 +96,7 @@ fn clients_that_close_or_ask_for_too_much_do_not_fail_the_others() {
     let disturb = || {
         // Closing with unread replies resets the connection.
         for _ in 0..10 {
-            let mut stream = TcpStream::connect(addr).unwrap();
+            let mut stream = test_support::connect(addr);
             stream.write_all(request.as_bytes()).unwrap();
             stream.peek(&mut [0]).unwrap();
         }
