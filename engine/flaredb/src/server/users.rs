@@ -51,7 +51,7 @@ impl UserFile {
         let body = bytes.split_last_chunk().filter(|(body, sum)| self.checksum(body) == **sum);
         let stored = body.and_then(|it| postcard::from_bytes(it.0.strip_prefix(&[FORMAT])?).ok());
         if stored.is_none() {
-            tracing::warn!("the file {FILE} is corrupt; the users are fetched from the cluster");
+            tracing::warn!("ignoring the file {FILE}: it is corrupt or belongs to another cluster");
         }
         stored
     }
