@@ -34,6 +34,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [groups, tick, dir, peers, clients] = &args[..] else { return Err(USAGE.into()) };
     let mut common = format!("cluster = 'cost'\ncores = 1\npin = false\ngroups = {groups}\n");
+    // `auto` benchmarks the disk for a fixed time, which makes the counts vary.
+    common.push_str("log_sync = 'dsync'\n");
     for ((peer, client), id) in peers.split(',').zip(clients.split(',')).zip(1..) {
         writeln!(common, "[[nodes]]\nid = {id}")?;
         writeln!(common, "peer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{client}'")?;

@@ -11,8 +11,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::{
-    ApplyBatch, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, Outcome, ShardHandle,
-    StateMachine,
+    ApplyBatch, Engine, EngineConfig, GroupId, GroupSpec, LogSync, NodeId, NodeSpec, Outcome,
+    ShardHandle, StateMachine,
 };
 
 const USAGE: &str = "usage: cost-library GROUPS TICK_MS DIR PORT,PORT,PORT WRITES READS";
@@ -95,6 +95,8 @@ fn start(
     let start = |id: NodeId| {
         let config = EngineConfig {
             groups: (1..=groups).map(group).collect(),
+            // `Auto` benchmarks the disk for a fixed time, which makes the counts vary.
+            log_sync: LogSync::Dsync,
             pin: false,
             shards: 1,
             tick,

@@ -45,8 +45,7 @@ impl Row {
         };
         let regression = |(name, count): Quantity| {
             let (now, before) = (self.summary(count).0, recorded.summary(count).0);
-            (now > before * TOLERANCE)
-                .then(|| format!("{point}: {now:.0} {name}, recorded {before:.0}"))
+            (now > before * TOLERANCE).then(|| format!("{point}: {now} {name}, recorded {before}"))
         };
         QUANTITIES.into_iter().filter_map(regression).collect()
     }
@@ -129,10 +128,10 @@ mod tests {
         let recorded = [row(6, &[(2000.0, 100.0), (990.0, 100.0), (1000.0, 100.0)])];
         assert!(row(6, &[(1049.0, 104.9)]).regressions(&recorded).is_empty());
         assert_eq!(
-            row(6, &[(1051.0, 106.0)]).regressions(&recorded),
+            row(6, &[(1051.0, 105.2)]).regressions(&recorded),
             [
                 "library write, 6 groups: 1051 instructions, recorded 1000",
-                "library write, 6 groups: 106 misses, recorded 100"
+                "library write, 6 groups: 105.2 misses, recorded 100"
             ]
         );
         assert_eq!(row(7, &[(1.0, 1.0)]).regressions(&recorded).len(), 1);
