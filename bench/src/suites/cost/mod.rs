@@ -15,6 +15,9 @@ use crate::machine::Machine;
 use report::CostReport;
 use runs::{MEASURED, Runner};
 
+/// The runs whose median decides on a suspected regression. One run can be several percent off.
+const CONFIRMING_RUNS: u64 = 5;
+
 const EXAMPLES: &str = "Examples:
   bench cost --dir /var/lib/flaredb --json cost.json
   bench cost --system library --request write --groups 3000 --functions 40
@@ -83,6 +86,7 @@ pub(crate) struct CostArgs {
     #[arg(long, default_value_t = 12)]
     functions: usize,
     /// Exit with code 2 if a count is more than 5% above the one in this file from --json.
+    /// The median of at least five runs decides.
     #[arg(long, value_name = "FILE")]
     check: Option<PathBuf>,
     /// Directory of cost-library and cost-flaredb [default: that of this executable].
@@ -114,6 +118,13 @@ pub(crate) fn run(args: &CostArgs) -> Result<CostReport, BenchError> {
                     report.add(point, &profile.per_request(&base, MEASURED), functions);
                 }
             }
+        }
+    }
+    for point in recorded.as_deref().map(|rows| report.points_above(rows)).unwrap_or_default() {
+        for _ in args.runs..CONFIRMING_RUNS {
+            let base = runner.run(point.system, point.groups, None)?;
+            let profile = runner.run(point.system, point.groups, Some(point.request))?;
+            report.add(point, &profile.per_request(&base, MEASURED), 0);
         }
     }
     report.finish(recorded.as_deref());

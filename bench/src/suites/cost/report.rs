@@ -91,6 +91,13 @@ impl CostReport {
         }
     }
 
+    /// Returns the points that have a recorded count and are too far above it.
+    pub(super) fn points_above(&self, recorded: &[Row]) -> Vec<Point> {
+        let is_recorded = |row: &&Row| recorded.iter().any(|other| other.point == row.point);
+        let rows = self.rows.iter().filter(is_recorded);
+        rows.filter(|row| !row.regressions(recorded).is_empty()).map(|row| row.point).collect()
+    }
+
     /// Prints the summary, and compares it with the `recorded` rows.
     pub(super) fn finish(&mut self, recorded: Option<&[Row]>) {
         println!("\n{:<28} instructions  spread  misses  spread", "per request, three replicas");
@@ -135,5 +142,13 @@ mod tests {
             ]
         );
         assert_eq!(row(7, &[(1.0, 1.0)]).regressions(&recorded).len(), 1);
+    }
+
+    #[test]
+    fn only_points_above_their_record_are_measured_again() {
+        let recorded = [row(6, &[(1000.0, 8.0)]), row(7, &[(1000.0, 8.0)])];
+        let mut report = CostReport::new(Machine::look());
+        report.rows = [(6, 8.3), (7, 8.5), (8, 9.0)].map(|(n, m)| row(n, &[(1000.0, m)])).into();
+        assert_eq!(report.points_above(&recorded), [recorded[1].point]);
     }
 }
