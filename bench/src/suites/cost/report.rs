@@ -12,6 +12,8 @@ use crate::machine::Machine;
 
 /// The factor by which a count may exceed the recorded one.
 const TOLERANCE: f64 = 1.05;
+/// A count may always rise by this much. A row with 8 misses varies by 0.6 between runs.
+const SLACK: f64 = 1.0;
 
 /// A named count.
 type Quantity = (&'static str, fn(&Counts) -> f64);
@@ -45,7 +47,8 @@ impl Row {
         };
         let regression = |(name, count): Quantity| {
             let (now, before) = (self.summary(count).0, recorded.summary(count).0);
-            (now > before * TOLERANCE).then(|| format!("{point}: {now} {name}, recorded {before}"))
+            (now > (before * TOLERANCE).max(before + SLACK))
+                .then(|| format!("{point}: {now} {name}, recorded {before}"))
         };
         QUANTITIES.into_iter().filter_map(regression).collect()
     }
@@ -148,7 +151,7 @@ mod tests {
     fn only_points_above_their_record_are_measured_again() {
         let recorded = [row(6, &[(1000.0, 8.0)]), row(7, &[(1000.0, 8.0)])];
         let mut report = CostReport::new(Machine::look());
-        report.rows = [(6, 8.3), (7, 8.5), (8, 9.0)].map(|(n, m)| row(n, &[(1000.0, m)])).into();
+        report.rows = [(6, 8.9), (7, 9.1), (8, 9.1)].map(|(n, m)| row(n, &[(1000.0, m)])).into();
         assert_eq!(report.points_above(&recorded), [recorded[1].point]);
     }
 }
