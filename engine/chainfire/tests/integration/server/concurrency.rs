@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::cluster::Kind::ChainFire;
 use super::cluster::{Cluster, base64, number, on_both, wait};
-use crate::support::posting;
+use crate::support::{PATIENCE, posting};
 
 /// A request whose response is still to come. Dropping it cancels the request.
 struct Pending(BufReader<TcpStream>);
@@ -15,6 +15,7 @@ struct Pending(BufReader<TcpStream>);
 impl Pending {
     fn start(cluster: &Cluster, path: &str, request: &Value) -> Self {
         let stream = posting(cluster.clients[0], &format!("/v3/{path}"), &request.to_string());
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Self(BufReader::new(stream))
     }
 
