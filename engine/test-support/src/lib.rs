@@ -7,9 +7,10 @@ pub mod ports;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, fs, thread};
 
 /// Set in a process that [`ran_in_own_process`] started.
 const OWN_PROCESS: &str = "FLAREDB_TEST_OWN_PROCESS";
@@ -25,6 +26,12 @@ pub fn skip(reason: impl Display) {
     assert!(!is_ci, "CI is set, so this check cannot be skipped: {reason}");
     // Unlike `eprintln!`, this is also shown for a test that passes.
     let _ = writeln!(io::stderr(), "skipped: {reason}");
+}
+
+/// Returns whether the effective user is root.
+#[must_use]
+pub fn is_root() -> bool {
+    fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }
 
 /// Connects with a read timeout, so that a silent server fails the test instead of hanging it.

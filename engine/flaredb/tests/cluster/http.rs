@@ -63,8 +63,7 @@ fn rendered(addr: SocketAddr) -> Option<String> {
         "--disable-sync",
     ]);
     // A browser refuses to start as root otherwise.
-    // SAFETY: It only reads who runs the process.
-    if unsafe { libc::geteuid() } == 0 {
+    if test_support::is_root() {
         browser.arg("--no-sandbox");
     }
     browser.arg(format!("--user-data-dir={}", profile.path().display()));

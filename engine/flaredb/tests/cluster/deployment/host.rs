@@ -1,7 +1,6 @@
 //! CPU sets, cgroups, file limits, file systems, seccomp and systemd.
 
 use std::io::Read;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 
 use test_support::ports;
@@ -52,11 +51,10 @@ fn a_node_leaves_the_usual_locked_memory_limit_to_others() {
     // The limit does not apply with CAP_IPC_LOCK, and newer kernels then leave `VmPin` at 0.
     // Only root has the capability, and only root can drop it.
     let unprivileged = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
-    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     for cores in [1, 2] {
         let (site, mut command) = (Site::new(), Command::new("prlimit"));
         command.arg(format!("--memlock={}", 8 << 20));
-        if is_root {
+        if test_support::is_root() {
             command.args(unprivileged);
         }
         command.arg(PROGRAM);
