@@ -68,6 +68,8 @@ pub enum Plant {
     OrphanedBatchRestarted,
     /// A handoff of several partitions sends the changes of only the first one.
     LaterPartitionsNotTracked,
+    /// A write that restores the value of a watched key does not abort the transaction.
+    WatchComparesValues,
 }
 
 /// A deliberate bug in the autopilot.

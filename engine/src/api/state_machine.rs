@@ -163,8 +163,9 @@ pub trait StateMachine: 'static {
     /// All proposed entries are applied. The batch has the waiting writes, marked or not.
     ///
     /// Take writes in order, and [replace](EvaluationBatch::replace) the marked ones. A replacement
-    /// is applied, if at all, directly after the writes that were taken before it. Stop at a write
-    /// whose effect cannot be predicted; marked writes that were not taken arrive in a later batch.
+    /// is applied, if at all, after the writes that were taken before it, with only logged reads in
+    /// between. Stop at a write whose effect cannot be predicted; marked writes that were not taken
+    /// arrive in a later batch.
     ///
     /// This may use clocks and random numbers, but must leave the replicated state unchanged. The
     /// same write may be evaluated more than once.

@@ -36,7 +36,12 @@ impl Evaluations {
     /// Whether `op` must wait because it would delay an evaluation in its group.
     #[inline]
     pub(super) fn holds_back(&self, group: GroupId, op: &Op) -> bool {
-        !self.groups.is_empty() && matches!(op, Op::Write(_)) && self.groups.contains(&group)
+        matches!(op, Op::Write(_)) && self.is_pending(group)
+    }
+
+    #[inline]
+    pub(super) fn is_pending(&self, group: GroupId) -> bool {
+        !self.groups.is_empty() && self.groups.contains(&group)
     }
 }
 
@@ -111,10 +116,14 @@ impl<S: Storage> Shard<S> {
             self.parked_bytes -= request.op.bytes();
             let is_write = matches!(request.op, Op::Write(_));
             let replacement = if is_write { replacements.next().flatten() } else { None };
+            let held = self.deferred.len();
             self.resubmit(group, request, replacement, io);
             // The remaining replacements assume that exactly the writes before them are proposed.
-            newest.0 += u64::from(is_write);
-            if self.replica(group).is_none_or(|replica| replica.newest.index != newest) {
+            // A read may be logged between them, but its refusal may release other writes.
+            let proposed = self.replica(group).map(|replica| replica.newest.index);
+            newest.0 +=
+                u64::from(is_write || proposed > Some(newest) && self.deferred.len() >= held);
+            if proposed != Some(newest) {
                 replacements = Vec::new().into_iter();
             }
         }

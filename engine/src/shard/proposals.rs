@@ -102,6 +102,8 @@ impl<S: Storage> Shard<S> {
             return self.queue_read(group, query, to);
         }
         let postponed = match (&command, op) {
+            // A stream of logged reads would keep the log from draining.
+            (Some(_), op @ Op::Read(_)) if self.evaluations.is_pending(group) => Some((op, to)),
             (Some(command), op) => self.propose(group, command, to, io).map(|to| (op, to)),
             (None, Op::Write(data)) => {
                 self.propose(group, &data, to, io).map(|to| (Op::Write(data), to))

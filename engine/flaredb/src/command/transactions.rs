@@ -6,8 +6,8 @@ use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
-use crate::kv::query::versions;
 use crate::kv::work::{TRANSACTION_WORK_MAX, may_work_long, metered};
+use crate::kv::{WATCH_VERSION, query};
 use crate::resp::{Args, Writer};
 use crate::spec::{BUSY, FAST, Flags, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
@@ -135,7 +135,11 @@ fn watch(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::MANY_WATCHED);
     }
     let keys = call.args.from(1).map(<[u8]>::to_vec).collect();
-    Ok(Action::Watch(keys, Op::Read(versions(call.now, call.args.from(1)))))
+    let query = match call.server().node_without(WATCH_VERSION, call.view) {
+        None => query::watch(call.now, call.args.from(1)),
+        Some(_) => query::versions(call.now, call.args.from(1)),
+    };
+    Ok(Action::Watch(keys, Op::Read(query)))
 }
 
 fn unwatch(call: &mut Call<'_>) -> CommandResult {

@@ -6,12 +6,12 @@ use engine::GroupId;
 
 use super::versions::{
     BULK_VERSION, CHECKED_VERSION, COMBINED_VERSION, DATABASES_VERSION, EXCERPT_VERSION,
-    GROUPS_VERSION, WORK_VERSION,
+    GROUPS_VERSION, WATCH_VERSION, WORK_VERSION,
 };
 use super::{Kv, entry};
 
 /// The command version, the message, and the operation code of the entry with its packet.
-const ANNOUNCEMENTS: [(u8, u8, u8); 7] = [
+const ANNOUNCEMENTS: [(u8, u8, u8); 8] = [
     (CHECKED_VERSION, 126, entry::CHECKED_MAIL),
     (EXCERPT_VERSION, 125, entry::SCRIPT_MAIL),
     (WORK_VERSION, 124, entry::WORK_MAIL),
@@ -19,6 +19,7 @@ const ANNOUNCEMENTS: [(u8, u8, u8); 7] = [
     (COMBINED_VERSION, 122, entry::COMBINED_MAIL),
     (GROUPS_VERSION, 121, entry::GROUPS_MAIL),
     (DATABASES_VERSION, 120, entry::DATABASES_MAIL),
+    (WATCH_VERSION, 119, entry::WATCH_MAIL),
 ];
 
 /// Returns the operation code that `message` asks for, if it is an announcement.

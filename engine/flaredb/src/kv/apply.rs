@@ -95,6 +95,7 @@ impl Partition {
         self.clock.advance(stamp);
         self.collect_garbage(expired);
         self.sessions.forget_idle(self.clock.now, stamp);
+        self.watches.expire(self.clock.now, expired);
         let records = |kv: &Self| kv.table.len() + kv.fields.table.len();
         let (before, fields) = (records(self), self.fields.table.len());
         self.copied = 0;
@@ -382,7 +383,7 @@ impl Partition {
 
     /// Puts a record in place of the one its key has, if it has one.
     fn replace(&mut self, Lookup { key, place, location, .. }: Lookup<'_>, record: Record) {
-        self.track(|tracker| tracker.key_changed(place, key));
+        self.note_write(place, key);
         let Some(location) = location else { return self.add(place, record) };
         let old = self.table.get_mut(location);
         let (before, after) = (old.deadline(), record.deadline());

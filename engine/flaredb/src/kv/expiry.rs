@@ -18,7 +18,8 @@ impl Partition {
         let first = records.chain(self.fields.ttl_index.first()).map(|(at, _)| at).min();
         // A transaction may delay their removal. The entry that ends it causes another call.
         let first = first.filter(|at| *at < self.pins.limit(u64::MAX));
-        let deadline = first.into_iter().chain(self.sessions.first_deadline()).min()?;
+        let all = [first, self.sessions.first_deadline(), self.watches.first_deadline()];
+        let deadline = all.into_iter().flatten().min()?;
         let is_overdue = deadline < self.clock.now;
         Some(if is_overdue { 0 } else { self.clock.date_of(deadline).saturating_add(BATCH_MS) })
     }

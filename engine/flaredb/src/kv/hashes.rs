@@ -40,6 +40,7 @@ impl Partition {
 
     /// Notes a change of a hash.
     pub(super) fn changed(&mut self, place: u64, key: &[u8], head: Head) {
+        self.watches.note_write(place);
         self.put_head(place, key, Head { version: head.version + 1, ..head });
     }
 

@@ -74,6 +74,7 @@ mod ttl_index;
 pub(crate) mod types;
 pub(crate) mod users;
 mod versions;
+mod watches;
 pub(crate) mod work;
 
 use std::sync::Arc;
@@ -103,7 +104,8 @@ pub use types::{Contents, StreamFields};
 pub use versions::COMMAND_VERSION;
 pub(crate) use versions::{
     BULK_VERSION, CHECKED_VERSION, COLLECTION_VERSION, DATABASES_VERSION, EXCERPT_VERSION,
-    GROUPS_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION, USERS_VERSION, WORK_VERSION,
+    GROUPS_VERSION, HANDOFF_VERSION, TRANSACTION_VERSION, USERS_VERSION, WATCH_VERSION,
+    WORK_VERSION,
 };
 
 use crate::plant::Plant;
@@ -392,6 +394,9 @@ impl StateMachine for Kv {
                 Some(query) => Admission::default().read(query),
                 None => self.write_admission(op, entry, unix_ms),
             },
+            Op::Read(query) if query::is_watch(query) => {
+                self.admission(op, unix_ms).propose(distributed::logged_read(query, unix_ms))
+            }
             _ => self.admission(op, unix_ms),
         }
     }

@@ -23,6 +23,7 @@ use super::table::{Location, Table};
 use super::time::GroupClock;
 use super::ttl_index::TtlIndex;
 use super::types::Preparation;
+use super::watches::Watches;
 use super::{KvGauges, SLOT_BYTES, hash};
 use crate::plant::Plant;
 use crate::slots::{SlotRange, SlotSet, slot_of};
@@ -61,6 +62,7 @@ pub(super) struct Partition {
     /// The fields of the hashes among the keys.
     pub(super) fields: Fields,
     pub(super) sessions: Sessions,
+    pub(super) watches: Watches,
     pub(super) deadlines: BTreeSet<(u64, u64)>,
     pub(super) clock: GroupClock,
     pub(super) pins: Pins,
@@ -96,6 +98,7 @@ impl Partition {
             table: Table::new(descriptor.seed),
             fields: Fields::new(descriptor.seed),
             sessions: Sessions::default(),
+            watches: Watches::default(),
             deadlines: BTreeSet::new(),
             clock: GroupClock::default(),
             pins: Pins::default(),
@@ -158,8 +161,13 @@ impl Partition {
 
     /// Estimates its memory use in bytes.
     pub(super) fn memory(&self) -> usize {
+        self.table_memory() + self.sessions.memory() + self.watches.memory()
+    }
+
+    /// The part of [`Partition::memory`] for keys and values.
+    pub(super) fn table_memory(&self) -> usize {
         let table = self.table.overhead_bytes() + self.table.len() * SLOT_BYTES;
-        self.record_bytes + table + self.fields.memory(SLOT_BYTES) + self.sessions.memory()
+        self.record_bytes + table + self.fields.memory(SLOT_BYTES)
     }
 
     /// Panics if a count that is kept up to date by each change differs from a recount.
@@ -184,7 +192,8 @@ impl Partition {
         let all = self.table.iter().chain(self.fields.table.iter());
         let records = all.fold(0u64, |sum, record| sum.wrapping_add(hash(0, record.packed())));
         let others = self.sessions.sum().wrapping_add(sum_of(&self.times()));
-        snapshot::digest(self.clock.now, records.wrapping_add(others))
+        let watches = self.watches.encode().map_or(0, |bytes| sum_of(&bytes));
+        snapshot::digest(self.clock.now, records.wrapping_add(others).wrapping_add(watches))
     }
 
     /// The record of a key that has not expired at `time`.
@@ -198,6 +207,13 @@ impl Partition {
         if let Some(tracker) = &mut self.descriptor.tracker {
             report(tracker);
         }
+    }
+
+    /// Reports to the handoff and the watches that a key is written.
+    #[inline]
+    pub(super) fn note_write(&mut self, place: u64, key: &[u8]) {
+        self.track(|tracker| tracker.key_changed(place, key));
+        self.watches.note_write(place);
     }
 
     /// Sets a hash field. Returns whether it is new.
@@ -251,7 +267,7 @@ impl Partition {
         value: &[u8],
         deadline: Option<u64>,
     ) {
-        self.track(|tracker| tracker.key_changed(place, key));
+        self.note_write(place, key);
         let Some(location) = location else {
             return self.add(place, Record::new(key, value, b"", deadline));
         };
@@ -271,7 +287,7 @@ impl Partition {
 
     /// Adds a record whose key is not in the table.
     pub(super) fn add(&mut self, place: u64, record: Record) {
-        self.track(|tracker| tracker.key_changed(place, record.key()));
+        self.note_write(place, record.key());
         self.count_in_slot(record.key(), true);
         if let Some(deadline) = record.deadline() {
             self.deadlines.insert((deadline, place));
@@ -307,7 +323,7 @@ impl Partition {
     pub(super) fn detach(&mut self, place: u64, key: &[u8]) -> Option<Record> {
         let record = self.table.remove(place, key)?;
         if !Plant::DeletionNotTracked.is_enabled() {
-            self.track(|tracker| tracker.key_changed(place, key));
+            self.note_write(place, key);
         }
         if let Some(head) = record.head().filter(|head| head.has_ttl) {
             self.fields.ttl_index.forget_place(head.hash, place);

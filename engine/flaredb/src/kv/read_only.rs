@@ -14,6 +14,7 @@ use super::keys::Keys;
 use super::read::ANSWER_BYTES_MAX;
 use super::request::Envelope;
 use super::routing::put_moved;
+use super::transaction::is_same_version;
 use super::work::{TRANSACTION_WORK_MAX, WorkMeter, work_limit};
 use super::{Answer, Kv, Partition};
 use crate::slots::slot_of;
@@ -62,9 +63,8 @@ impl Kv {
 
 impl Partition {
     fn read_steps(&self, stamp: u64, entry: &[u8], out: &mut Vec<u8>) -> Result<(), &'static str> {
-        let (request, now) = (Envelope::of_entry(entry), self.clock.now);
-        let version = |key| self.version_of(self.live_record(key), now);
-        if request.watched().any(|(key, watched)| watched != version(key)) {
+        let request = Envelope::of_entry(entry);
+        if request.watched().any(|(key, watched)| !is_same_version(watched, self.version(key))) {
             changed(out);
             return Ok(());
         }

@@ -240,9 +240,10 @@ impl Kv {
     }
 
     /// Every write advances the clocks of all serving partitions, as if they had one clock.
-    /// Repeating a timestamp would change none of them.
+    /// Repeating a timestamp would change none of them, but the writes of an unchanged group do not
+    /// record theirs.
     pub(super) fn advance_clocks(&mut self, stamp: u64) {
-        if self.stamp.replace(stamp) == Some(stamp) {
+        if self.stamp.replace(stamp) == Some(stamp) && !self.is_unchanged() {
             return;
         }
         for partition in &mut self.partitions {

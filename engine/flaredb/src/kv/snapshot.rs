@@ -6,13 +6,14 @@
 //! | 6 | times | group clock offset (8), highest expired session ID (8) |
 //! | 7 | field TTL marker | empty; makes versions without field TTLs reject the snapshot |
 //! | 11 | collection marker | empty; the partition holds or has held a collection |
+//! | 16 | watches | the number of tokens issued and the registrations, in the postcard format |
 //! | 2 | keys | per record: length (4), the record in its in-memory layout |
 //! | 4 | hash fields | records, as for keys |
 //! | 5 | session | ID, last use, first unacknowledged write, cached replies |
 //! | 12 | session with slots | the same, with the slots of its writes; see `session.rs` |
 //! | 3 | end | record count (8), digest (8) |
 //!
-//! The header comes first and the end chunk last. The markers are written only if they
+//! The header comes first and the end chunk last. The markers and watches are written only if they
 //! apply. Integers are little-endian. The hash IDs (8 bytes each) are the next ID to assign, then
 //! those of deleted hashes whose fields have not been freed yet.
 //!
@@ -28,6 +29,7 @@ use super::hash::hash;
 use super::record::Record;
 use super::session::EncodedSession;
 use super::sessions::sum_of;
+use super::watches::Watches;
 use crate::slots::slot_of;
 
 const HEAD: u8 = 1;
@@ -39,6 +41,7 @@ const TIMES: u8 = 6;
 const FIELD_TTLS: u8 = 7;
 const COLLECTIONS: u8 = 11;
 const SESSION_WITH_SLOTS: u8 = 12;
+const WATCHES: u8 = 16;
 
 /// Bytes of a head that all have.
 const HEAD_BYTES: usize = 28;
@@ -51,7 +54,7 @@ pub(super) struct SnapshotWriter {
     records: u64,
     /// The sessions that are still to be drawn, as they were then.
     sessions: Vec<EncodedSession>,
-    /// The sum that the digest takes of all sessions, and of the times.
+    /// The sum that the digest takes of all sessions, the times and the watches.
     sessions_sum: u64,
     /// Whether there were fields: a piece without records would not be missed.
     fields: bool,
@@ -93,7 +96,7 @@ impl Partition {
         let sessions: Vec<_> = self.sessions.encoded().collect();
         let records = (self.table.len() + self.fields.table.len() + sessions.len()) as u64;
         let times = self.times();
-        let sessions_sum =
+        let mut sessions_sum =
             sessions.iter().fold(sum_of(&times), |sum, one| sum.wrapping_add(sum_of(&one.bytes)));
         let (clock, fields) = (self.clock.now, self.fields.table.len() > 0);
         let mut first = vec![head, [&[TIMES][..], &times].concat()];
@@ -102,6 +105,10 @@ impl Partition {
         }
         if self.had_collections {
             first.push(vec![COLLECTIONS]);
+        }
+        if let Some(watches) = self.watches.encode() {
+            sessions_sum = sessions_sum.wrapping_add(sum_of(&watches));
+            first.push([&[WATCHES][..], &watches].concat());
         }
         let next = Part::First(first.into_iter());
         self.snapshot_writer =
@@ -196,7 +203,13 @@ impl Partition {
             (COLLECTIONS, RestoreState::Records { .. }) if rest.is_empty() => {
                 self.had_collections = true;
             }
+            (WATCHES, RestoreState::Records { sum }) => {
+                self.watches = Watches::decode(rest).ok_or(RestoreError("malformed watches"))?;
+                self.restoring = RestoreState::Records { sum: sum.wrapping_add(sum_of(rest)) };
+            }
             (KEYS | FIELDS, RestoreState::Records { mut sum }) => {
+                // Restored records are not writes.
+                let watches = std::mem::take(&mut self.watches);
                 while !rest.is_empty() {
                     let Some((record, next)) = next_record(rest) else {
                         return Err(RestoreError("malformed record"));
@@ -213,7 +226,7 @@ impl Partition {
                         ));
                     }
                 }
-                self.restoring = RestoreState::Records { sum };
+                (self.watches, self.restoring) = (watches, RestoreState::Records { sum });
             }
             (SESSION | SESSION_WITH_SLOTS, RestoreState::Records { sum }) => {
                 if !self.sessions.restore(rest, kind == SESSION_WITH_SLOTS) {

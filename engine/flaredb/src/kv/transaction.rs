@@ -64,7 +64,7 @@ impl Partition {
     pub(super) fn has_changed(&mut self, watched: List<'_>) -> bool {
         watched.pairs().any(|(key, version)| {
             let found = self.lookup(key);
-            version != self.version_of(self.record(found), self.clock.now)
+            !is_same_version(version, self.version_of(key, self.record(found), self.clock.now))
         })
     }
 
@@ -90,10 +90,15 @@ impl Partition {
         self.record_bytes + self.fields.bytes()
     }
 
-    /// Eight bytes that are others once the key's value or deadline has changed. A value that was
-    /// changed and then changed back counts as the same: whoever watched it acts on what is there.
-    /// A hash is another one when a field dies, but not when that field is buried.
-    pub(super) fn version_of(&self, record: Option<&Record>, clock: u64) -> [u8; 8] {
+    /// Returns the version of a key at the group clock.
+    pub(super) fn version(&self, key: &[u8]) -> [u8; 8] {
+        self.version_of(key, self.live_record(key), self.clock.now)
+    }
+
+    /// Returns a fingerprint of a key's value, deadline and [registration](super::watches). The
+    /// lowest bit is set if the key exists. That of a hash changes when a field expires, but not
+    /// when the expired field is removed.
+    pub(super) fn version_of(&self, key: &[u8], record: Option<&Record>, clock: u64) -> [u8; 8] {
         let seen = |record: &Record| match record.head().filter(|head| head.has_ttl) {
             None => hash(1, record.packed()),
             Some(head) => {
@@ -103,7 +108,10 @@ impl Partition {
                 hash(next.unwrap_or(1), record.packed())
             }
         };
-        record.map_or(ABSENT, |record| (seen(record) | 1).to_le_bytes())
+        let has_watches = !self.watches.is_empty();
+        let token = has_watches.then(|| self.watches.token(self.table.place(key))).flatten();
+        let fingerprint = record.map_or(0, seen) ^ token.unwrap_or(0);
+        (fingerprint & !1 | u64::from(record.is_some())).to_le_bytes()
     }
 
     pub(super) fn step(&mut self, step: &[u8], answer: &mut Vec<u8>) {
@@ -136,8 +144,14 @@ pub(super) fn is_write(step: &[u8]) -> bool {
     matches!(Step::decode(step), Some(Step::Write(_)))
 }
 
-/// The version of a key that is not there.
+/// The version of a key that does not exist and is not registered.
 pub(crate) const ABSENT: [u8; 8] = [0; 8];
+
+/// Whether a key with the `current` version passes the test for an `expected` one. A test for
+/// [`ABSENT`], as by MSETNX, ignores the key's registration.
+pub(super) fn is_same_version(expected: &[u8], current: [u8; 8]) -> bool {
+    expected == current || expected == ABSENT && current[0] & 1 == 0
+}
 
 /// What RESTORE says of the transaction that it is.
 pub(crate) fn restored(answer: Bytes) -> Bytes {

@@ -7,14 +7,14 @@
 use std::cmp::Ordering;
 
 use super::codec::{Reader, VERSION, header};
-use super::distributed::Plan;
+use super::distributed::CopyFlags;
 use super::entry::{self, Step};
 use super::query;
 use super::script::{ExcerptQuery, is_check, is_verdict};
 use super::types::Operation;
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 13;
+pub const COMMAND_VERSION: u8 = 14;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -54,6 +54,9 @@ pub(crate) const GROUPS_VERSION: u8 = 12;
 /// geospatial indexes and sorting.
 pub(crate) const DATABASES_VERSION: u8 = 13;
 
+/// The command version that introduced the [registration of watched keys](super::watches).
+pub(crate) const WATCH_VERSION: u8 = 14;
+
 /// The version of what a later program has written.
 const LATER: u8 = u8::MAX;
 
@@ -73,6 +76,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::USERS, query::EXCERPT),
     (entry::GROUPS_MAIL, query::EXCERPT),
     (entry::DATABASES_MAIL, query::IN_DATABASE),
+    (entry::WATCH_MAIL, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -95,10 +99,9 @@ pub(super) fn of_entry(bytes: &[u8]) -> u8 {
         entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest, false),
         entry::METERED_TRANSACTION => of_steps(rest, true),
         entry::ONCE | entry::CHECKED_ONCE => of_once(rest),
-        entry::BEGIN if header(bytes).and_then(|it| Plan::without_flag(it.2)).is_some() => {
-            of_request(bytes).max(Some(EXCERPT_VERSION))
+        entry::BEGIN => {
+            of_request(bytes).max(header(bytes).map(|it| CopyFlags::split(it.2).1.version()))
         }
-        entry::BEGIN => of_request(bytes),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),
         _ => return own,

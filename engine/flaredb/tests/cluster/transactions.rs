@@ -20,6 +20,7 @@ mod liveness;
 mod once;
 mod sessions;
 mod soak;
+mod watch;
 
 use std::collections::BTreeMap;
 

@@ -129,6 +129,9 @@ impl Host {
         let machine = self.groups.get_mut(place).ok_or(RequestError::UnknownGroup(group))?;
         match op {
             Op::Read(query) => {
+                if let Some(logged) = machine.admit(op, self.unix_ms).command() {
+                    return self.perform(group, &Op::Write(logged.clone()));
+                }
                 let (mut progress, mut reply) = (engine::ReadProgress::default(), Vec::new());
                 loop {
                     self.read_steps += 1;

@@ -24,3 +24,4 @@ mod scans;
 mod stale_reads;
 mod statistics;
 mod transactions;
+mod watch;

@@ -238,11 +238,6 @@ fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
         {
             continue;
         }
-        // FlareDB compares what is watched with what was there; Redis counts every write, also one
-        // that changes nothing. These either change something or fail.
-        if watching && !open && !["MULTI", "INCR", "GET", "UNWATCH"].contains(&words[0].as_str()) {
-            continue;
-        }
         // So that "later than before" is as true here as there.
         if words.iter().any(|word| ["GT", "LT", "EXEC"].contains(&word.as_str())) {
             std::thread::sleep(Duration::from_millis(2));

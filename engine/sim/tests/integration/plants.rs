@@ -136,6 +136,7 @@ fn transaction_bugs_are_found() {
         (ReshardPlant::ReadIgnoresLock, "Complete Keyspace"),
         (ReshardPlant::AbsentKeyNotLocked, "Linearizability"),
         (ReshardPlant::WatchedKeyNotLocked, "Strict Serializability"),
+        (ReshardPlant::WatchComparesValues, "Linearizability"),
         (ReshardPlant::ParticipantTimesOut, "Complete Keyspace"),
         (ReshardPlant::AbortAfterCommit, "Client Errors"),
         (ReshardPlant::LocksNotRestored, "Equal States"),

@@ -116,8 +116,11 @@ impl StateMachine for Journal {
         u8::from(command[0] >= 200)
     }
     fn admit(&self, op: &Op, _: u64) -> Admission {
-        let is_marked = matches!(op, Op::Write(command) if command[..] == [EVALUATED]);
-        if is_marked { Admission::default().evaluate() } else { Admission::default() }
+        match op {
+            Op::Write(command) if command[..] == [EVALUATED] => Admission::default().evaluate(),
+            Op::Read(query) if query == "logged" => Admission::default().propose(vec![60].into()),
+            _ => Admission::default(),
+        }
     }
     fn evaluate(&mut self, batch: &mut EvaluationBatch<'_>) {
         for before in self.0.borrow().len().. {
@@ -451,7 +454,7 @@ impl Cluster {
         self.ask_as(place, ticket, Op::Read(Bytes::new()), false);
     }
 
-    fn ask_as(&mut self, place: usize, ticket: u64, op: Op, follows: bool) {
+    pub(super) fn ask_as(&mut self, place: usize, ticket: u64, op: Op, follows: bool) {
         let reply_to = caller(ticket, follows);
         let Member { shard, world, .. } = &mut self.members[place];
         shard.request(Request::new(GROUP, op, reply_to), world);

@@ -5,7 +5,7 @@ use raft_core::{Message, NodeId, RequestVote, Term};
 
 use super::cluster::{Cluster, EVALUATED, GROUP, Member};
 use super::pipeline::{READ, count, write};
-use crate::api::request::RequestError;
+use crate::api::request::{Op, RequestError};
 
 fn proposals(cluster: &Cluster) -> u64 {
     cluster.members[0].shard.metrics.proposals.read()
@@ -56,6 +56,17 @@ fn a_read_of_another_caller_does_not_wait() {
     cluster.read_alone(0, 2);
     cluster.settle();
     assert_eq!(cluster.outcome(0, 2), Some(&count(1)));
+}
+
+#[test]
+fn a_logged_read_neither_delays_nor_repeats_an_evaluation() {
+    let mut cluster = Cluster::led();
+    cluster.write(0, 50);
+    cluster.ask(0, 1, write(EVALUATED));
+    cluster.ask_as(0, 2, Op::Read("logged".into()), false);
+    cluster.ask(0, 3, write(EVALUATED));
+    cluster.pass(30);
+    cluster.assert_equal_journals(&[50, 1, 60, 2]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use super::run::reach;
 use super::status::{self, name};
 use super::{GroupCommand, NodeCommand, SlotsCommand, autopilot};
 use crate::cli::dial::Dialer;
-use crate::kv::{CHECKED_VERSION, HANDOFF_VERSION};
+use crate::kv::{CHECKED_VERSION, COMMAND_VERSION, HANDOFF_VERSION};
 
 /// Interval between polls of group leadership.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -334,8 +334,8 @@ impl AdminSession {
         }
         // As a leader, it would log mail that only the newer replicas can apply.
         let is_member = self.me.node != node && self.known(node.0).is_ok();
-        let is_old = version < CHECKED_VERSION && !is_member;
-        if is_old && !self.cluster.has_member_below(CHECKED_VERSION, node) {
+        let is_old = version < COMMAND_VERSION && !is_member;
+        if is_old && !self.cluster.has_member_below(CHECKED_VERSION.max(version + 1), node) {
             return Err(ReshardError::OlderThanCluster(node).into());
         }
         let addrs = peer.resolve();

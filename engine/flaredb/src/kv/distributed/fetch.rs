@@ -44,18 +44,23 @@ impl<'a> Fetched<'a> {
             scratch.store_image(key, image, shift);
             Original { key, shift, image: scratch.image(key, earliest, -shift, usize::MAX) }
         });
-        Some(Self { originals: originals.collect(), scratch })
+        let originals = originals.collect();
+        if plan.flags.stores_equal() {
+            scratch.table.begin_journal();
+        }
+        Some(Self { originals, scratch })
     }
 
     pub(super) fn partition(&mut self) -> &mut Partition {
         &mut self.scratch
     }
 
-    /// Returns the keys that have changed, with the images for their owners.
-    pub(super) fn changes(&self) -> impl Iterator<Item = (&'a [u8], Vec<u8>)> {
-        self.originals.iter().filter_map(|Original { key, shift, image }| {
-            let new = self.scratch.image(key, self.scratch.clock.now, -shift, usize::MAX);
-            Some((*key, new.filter(|new| Some(new) != image.as_ref())?))
+    /// Returns the keys to store, with the images for their owners.
+    pub(super) fn changes(&mut self) -> impl Iterator<Item = (&'a [u8], Vec<u8>)> {
+        let (written, scratch) = (self.scratch.table.end_journal(), &self.scratch);
+        self.originals.iter().filter_map(move |Original { key, shift, image }| {
+            let new = scratch.image(key, scratch.clock.now, -shift, usize::MAX);
+            Some((*key, new.filter(|new| written.contains(key) || Some(new) != image.as_ref())?))
         })
     }
 }

@@ -145,6 +145,8 @@ impl Partition {
     ) -> Option<()> {
         let (place, clock) = (self.table.place(key), self.clock);
         self.take(place, key);
+        // The transaction may have created the key and removed it again.
+        self.watches.note_write(place);
         let time =
             |date: u64| Some(clock.time_of(date.checked_sub(1)?.saturating_add_signed(shift)));
         let mut reader = Reader(image);

@@ -6,13 +6,14 @@
 //!
 //! | entry | operands |
 //! |---|---|
-//! | begin | The request as a length-prefixed step, slot and group ID varints, an optional flag |
+//! | begin | The request as a length-prefixed step, slot and group ID varints, optional flags |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | announced mail | The same, if the packet has an [announcement](super::announcement) |
-//! | logged read | A query that has to wait for locks |
+//! | logged read | A query that has to wait for locks, or that of a `WATCH` |
 //! | timer | None |
 
 mod budget;
+mod copy_flags;
 mod cut;
 mod fetch;
 mod image;
@@ -22,6 +23,7 @@ mod plan;
 mod probe;
 mod read;
 mod trial;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -30,6 +32,7 @@ use bytes::Bytes;
 use engine::{Admission, GroupId, LogId, Op, RestoreError, Scope, TransactionStats, Transactions};
 
 pub(crate) use self::budget::{BudgetCheck, ReadBudget};
+pub(crate) use self::copy_flags::CopyFlags;
 pub use self::cut::CutTransactions;
 pub(super) use self::image::image_fields;
 use self::participant::Data;
@@ -42,7 +45,7 @@ use super::answer::error;
 use super::apply::UNKNOWN_ENTRY;
 use super::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 use super::keys::Keys;
-use super::{CHECKED_VERSION, EXCERPT_VERSION, Kv, Query, announcement, entry};
+use super::{CHECKED_VERSION, EXCERPT_VERSION, Kv, Query, announcement, entry, query};
 use crate::plant::{Plant, ScriptPlant};
 use crate::slots::{SlotSet, slot_of};
 
@@ -65,6 +68,10 @@ fn is_stamped_mail(operation: u8) -> bool {
 
 fn wrap(operation: u8, stamp: u64, inner: &[u8]) -> Bytes {
     encode(operation, stamp, &[Operand::Raw(inner)])
+}
+
+pub(super) fn logged_read(query: &[u8], stamp: u64) -> Bytes {
+    wrap(entry::LOGGED_READ, stamp, query)
 }
 
 /// The transactions of all replicas on a node.
@@ -151,7 +158,7 @@ impl Kv {
             Op::Read(_) if Plant::ReadIgnoresLock.is_enabled() => unchanged,
             Op::Write(entry) if may_wait(Keys::of_entry(entry)) => unchanged.may_wait(),
             Op::Read(query) if may_wait(Keys::of_read(query)) => {
-                unchanged.may_wait().propose(wrap(entry::LOGGED_READ, unix_ms, query))
+                unchanged.may_wait().propose(logged_read(query, unix_ms))
             }
             _ => unchanged,
         }
@@ -212,12 +219,13 @@ impl Kv {
         let (operation, stamp, operands) = header(data)?;
         match operation {
             entry::BEGIN => {
-                let is_apart = |operands: &&[u8]| {
-                    let keys = Plan::decode(operands).map(|plan| plan.keys_in(self.group));
+                let (unflagged, flags) = CopyFlags::split(operands);
+                let is_apart = flags.is_in_place() && {
+                    let keys = Plan::decode(unflagged).map(|plan| plan.keys_in(self.group));
                     !self.is_one_partition(&keys.unwrap_or_default())
                 };
-                let operands = Plan::without_flag(operands).filter(is_apart).unwrap_or(operands);
                 let operands = match operands.len() {
+                    _ if is_apart => flags.not_in_place().append(unflagged),
                     ..SHARED_BYTES_MIN => Bytes::copy_from_slice(operands),
                     _ => data.slice_ref(operands),
                 };
@@ -300,6 +308,9 @@ impl Kv {
     fn answer_logged(&mut self, query: &[u8], reply: &mut Vec<u8>) {
         let recent = match Query::decode(query) {
             Some((_, Query::Recent(inner))) => Query::Recent(inner),
+            Some((_, Query::Versions(keys))) if query::is_watch(query) => {
+                return self.apply_watch(query, keys, reply);
+            }
             _ => Query::Recent(query),
         };
         let shared = self.answer(&recent.encode(0), reply);

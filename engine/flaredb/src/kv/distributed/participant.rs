@@ -22,7 +22,7 @@ use crate::kv::partition::Partition;
 use crate::kv::read::TOO_LONG;
 use crate::kv::request::Mutation;
 use crate::kv::script::is_check;
-use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_write};
+use crate::kv::transaction::{GROWTH_MAX, TAKEN, TOO_LARGE, is_same_version, is_write};
 use crate::kv::types::Operation;
 use crate::kv::work::{TOO_MUCH_WORK, WorkMeter};
 use crate::kv::{ABSENT, Kv, entry};
@@ -238,7 +238,7 @@ impl Data<'_> {
                 if !partition.passes_check(key, version) {
                     return Some(vec![CHANGED]);
                 }
-            } else if version != partition.version_of(partition.live_record(key), now) {
+            } else if !is_same_version(version, partition.version(key)) {
                 return Some(vec![CHANGED]);
             }
             partition.pin_if_expiring(key);
@@ -300,7 +300,7 @@ impl Data<'_> {
                 known
             });
         }
-        for (key, image) in fetched.iter().flat_map(Fetched::changes) {
+        for (key, image) in fetched.iter_mut().flat_map(Fetched::changes) {
             let mut item = vec![STORE];
             put_bytes(&mut item, key);
             item.extend_from_slice(&image);

@@ -12,6 +12,7 @@ use std::iter::once;
 use bytes::Bytes;
 use engine::{GroupId, Op, Part};
 
+use super::CopyFlags;
 use super::merge::{LOST, Merge};
 use super::probe::Probed;
 use crate::kv::answer::{ArrayWriter, changed, error, integer, is_error};
@@ -39,9 +40,6 @@ pub(super) const FETCH_PRESENCE: &[u8] = b"p";
 /// Likewise. The group refuses the transaction unless it can run in place.
 pub(super) const ONE_PARTITION: &[u8] = b"1";
 
-/// The flag after the routes of a transaction that asks to run in place.
-const IN_PLACE: u8 = 1;
-
 // Sessions cache this reply, so the text is replicated state and must not change.
 pub(super) const READ_TOO_LONG: &str =
     "ERR the replies from one group would exceed 12 MiB; read fewer keys at once";
@@ -61,7 +59,7 @@ pub(crate) struct Plan<'a> {
     pub(super) work_max: Option<u32>,
     /// It has an excerpt query or a check, so its messages need command version 7.
     pub(super) needs_excerpts: bool,
-    is_in_place: bool,
+    pub(super) flags: CopyFlags,
     form: Form,
     /// Keys and their versions.
     watched: Vec<(&'a [u8], &'a [u8])>,
@@ -128,30 +126,18 @@ impl<'a> Plan<'a> {
         out.into()
     }
 
-    /// Lets the transaction of such an entry run in place, if it has one group. This needs command
-    /// version 7.
-    pub(crate) fn in_place(begin: &[u8]) -> Bytes {
-        [begin, &[IN_PLACE]].concat().into()
-    }
-
-    /// Returns the operands of an entry without the flag of [`Plan::in_place`], if they have it.
-    pub(in crate::kv) fn without_flag(operands: &[u8]) -> Option<&[u8]> {
-        let (unflagged, mut reader) = (operands.strip_suffix(&[IN_PLACE])?, Reader(operands));
-        reader.bytes()?;
-        (std::iter::from_fn(|| reader.varint()).count() % 2 == 1).then_some(unflagged)
-    }
-
     /// Decodes the operands of the entry that begins a transaction.
     pub(in crate::kv) fn decode(operands: &'a [u8]) -> Option<Self> {
-        let unflagged = Self::without_flag(operands);
-        let mut reader = Reader(unflagged.unwrap_or(operands));
+        let (operands, flags) = CopyFlags::split(operands);
+        let mut reader = Reader(operands);
         let (request, mut routes) = (Step::decode(reader.bytes()?)?, Vec::new());
         while !reader.is_empty() {
             routes.push((u16::try_from(reader.varint()?).ok()?, GroupId(reader.varint()?)));
         }
         let mut plan = Self::of(request, &routes)?;
-        if unflagged.is_some() && plan.groups.len() == 1 {
-            (plan.is_in_place, plan.fetched) = (true, BTreeMap::new());
+        plan.flags = if plan.groups.len() == 1 { flags } else { flags.not_in_place() };
+        if plan.flags.is_in_place() {
+            plan.fetched.clear();
         }
         Some(plan)
     }
@@ -365,7 +351,8 @@ impl<'a> Plan<'a> {
         let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
         let (limits, trials) = (self.work_limits(), self.trials());
         let trials = limits.iter().chain(&trials).map(|(key, trial)| (*key, &trial[..]));
-        let place = self.first_key().filter(|_| self.is_in_place).map(|key| (key, ONE_PARTITION));
+        let place =
+            self.first_key().filter(|_| self.flags.is_in_place()).map(|key| (key, ONE_PARTITION));
         let watched = place.into_iter().chain(self.watched.iter().copied());
         for (key, version) in watched.chain(probes).chain(fetched).chain(trials) {
             let input = &mut parts[self.part_of(key)].1;

@@ -77,6 +77,8 @@ pub(super) const FLUSH_DATABASE: u8 = 46;
 pub(super) const ORDERED_HASH_WRITES: u8 = 47;
 // `STAMPED_MAIL` that announces messages of command version 13.
 pub(super) const DATABASES_MAIL: u8 = 51;
+// `STAMPED_MAIL` that announces messages of command version 14.
+pub(super) const WATCH_MAIL: u8 = 52;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use super::message::{Batch, Release, item};
 use crate::kv::codec::{put_bytes, put_value};
 use crate::kv::partition::Partition;
 use crate::kv::session::EncodedSession;
+use crate::kv::watches::HANDED_OFF_MAX;
 use crate::kv::{Kv, PLACE_BITS, hash};
 use crate::plant::Plant;
 use crate::slots::{SlotSet, slot_of};
@@ -300,13 +301,20 @@ impl Kv {
         let is_lagging = self.tracked().any(|(_, tracker)| !tracker.marks.is_empty());
         let is_complete = !is_lagging && self.tracked().all(|(_, it)| it.has_copied_all());
         let mut header = Batch { counts: None, release: None };
+        let mut watches_left = if may_release { HANDED_OFF_MAX } else { 0 };
         for (position, (partition, tracker)) in self.tracked().filter(|_| is_complete).enumerate() {
             let earlier = header.counts.unwrap_or(0);
             header.counts = Some(partition.checksum_of_counts(earlier, &tracker.slots));
+            batch.partition = position;
+            let watches =
+                Vec::from_iter(partition.watches.in_slots(&tracker.slots).take(watches_left));
+            if !watches.is_empty() {
+                watches_left -= watches.len();
+                batch.put_value(item::WATCHES, &watches);
+            }
             if may_release && position == 0 {
                 header.release = Some(partition.release_state());
             } else if may_release {
-                batch.partition = position;
                 batch.put_value(item::RELEASE, &partition.release_state());
             }
         }

@@ -43,6 +43,7 @@ impl Partition {
                 item::SESSION => self.sessions.update(payload, false)?,
                 item::SESSION_WITH_SLOTS => self.sessions.update(payload, true)?,
                 item::RELEASE => self.import_release(take_value(payload)?.0),
+                item::WATCHES => self.watches.extend(take_value::<Vec<_>>(payload)?.0),
                 _ => return None,
             }
         }

@@ -114,6 +114,8 @@ pub(super) mod item {
     pub(crate) const PARTITION: u8 = 9;
     /// The `Release` of a partition other than the first. Since command version 10.
     pub(crate) const RELEASE: u8 = 10;
+    /// The registrations of watched keys, after the last record. Since command version 14.
+    pub(crate) const WATCHES: u8 = 11;
 
     /// Whether one of the encoded items is of this kind.
     pub(crate) fn has_kind(items: &[u8], kind: u8) -> bool {

@@ -7,7 +7,7 @@ use super::Tracker;
 use super::control::{Job, slots_of};
 use super::copy::NextBatch;
 use super::message::{Failure, Message, Offer, item};
-use crate::kv::{CHECKED_VERSION, Kv};
+use crate::kv::{CHECKED_VERSION, Kv, WATCH_VERSION};
 use crate::plant::Plant;
 use crate::slots::{Assignment, SlotSet};
 
@@ -202,7 +202,9 @@ impl Kv {
             out.lag = if is_lagging { out.lag.saturating_add(1) } else { 0 };
             out.catch_up_batches = out.catch_up_batches.saturating_add(catching_up.into());
             out.throttled = out.lag >= LAG_MAX || out.catch_up_batches >= CATCH_UP_BATCHES_MAX;
-            if item::has_kind(&items, item::SESSION_WITH_SLOTS) {
+            if is_last && item::has_kind(&items, item::WATCHES) {
+                self.announce_version(out.to(), WATCH_VERSION);
+            } else if item::has_kind(&items, item::SESSION_WITH_SLOTS) {
                 self.announce_version(out.to(), CHECKED_VERSION);
             }
             self.send(out.to(), &Message::Batch(header), &items);

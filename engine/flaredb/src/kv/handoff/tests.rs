@@ -8,6 +8,7 @@ mod databases;
 #[path = "../../../tests/common/mail.rs"]
 mod mail;
 mod model;
+mod watches;
 
 use bytes::Bytes;
 use engine::{ApplyBatch, Entry, GroupId, LogId, Op, Replies, StateMachine};

@@ -51,6 +51,8 @@ pub(super) const READ_KEYS_WITHIN: u8 = 32;
 pub(super) const USERS: u8 = 33;
 // A query over all keys of a database other than 0.
 pub(super) const IN_DATABASE: u8 = 34;
+// The form of `VERSIONS` in `watches.rs`. It decodes to the same `Query`.
+pub(super) const WATCH: u8 = 35;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +185,16 @@ pub fn count<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> By
 /// Encodes a [`Query::Versions`].
 pub fn versions<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(VERSIONS, stamp, &[], keys)
+}
+
+/// Like [`versions`], but the leader logs the query, which [registers](super::watches) its keys.
+pub(crate) fn watch<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
+    listing(WATCH, stamp, &[], keys)
+}
+
+#[inline]
+pub(crate) fn is_watch(query: &[u8]) -> bool {
+    query.get(1) == Some(&WATCH)
 }
 
 /// Encodes a [`Query::HashMany`].
@@ -329,7 +341,7 @@ impl<'a> Query<'a> {
                 let seed = reader.varint()?;
                 Self::HashRandom { drawn, values: flags & 1 == 1, seed, key: reader.rest() }
             }
-            VERSIONS => Self::Versions(reader.list()?),
+            VERSIONS | WATCH => Self::Versions(reader.list()?),
             RANDOM => Self::Random(reader.varint()?),
             FACT => {
                 let (tag, samples) = (reader.u8()?, reader.varint()?);

@@ -208,7 +208,7 @@ impl Partition {
             Query::Versions(keys) => {
                 let mut array = ArrayWriter::array(reply);
                 for key in keys.iter() {
-                    array.item(Some(&self.version_of(self.live_at(times, key)?, times.clock)));
+                    array.item(Some(&self.version_of(key, self.live_at(times, key)?, times.clock)));
                 }
             }
             Query::Random(from) => {

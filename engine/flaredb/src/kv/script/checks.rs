@@ -68,7 +68,7 @@ impl Partition {
     /// Returns whether a key passes a check. Leaves the partition unchanged.
     pub(in crate::kv) fn passes_check(&mut self, key: &[u8], check: &[u8]) -> bool {
         let Some((version, steps)) = check.split_at_checked(1 + ABSENT.len()) else { return false };
-        if version[1..] == self.version_of(self.live_record(key), self.clock.now) {
+        if version[1..] == self.version(key) {
             return true;
         }
         let Some(steps) = Reader(steps).list() else { return false };

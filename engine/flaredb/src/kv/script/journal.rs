@@ -20,6 +20,10 @@ use crate::kv::time::GroupClock;
 pub(crate) struct Journal(BTreeMap<Box<[u8]>, Option<Record>>);
 
 impl Journal {
+    pub(in crate::kv) fn contains(&self, key: &[u8]) -> bool {
+        self.0.contains_key(key)
+    }
+
     /// Notes that the record of `key` is about to change.
     #[cold]
     pub(in crate::kv) fn save(&mut self, key: &[u8], record: Option<&Record>) {
@@ -48,6 +52,7 @@ impl Partition {
     pub(in crate::kv) fn begin_speculation(&mut self) -> Savepoint {
         self.table.begin_journal();
         self.fields.table.begin_journal();
+        self.watches.begin_journal();
         Savepoint {
             clock: self.clock,
             hash_numbers: self.fields.numbers(),
@@ -73,6 +78,7 @@ impl Partition {
     pub(in crate::kv) fn keep_speculation(&mut self) {
         self.table.end_journal();
         self.fields.table.end_journal();
+        self.watches.end_journal();
     }
 
     /// Restores the state of `savepoint`.
@@ -92,6 +98,8 @@ impl Partition {
         for record in keys.into_values().flatten() {
             self.add(self.table.place(record.key()), record);
         }
+        let ended = self.watches.end_journal();
+        self.watches.extend(ended);
         self.fields.resume(savepoint.hash_numbers.into_iter());
         (self.clock, self.expired) = (savepoint.clock, savepoint.expired);
         self.unowned = savepoint.unowned;

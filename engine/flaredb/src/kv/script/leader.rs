@@ -14,15 +14,15 @@ use super::request::{Request, is_evaluated};
 use super::store::{Scope, Store, TOO_LARGE};
 use super::verdict::Verdict;
 use super::{KeyLimit, Runner};
+use crate::kv::Kv;
 use crate::kv::checked::ReplyLimit;
 use crate::kv::codec::header;
-use crate::kv::distributed::Plan;
+use crate::kv::distributed::{CopyFlags, Plan};
 use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::request::Envelope;
 use crate::kv::resend::aborting;
 use crate::kv::sessions::Numbered;
-use crate::kv::{EXCERPT_VERSION, Kv};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -162,8 +162,8 @@ impl Kv {
         let fetches = Plan::new(&op, &routes).is_none_or(|plan| plan.fetches());
         let is_exact = !fetches && !slots.iter().any(|slot| self.is_closing(*slot));
         let mut entry = Plan::begin(&op, &routes, batch.unix_ms());
-        if fetches && batch.view().lowest_peer_command_version() >= EXCERPT_VERSION {
-            entry = Plan::in_place(&entry);
+        if fetches {
+            entry = CopyFlags::new(batch.view().lowest_peer_command_version(), true).append(&entry);
         }
         if entry.len() <= batch.command_bytes_max() {
             Ok((entry, is_exact))

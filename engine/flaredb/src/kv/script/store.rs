@@ -20,7 +20,7 @@ use crate::kv::keys::Keys;
 use crate::kv::partition::Partition;
 use crate::kv::query::Only;
 use crate::kv::request::Envelope;
-use crate::kv::transaction::GROWTH_MAX;
+use crate::kv::transaction::{GROWTH_MAX, is_same_version};
 use crate::kv::types::Error;
 use crate::kv::work::{TRANSACTION_WORK_MAX, WorkMeter};
 use crate::kv::{ABSENT, Answer, Query, hash, memory};
@@ -139,7 +139,8 @@ impl<'a> Store<'a> {
         }
         let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
         // Another client may have created a key since it was listed.
-        let is_created = |name: &&[u8]| version(name).is_some_and(|v| is_whole || *v == ABSENT);
+        let is_created =
+            |name: &&[u8]| version(name).is_some_and(|v| is_whole || is_same_version(&ABSENT, *v));
         let mut created = BTreeSet::from_iter(items.iter().flatten().filter(is_created));
         keys.iter().for_each(|key| _ = created.remove(&key[..]));
         keys.extend(created.into_iter().map(<[u8]>::to_vec));
@@ -307,8 +308,8 @@ impl<'a> Store<'a> {
         if self.used.contains_key(key) || !self.reserve(key.len()) {
             return;
         }
-        let (partition, now) = (&*self.partition, self.partition.clock.now);
-        let own = || partition.version_of(partition.record_at(key, now), now);
+        let partition = &*self.partition;
+        let own = || partition.version(key);
         let version = match self.scope {
             Scope::Slot(slot) => (slot == slot_of(key)).then(own),
             Scope::Partition(_) => partition.descriptor.slots.contains(slot_of(key)).then(own),

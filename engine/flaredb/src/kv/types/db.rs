@@ -112,7 +112,7 @@ impl<'a> DbMut<'a> {
             self.0.put_at(found, b"", None);
             found = self.0.lookup(key);
         }
-        self.0.track(|tracker| tracker.key_changed(found.place, key));
+        self.0.note_write(found.place, key);
         self.0.note_string_edit();
         let Partition { table, record_bytes, .. } = &mut *self.0;
         let record = table.get_mut(found.location.unwrap_or_else(|| unreachable!("just added")));

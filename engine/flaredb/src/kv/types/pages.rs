@@ -142,7 +142,7 @@ impl<'a> CollectionMut<'a> {
     fn touch(&mut self) -> Head {
         if !std::mem::replace(&mut self.is_changed, true) {
             let (place, key) = (self.place, self.key);
-            self.partition.track(|tracker| tracker.key_changed(place, key));
+            self.partition.note_write(place, key);
             self.set_head(Head { version: self.head.version + 1, ..self.head });
         }
         self.head

@@ -7,6 +7,7 @@ use super::routing::RouteCheck;
 use super::timing::CommandTrace;
 use crate::command::session::Span;
 use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, Transform};
+use crate::kv::WATCH_VERSION;
 use crate::kv::later;
 use crate::resp::Args;
 use crate::server::job::FanOut;
@@ -37,7 +38,7 @@ impl Connection {
         let own = spec.slots(&args);
         self.trace = CommandTrace::new(spec, &args, context.unix_micros());
         let span = self.span_of(spec, own);
-        if (span == Span::Many || spec.has(COLLECTIONS))
+        if (span == Span::Many || spec.has(COLLECTIONS) || spec.role == Role::Watch)
             && !(spec.role == Role::Select && args.at(1) == b"0")
             && self.check_versions(spec, span, context).is_none()
         {
@@ -121,8 +122,9 @@ impl Connection {
             Span::Many => self.server.node_without_transactions(context.view()),
             _ => self.server.node_without_collections(context.view()),
         };
-        if spec.version > 0
-            && matches!(self.server.node_without(spec.version, context.view()), Some((_, false)))
+        let version = if spec.role == Role::Watch { WATCH_VERSION } else { spec.version };
+        if version > 0
+            && matches!(self.server.node_without(version, context.view()), Some((_, false)))
             && self.wait_for_version(context)
         {
             return None;

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
-use crate::kv::distributed::{BudgetCheck, Plan, ReadBudget, ReadRound, rerouted};
+use crate::kv::distributed::{BudgetCheck, CopyFlags, Plan, ReadBudget, ReadRound, rerouted};
 use crate::kv::handoff::Inspect;
 use crate::kv::script::is_reserved;
-use crate::kv::{Answer, EXCERPT_VERSION, Query, Write, changed_reply, failure, routing};
+use crate::kv::{Answer, Query, Write, changed_reply, failure, query, routing};
 
 /// The round that is in flight.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ enum Phase {
     Read(Option<ReadRound>),
     /// Reads the sizes of the values that the transaction would fetch.
     Sizes,
+    /// Registers the keys of a WATCH in each of their groups.
+    Watch,
     Transaction,
     /// A request whose round trip paces the wait for a slot. Its reply may be a slot table.
     Probe,
@@ -118,7 +120,11 @@ impl Attempt {
             run.iter_mut().for_each(|route| route.1 = group);
         }
         let plan = self.plan();
-        if plan.is_read_only() {
+        if matches!(&self.op, Op::Read(query) if query::is_watch(query)) {
+            let requests = to_groups(&plan, plan.watch_queries(cluster.unix_ms));
+            self.phase = Phase::Watch;
+            return Next::Send(requests);
+        } else if plan.is_read_only() {
             let budget = ReadBudget::new(&plan);
             let requests = queries(&plan, &budget, cluster);
             self.budget = budget;
@@ -132,7 +138,7 @@ impl Attempt {
                 self.phase = Phase::Sizes;
                 Next::Send(requests)
             }
-            None => self.begin(plan.coordinator(), cluster),
+            None => self.begin(self.begin_request(&plan, cluster)),
         }
     }
 
@@ -167,7 +173,11 @@ impl Attempt {
             Phase::Read(earlier) => self.after_read(earlier, replies, cluster),
             Phase::Sizes => match Plan::refusal_of_sizes(&replies) {
                 Some(refusal) => Next::Finish(Ok(refusal)),
-                None => self.begin(self.plan().coordinator(), cluster),
+                None => self.begin(self.begin_request(&self.plan(), cluster)),
+            },
+            Phase::Watch => match replies.iter().position(|it| routing::moved(it).is_some()) {
+                Some(part) => self.ask_for_routes(self.plan().groups()[part]),
+                None => Next::Finish(Ok(self.plan().watch_reply(&replies))),
             },
             Phase::Transaction => Next::Finish(Ok(reply)),
             Phase::Probe => {
@@ -223,7 +233,7 @@ impl Attempt {
                 Next::Finish(Ok(round.reply(&self.plan())))
             }
             _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
-            _ => self.begin(self.plan().coordinator(), cluster),
+            _ => self.begin(self.begin_request(&self.plan(), cluster)),
         }
     }
 
@@ -237,14 +247,17 @@ impl Attempt {
         Next::Send(requests)
     }
 
-    fn begin(&mut self, coordinator: GroupId, cluster: Cluster<'_>) -> Next {
+    /// Returns the coordinator and the entry that begins the transaction there.
+    fn begin_request(&self, plan: &Plan<'_>, cluster: Cluster<'_>) -> (GroupId, Bytes) {
         let mut entry = Plan::begin(&self.op, &self.routes, cluster.unix_ms);
-        if self.routes.iter().all(|(_, group)| *group == coordinator)
-            && cluster.server.command_version(cluster.view) >= EXCERPT_VERSION
-            && self.plan().fetches()
-        {
-            entry = Plan::in_place(&entry);
+        if plan.fetches() {
+            let version = cluster.server.command_version(cluster.view);
+            entry = CopyFlags::new(version, plan.groups().len() == 1).append(&entry);
         }
+        (plan.coordinator(), entry)
+    }
+
+    fn begin(&mut self, (coordinator, entry): (GroupId, Bytes)) -> Next {
         self.send(Phase::Transaction, coordinator, Op::Write(entry))
     }
 

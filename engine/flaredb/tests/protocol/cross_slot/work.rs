@@ -108,12 +108,12 @@ fn a_transaction_without_writes_is_not_logged() {
     client.text(&mut host, "WATCH foo");
     other.text(&mut host, "INCR foo");
     assert_eq!(exec(&mut host, &mut client, &reads), "nil");
-    assert_eq!(host.logs[1].len(), logged + 1);
+    assert_eq!(host.logs[1].len(), logged + 2, "WATCH and INCR");
 
     // No reply may show an expiry that is not in the log.
     host.unix_ms += 4000;
     assert_eq!(exec(&mut host, &mut client, &reads), "[nil PONG :-2 ['a' 'b']]");
-    assert_eq!(host.logs[1].len(), logged + 2);
+    assert_eq!(host.logs[1].len(), logged + 3);
 }
 
 #[test]

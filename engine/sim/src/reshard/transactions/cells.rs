@@ -28,8 +28,7 @@ struct Watch {
     /// The place of the WATCH in the history.
     place: usize,
     key: Key,
-    seen: Option<Value>,
-    /// The key may have changed, so EXEC may abort even if the value is the same again.
+    /// The key was written, so EXEC must abort even if the value is the same again.
     is_touched: bool,
 }
 
@@ -66,7 +65,9 @@ impl State {
 
     /// Returns the previous value.
     fn put(&mut self, key: Key, value: Option<Value>) -> Option<Value> {
-        self.watches.iter_mut().for_each(|watch| watch.is_touched |= watch.key == key);
+        if value.or(self.keys[key]).is_some() {
+            self.watches.iter_mut().for_each(|watch| watch.is_touched |= watch.key == key);
+        }
         std::mem::replace(&mut self.keys[key], value)
     }
 
@@ -147,7 +148,7 @@ impl linearizability::Operation for Step<'_> {
     fn outcomes(&self, state: &State, next: &mut Vec<State>) {
         let (mut state, request) = (state.clone(), &self.operation.request);
         if let Some((place, key)) = self.watches {
-            state.watches.push(Watch { place, key, seen: state.keys[key], is_touched: false });
+            state.watches.push(Watch { place, key, is_touched: false });
             state.watches.sort_by_key(|watch| (watch.place, watch.key));
             return next.push(state);
         }
@@ -156,13 +157,10 @@ impl linearizability::Operation for Step<'_> {
             Outcome::Refused | Outcome::Unknown => true,
         };
         let is_own = |watch: &Watch| Some(watch.place) == request.watch;
-        let may_abort = state.watches.iter().any(|w| is_own(w) && w.is_touched);
-        let must_abort = state.watches.iter().any(|w| is_own(w) && w.seen != state.keys[w.key]);
+        let aborts = state.watches.iter().any(|w| is_own(w) && w.is_touched);
         state.watches.retain(|watch| !is_own(watch));
-        if may_abort && fits(&[]) {
-            next.push(state.clone());
-        }
-        if !must_abort && fits(&Vec::from_iter(request.commands.iter().map(|c| state.run(c)))) {
+        let commands = request.commands.iter().filter(|_| !aborts);
+        if fits(&Vec::from_iter(commands.map(|command| state.run(command)))) {
             next.push(state);
         }
     }

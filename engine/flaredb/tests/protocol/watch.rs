@@ -1,0 +1,109 @@
+//! EXEC aborts after any write to a watched key, and after nothing else.
+
+use engine::GroupId;
+
+use crate::common::{Client, Host, OTHER};
+
+/// The commands before `WATCH k`, and those of another client that leave `k` as it was.
+const WRITES: &[(&str, &str)] = &[
+    ("", "SET k 1; SET data 1; DEL k"),
+    ("", "MULTI; SET k 1; GET k; DEL k; EXEC"),
+    ("", "SET k 1; DEL k; WATCH k"),
+    ("", "MSETNX k 1 a 1; DEL k a"),
+    ("", "SET k 1; FLUSHALL"),
+    ("", "SET k 1 PXAT 1"),
+    ("", "HSET k f 1; HDEL k f"),
+    ("", "RPUSH k 1; LMOVE k a LEFT LEFT"),
+    ("", "MULTI; SET k 1; RENAME k a; EXEC"),
+    ("", "EVAL redis.call('set','k',1)redis.call('del','k') 1 k"),
+    ("", "EVAL redis.call('set','k',1)redis.call('del','k','a') 2 a k"),
+    ("SET k 1", "SET k 1"),
+    ("SET k 1", "INCR k; DECR k"),
+    ("SET k 1", "SETRANGE k 0 1"),
+    ("SET k 1", "SETBIT k 0 1; SETBIT k 0 0"),
+    ("SET k 1", "FLUSHDB; SET k 1"),
+    ("SET k 1", "MOVE k 1; SELECT 1; MOVE k 0"),
+    ("MSET k 1 a 1", "COPY a k REPLACE"),
+    ("SET k 1", "MULTI; RENAME k a; RENAME a k; EXEC"),
+    ("HSET k f 1", "HSET k f 1"),
+    ("HSET k f 1", "EXPIRE k 100; PERSIST k"),
+    ("HSET k f 1", "HEXPIRE k 100 FIELDS 1 f; HPERSIST k FIELDS 1 f"),
+    ("SADD k 1", "RENAME k {k}2; RENAME {k}2 k"),
+    ("SADD a 1; SUNIONSTORE k a", "SUNIONSTORE k a"),
+];
+
+/// The same for commands that do not write `k`.
+const NON_WRITES: &[(&str, &str)] = &[
+    ("", "WATCH k; UNWATCH"),
+    ("", "DEL k a; LPOP k; SET k 1 XX; FLUSHALL"),
+    ("SET k 1 PXAT 1", "SET {k}2 1"),
+    ("SET k 1", "SET k 2 NX; MSETNX k 2 a 2; PERSIST k; SET {k}2 1; COPY k a; RENAMENX a k"),
+    ("SET k 1", "SELECT 1; SET k 2; FLUSHDB"),
+    ("SET k 1", "EVAL redis.call('set','a',redis.call('get','k')) 2 k a"),
+    ("SET k 1", "WATCH a; SET a 1; MULTI; GETSET k 2; GET k; EXEC"),
+    ("SADD k 1", "SADD k 1; SREM k 2; SUNIONSTORE a k"),
+];
+
+/// Every way in which EXEC checks `k`: in one entry, as a read, across groups and with scripts.
+const TRANSACTIONS: &[(&str, &str)] = &[
+    ("k", "SET {k}x 1"),
+    ("k", "GET {k}x"),
+    ("x k y z", "SET x 1; GET y"),
+    ("k", "EVAL redis.call('set',KEYS[1],1) 1 {k}x"),
+    ("k", "EVAL redis.call('mset','x',1,'y',1) 2 x y"),
+];
+
+fn host() -> Host {
+    let mut host = Host::new(4);
+    host.groups =
+        (1..=4).map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).collect();
+    host
+}
+
+/// Returns the last reply.
+fn run(client: &mut Client, host: &mut Host, commands: &str) -> String {
+    let mut reply = String::new();
+    for command in commands.split_terminator("; ") {
+        reply = client.text(host, command);
+        assert!(!reply.starts_with('-'), "{command}: {reply}");
+    }
+    reply
+}
+
+fn assert_outcomes(cases: &[(&str, &str)], aborts: bool) {
+    for (before, between) in cases {
+        for (keys, commands) in TRANSACTIONS {
+            let host = &mut host();
+            let (mut client, mut other) = (host.connect_standalone(), host.connect_standalone());
+            // A script reads a group without entries only after a delay, and time stands still.
+            run(&mut other, host, "FLUSHALL");
+            run(&mut other, host, before);
+            run(&mut client, host, &format!("WATCH {keys}"));
+            run(&mut other, host, between);
+            let reply = run(&mut client, host, &format!("MULTI; {commands}; EXEC"));
+            assert_eq!(reply == "nil", aborts, "{before} | {between} | {commands}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn a_write_that_restores_the_value_aborts_the_transaction() {
+    assert_outcomes(WRITES, true);
+}
+
+#[test]
+fn a_command_that_does_not_write_the_key_aborts_nothing() {
+    assert_outcomes(NON_WRITES, false);
+}
+
+#[test]
+fn watch_logs_one_entry_per_group_once_every_node_has_the_version() {
+    for (version, entries) in [(13, 0), (14, 1)] {
+        let host = &mut host();
+        host.view.note_command_version(OTHER, version);
+        let mut client = host.connect_standalone();
+        run(&mut client, host, "FLUSHALL; WATCH a b c d e f k");
+        assert_eq!(Vec::from_iter(host.logs.iter().map(Vec::len)), [1 + entries; 4]);
+        assert_eq!(run(&mut client, host, "SET k 1; MULTI; SET k 2; EXEC"), "nil");
+    }
+}
