@@ -31,7 +31,7 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// | Decisions on the leader | `defers_replies`, `admit`, `proposed`, `evaluate`, `is_final` |
 /// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
 /// | State that other threads see | `installed` |
-/// | Speed | `read_shared`, `read_step`, `expect`, `prefetch_apply`, `free_piece` |
+/// | Speed | `read_shared`, `read_step`, `expect`, `prefetch_apply`, `free_garbage`, `free_piece` |
 ///
 /// # Determinism
 /// `apply` receives the same entries in the same order on every replica and must produce the same
@@ -230,6 +230,13 @@ pub trait StateMachine: 'static {
 
     /// Called when the restored state becomes the group's state. Publish shared data here.
     fn installed(&mut self) {}
+
+    /// Frees part of the memory of deleted data, in well under a millisecond. Returns whether more
+    /// remains. Every replica calls it after each batch and snapshot chunk, and then in further
+    /// loop iterations until it returns `false`. It must not change the replicated state.
+    fn free_garbage(&mut self) -> bool {
+        false
+    }
 
     /// Frees part of a retired state machine, in well under a millisecond. Returns whether more
     /// remains. Called once per loop iteration until it returns `false`; then the instance is

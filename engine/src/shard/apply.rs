@@ -234,10 +234,16 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
-            if self.panics.guard(group, || replica.machine.apply(&mut batch)).is_none() {
+            let Some(has_garbage) = self.panics.guard(group, || {
+                replica.machine.apply(&mut batch);
+                replica.machine.free_garbage()
+            }) else {
                 // The group's entries wait in the backlog until the replica stops.
                 self.slice = Slice::Spent;
                 break;
+            };
+            if has_garbage {
+                self.garbage.insert(group);
             }
             let applied;
             (applied, rest) = rest.split_at(batch.taken());
@@ -250,6 +256,18 @@ impl<S: Storage> Shard<S> {
             }
         }
         rest.len()
+    }
+
+    /// Lets one state machine free a part of its garbage. Returns whether any has more.
+    pub(super) fn free_garbage(&mut self) -> bool {
+        let Some(&group) = self.garbage.first() else { return false };
+        let replica = self.replicas.get_mut(group).filter(|replica| !replica.stopped);
+        if replica.and_then(|it| self.panics.guard(group, || it.machine.free_garbage()))
+            != Some(true)
+        {
+            self.garbage.pop_first();
+        }
+        !self.garbage.is_empty()
     }
 
     /// Serves the reads and the digest that precede `entries`. Returns how many entries precede

@@ -128,6 +128,8 @@ pub(crate) struct Shard<S: Storage> {
     pipelines: Pipelines,
     deferred: Deferred,
     deadlines: deadlines::Deadlines,
+    /// The groups whose state machines may have garbage to free.
+    garbage: BTreeSet<GroupId>,
     evaluations: evaluation::Evaluations,
     stalls: stalls::Stalls,
     forwarding: Forwarding,
@@ -188,6 +190,7 @@ impl<S: Storage> Shard<S> {
             pipelines: Pipelines::default(),
             deferred: Deferred::default(),
             deadlines: deadlines::Deadlines::default(),
+            garbage: BTreeSet::new(),
             evaluations: evaluation::Evaluations::default(),
             stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),

@@ -42,7 +42,7 @@ impl<S: Storage> Shard<S> {
         self.report_disk_space();
         self.watch_replays();
         more |= self.drop_unwanted(io);
-        more |= self.take_snapshots(io) | self.snapshots.free_retired();
+        more |= self.take_snapshots(io) | self.snapshots.free_retired() | self.free_garbage();
         self.expire(io);
         self.expire_deferred(io);
         self.expire_stalled(io);

@@ -4,16 +4,13 @@ use engine::Prefetcher;
 
 use super::answer::{bulk, bulk_or_nil, error, integer, nil, status};
 use super::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
-use super::handoff::Tracker;
+use super::garbage::INDEX_FREED_PER_STEP;
 use super::record::Record;
 use super::request::Mutation;
 use super::sessions::Numbered;
 use super::table::Location;
 use super::types::Operation;
 use super::{List, Partition, WRONG_TYPE};
-
-/// Places in the indexes of cleared tables freed with each entry.
-const INDEX_FREED_PER_ENTRY: usize = 256;
 
 pub(crate) const LONG_STRING: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 pub(super) const UNKNOWN_ENTRY: &str = "ERR the log entry is of a kind this version does not know";
@@ -102,7 +99,7 @@ impl Partition {
         self.mutate(mutation, reply);
         // One entry may bring many: what was cleared goes as fast, and so do fields that died.
         let added = records(self).saturating_sub(before);
-        (0..added / INDEX_FREED_PER_ENTRY).for_each(|_| self.free_cleared());
+        (0..added / INDEX_FREED_PER_STEP).for_each(|_| self.garbage.free_step());
         self.remove_expired_fields(self.fields.table.len().saturating_sub(fields));
     }
 
@@ -390,44 +387,5 @@ impl Partition {
         self.record_bytes = self.record_bytes - old.packed().len() + record.packed().len();
         *old = record;
         self.index_deadline((place, key), before, after);
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.track(Tracker::cleared);
-        self.garbage.extend(self.table.take());
-        self.garbage.extend(self.fields.table.take());
-        self.discard_indexes();
-        self.slot_sizes.fill(0);
-        self.database_sizes = Default::default();
-        (self.record_bytes, self.unowned) = (0, 0);
-    }
-
-    /// Lets go of what finds records, to be freed by and by.
-    pub(super) fn discard_indexes(&mut self) {
-        self.old_indexes.push(std::mem::take(&mut self.deadlines));
-        self.old_indexes.push(self.fields.take_index());
-        self.old_ttl_indexes.push(std::mem::take(&mut self.fields.ttl_index));
-    }
-
-    /// Frees some of what is wanted no more.
-    pub(super) fn free_garbage(&mut self) {
-        self.fields.free_some();
-        self.free_cleared();
-    }
-
-    /// Frees some of what tables held that were cleared.
-    fn free_cleared(&mut self) {
-        self.garbage.pop();
-        for _ in 0..INDEX_FREED_PER_ENTRY {
-            if self.old_indexes.is_empty() && self.old_ttl_indexes.is_empty() {
-                return;
-            }
-            if self.old_indexes.last_mut().is_some_and(|index| index.pop_first().is_none()) {
-                self.old_indexes.pop();
-            }
-            if self.old_ttl_indexes.last_mut().is_some_and(|ttl_index| !ttl_index.free_one()) {
-                self.old_ttl_indexes.pop();
-            }
-        }
     }
 }

@@ -70,6 +70,10 @@ impl Cursor {
         segments
     }
 
+    pub(crate) fn detached_segments(&self) -> usize {
+        self.detached.len()
+    }
+
     /// Nothing more will be drawn. Gives the segments that only this still held.
     pub(crate) fn abandon(self) -> Vec<Segment> {
         self.detached

@@ -11,7 +11,7 @@ pub struct KvGauges {
     pub keys: Counter,
     /// Number of keys with an expiry.
     pub keys_with_deadline: Counter,
-    /// Bytes of keys, values and the table.
+    /// Bytes of keys, values and the table, including flushed ones that are not freed yet.
     pub bytes: Counter,
     /// Key lookups that found the key, since startup.
     pub hits: Counter,
@@ -36,6 +36,12 @@ impl Kv {
                 let date = partition.clock.date_of(partition.clock.now);
                 clock = Some(date.min(clock.unwrap_or(date)));
             }
+        }
+        self.has_garbage = !self.removed.is_empty();
+        for partition in self.partitions.iter().chain(&self.removed) {
+            let garbage = partition.garbage_memory();
+            bytes += garbage as u64;
+            self.has_garbage |= garbage > 0 || !partition.garbage.is_empty();
         }
         self.gauges.keys.set(keys);
         self.gauges.keys_with_deadline.set(with_deadline);

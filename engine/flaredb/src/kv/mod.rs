@@ -38,6 +38,7 @@ mod export;
 pub(crate) mod field_order;
 mod fields;
 mod float;
+mod garbage;
 mod gauges;
 pub mod glob;
 pub mod handoff;
@@ -140,6 +141,8 @@ pub struct Kv {
     partitions: Vec<Partition>,
     /// Swept partitions that a snapshot still needs, or that are being freed.
     removed: Vec<Partition>,
+    /// There were removed partitions or cleared tables when the gauges were last published.
+    has_garbage: bool,
     /// The ranges that are served, in ascending order, each with its index in `partitions`.
     owners: Vec<(SlotRange, usize)>,
     /// `None` until the group's first handoff command. Until then it has exactly one partition, and
@@ -239,6 +242,7 @@ impl Kv {
             initial,
             partitions: vec![Partition::new(descriptor, Arc::clone(&gauges))],
             removed: Vec::new(),
+            has_garbage: false,
             owners: initial.map(|range| (range, 0)).into_iter().collect(),
             handoffs: None,
             mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
@@ -324,7 +328,6 @@ impl StateMachine for Kv {
             self.send_events();
         }
         self.wake_waiters();
-        self.free_removed();
         self.publish();
         if cfg!(debug_assertions) && !engine::plant_switch::is_any_enabled() {
             self.assert_handoff_invariants();
@@ -453,6 +456,10 @@ impl StateMachine for Kv {
         self.publish_users();
         (self.report_due, self.had_databases) = (true, true);
         self.publish();
+    }
+
+    fn free_garbage(&mut self) -> bool {
+        self.has_garbage && self.free_garbage_step()
     }
 
     fn free_piece(&mut self) -> bool {

@@ -13,15 +13,14 @@ use super::databases::DatabaseSizes;
 use super::events::Events;
 use super::field_order::AddedFields;
 use super::fields::Fields;
+use super::garbage::Garbage;
 use super::handoff::Tracker;
 use super::pins::Pins;
 use super::record::{Head, Record};
-use super::segment::Segment;
 use super::sessions::{Sessions, sum_of};
 use super::snapshot::{self, RestoreState, SnapshotWriter};
 use super::table::{Location, Table};
 use super::time::GroupClock;
-use super::ttl_index::TtlIndex;
 use super::types::Preparation;
 use super::watches::Watches;
 use super::{KvGauges, SLOT_BYTES, hash};
@@ -83,10 +82,7 @@ pub(super) struct Partition {
     pub(super) expired: u64,
     /// It has held a collection, so every node of the cluster supports them.
     pub(super) had_collections: bool,
-    /// Cleared segments, freed one per entry so that no entry takes long.
-    pub(super) garbage: Vec<Segment>,
-    pub(super) old_indexes: Vec<BTreeSet<(u64, u64)>>,
-    pub(super) old_ttl_indexes: Vec<TtlIndex>,
+    pub(super) garbage: Garbage,
     pub(super) snapshot_writer: Option<SnapshotWriter>,
     pub(super) restoring: RestoreState,
     pub(super) gauges: Arc<KvGauges>,
@@ -113,9 +109,7 @@ impl Partition {
             preparation: None,
             expired: 0,
             had_collections: false,
-            garbage: Vec::new(),
-            old_indexes: Vec::new(),
-            old_ttl_indexes: Vec::new(),
+            garbage: Garbage::default(),
             snapshot_writer: None,
             restoring: RestoreState::default(),
             gauges,

@@ -162,21 +162,6 @@ impl Partition {
         true
     }
 
-    /// Frees a part of a state machine that is wanted no more. Whether there is more.
-    pub(super) fn free_some(&mut self) -> bool {
-        self.snapshot_writer = None;
-        self.garbage.extend(self.table.take_all());
-        self.garbage.extend(self.fields.table.take_all());
-        self.discard_indexes();
-        self.free_garbage();
-        self.has_garbage()
-    }
-
-    /// Whether cleared tables remain to be freed.
-    pub(super) fn has_garbage(&self) -> bool {
-        !(self.garbage.is_empty() && self.old_indexes.is_empty() && self.old_ttl_indexes.is_empty())
-    }
-
     pub(super) fn load_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         let Some((&kind, mut rest)) = chunk.split_first() else {
             return Err(RestoreError("empty chunk"));

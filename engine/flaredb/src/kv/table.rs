@@ -249,6 +249,11 @@ impl Table {
         free
     }
 
+    /// The number of segments that [`Table::take`] has left to the snapshot in progress.
+    pub(crate) fn detached_segments(&self) -> usize {
+        self.cursor.as_ref().map_or(0, |cursor| cursor.detached_segments())
+    }
+
     /// Begins to draw the table as it is now; see [`Table::draw`].
     pub(crate) fn begin_cursor(&mut self) {
         self.snapshot = self.snapshot.checked_add(1).unwrap_or_else(|| {

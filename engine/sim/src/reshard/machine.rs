@@ -179,6 +179,10 @@ impl StateMachine for ObservedKv {
         }
     }
 
+    fn free_garbage(&mut self) -> bool {
+        self.kv.free_garbage()
+    }
+
     fn free_piece(&mut self) -> bool {
         self.kv.free_piece()
     }

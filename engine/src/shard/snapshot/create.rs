@@ -60,6 +60,8 @@ impl<S: Storage> Shard<S> {
             return false;
         };
         self.write_snapshot_chunks([piece], !more, io);
+        // The snapshot may have kept deleted data alive.
+        self.garbage.insert(group);
         more
     }
 

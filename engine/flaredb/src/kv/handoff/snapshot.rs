@@ -103,15 +103,10 @@ impl Kv {
             .then_some(Combined { hidden, has_sweep })
     }
 
-    /// Frees a part of the removed partitions that no snapshot needs, and drops the empty ones.
-    pub(in crate::kv) fn free_removed(&mut self) {
-        let is_free =
-            |p: &Partition| self.snapshot.partitions.binary_search(&p.descriptor.id).is_err();
-        // Only a partition that was cleared shortly before its removal can be large.
-        if let Some(partition) = self.removed.iter_mut().find(|partition| is_free(partition)) {
-            partition.free_garbage();
-            self.removed.retain(|partition| !is_free(partition) || partition.has_garbage());
-        }
+    /// Drops the removed partitions that have no garbage left, and that no snapshot needs.
+    pub(in crate::kv) fn drop_removed(&mut self) {
+        let is_needed = |id| self.snapshot.partitions.binary_search(&id).is_ok();
+        self.removed.retain(|it| !it.garbage.is_empty() || is_needed(it.descriptor.id));
     }
 
     pub(in crate::kv) fn start_snapshot(&mut self) {

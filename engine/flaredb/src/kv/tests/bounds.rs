@@ -96,14 +96,14 @@ fn what_was_cleared_is_freed_as_fast_as_more_comes() {
         one(&mut kv, Write::Clear.encode(1));
     }
     assert!(
-        kv.partitions[0].garbage.len() < 100,
+        kv.partitions[0].garbage_segments() < 100,
         "{} segments are left",
-        kv.partitions[0].garbage.len()
+        kv.partitions[0].garbage_segments()
     );
     assert!(
-        kv.partitions[0].old_indexes.len() <= 4,
+        kv.partitions[0].garbage.indexes().0.len() <= 4,
         "{} indexes are left",
-        kv.partitions[0].old_indexes.len()
+        kv.partitions[0].garbage.indexes().0.len()
     );
 }
 

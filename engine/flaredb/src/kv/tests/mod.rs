@@ -119,6 +119,25 @@ fn the_dead_are_buried_in_bounded_steps_and_never_counted() {
 }
 
 #[test]
+fn flushed_memory_is_counted_until_it_is_freed_without_entries() {
+    for has_snapshot in [false, true] {
+        let mut kv = kv();
+        let entry = |n: u32| set(&n.to_le_bytes(), &[0; 100], Life::In(1000), 1);
+        apply(&mut kv, &Vec::from_iter((0..20_000).map(entry)), &[100]);
+        let used = kv.gauges.bytes.read();
+        assert!(!kv.free_garbage() && (!has_snapshot || kv.begin_snapshot()));
+        one(&mut kv, Write::Clear.encode(1));
+        let digest = kv.digest();
+        assert!(kv.gauges.bytes.read().abs_diff(used) < 1000);
+        let steps = (0..1000).take_while(|_| kv.free_garbage()).count();
+        assert!((20_000 / garbage::INDEX_FREED_PER_STEP..1000).contains(&steps), "{steps}");
+        assert_eq!(kv.gauges.bytes.read() > used / 2, has_snapshot);
+        while kv.snapshot_piece(1 << 20, &mut Vec::new()) | kv.free_garbage() {}
+        assert!(kv.gauges.bytes.read() < 1000 && kv.digest() == digest);
+    }
+}
+
+#[test]
 fn clearing_leaves_nothing_and_frees_in_steps() {
     let mut kv = kv();
     for i in 0..20_000 {
@@ -132,11 +151,13 @@ fn clearing_leaves_nothing_and_frees_in_steps() {
     };
     one(&mut kv, Write::Clear.encode(1));
     assert_eq!(kv.digest(), empty_digest);
-    assert!(!kv.partitions[0].garbage.is_empty() && !kv.partitions[0].old_indexes.is_empty());
+    assert!(
+        kv.partitions[0].garbage_segments() > 0 && !kv.partitions[0].garbage.indexes().0.is_empty()
+    );
     for _ in 0..200 {
         one(&mut kv, Write::AdvanceClock.encode(1));
     }
-    assert!(kv.partitions[0].garbage.is_empty() && kv.partitions[0].old_indexes.is_empty());
+    assert!(kv.partitions[0].garbage.is_empty());
     assert_eq!(
         (
             kv.partitions[0].table.len(),

@@ -46,7 +46,7 @@ fn fields_that_come_many_at_once_are_buried_as_fast() {
         one(&mut kv, Write::Clear.encode(3000 + turn));
     }
     let left: usize =
-        kv.partitions[0].old_ttl_indexes.iter().map(crate::kv::ttl_index::TtlIndex::len).sum();
+        kv.partitions[0].garbage.indexes().1.iter().map(crate::kv::ttl_index::TtlIndex::len).sum();
     assert!(left <= 3000, "{left} places in indexes are left");
 }
 

@@ -170,3 +170,31 @@ fn the_memory_limit_is_reported_before_and_when_it_is_reached() {
     nodes.cluster.kill(2);
     wait_for_full_nodes(&nodes, 1, "");
 }
+
+#[test]
+fn every_replica_frees_flushed_keys_without_further_writes() {
+    const ROUND_BYTES: u64 = 48 << 20;
+    let mut cluster = Cluster::prepare("memory-flush").with_standalone();
+    cluster.layout.snapshot_log_bytes = 64 << 20;
+    let nodes = Monitored::start(cluster, &[]);
+    let client = &mut Connection::open(nodes.cluster.standalone_addr(1), TIMEOUT).unwrap();
+    let resident = |node| support::node::resident_bytes(nodes.cluster.pid(node).parse().unwrap());
+    let mut after_first_round = None;
+    for group in 1..=6 {
+        // Short entries with long values stay out of the log and its cache.
+        let tag = nodes.key_of(group);
+        let set = |n| format!("SETRANGE {{{tag}}}{n} {} v", ROUND_BYTES / 2048);
+        let writes = Vec::from_iter((0..2048).map(set));
+        let replies = pipeline(client, &Vec::from_iter(writes.iter().map(String::as_str)));
+        assert!(replies.iter().all(|reply| reply.starts_with("Integer")), "{replies:?}");
+        assert!(call(client, "FLUSHALL").contains("OK"));
+        wait_for("the memory is no longer counted", TIMEOUT, || {
+            let used = |node| support::node::info_number(nodes.cluster.client(node), "used_memory");
+            (1..=3).all(|node| used(node) < 1 << 20)
+        });
+        after_first_round.get_or_insert([1, 2, 3].map(resident));
+    }
+    for (node, first) in (1..).zip(after_first_round.unwrap()) {
+        assert!(resident(node) < first + 2 * ROUND_BYTES, "{first} grew to {}", resident(node));
+    }
+}
