@@ -3,9 +3,9 @@
 mod freed;
 
 use std::collections::VecDeque;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,6 +22,9 @@ use crate::disk::{Access, path_of, sync_dir};
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 use crate::uring::{Filler, pause_after};
+
+/// Only the owner may read the entries.
+pub(crate) const SEGMENT_MODE: u32 = 0o600;
 
 /// The delay before retrying after a segment could not be created.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -323,7 +326,7 @@ impl SegmentFactory {
     fn write(&mut self, path: &Path, signals: &Signals) -> io::Result<()> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).custom_flags(self.access.flag());
-        let file = options.open(path)?;
+        let file = options.mode(SEGMENT_MODE).open(path)?;
         preallocate(&file, self.segment_bytes)?;
         if self.access != Access::Buffered && self.filler.as_ref().is_none_or(|f| !f.is_usable()) {
             self.filler = Filler::new().ok();
@@ -355,6 +358,8 @@ fn recycle(
     if file.metadata()?.len() != bytes {
         return Err(io::ErrorKind::InvalidData.into());
     }
+    // Earlier versions left the mode to the umask. Some file systems have no modes.
+    let _ = file.set_permissions(Permissions::from_mode(SEGMENT_MODE));
     file.write_all_at(Blocks::zeroed(BLOCK_BYTES).bytes(), 0)?;
     file.sync_data()?;
     // Drop the pages cached by readers of the old segment.

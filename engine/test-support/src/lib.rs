@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod modes;
 pub mod ports;
 
 use std::fmt::Display;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::ops::ControlFlow;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::GroupId;
@@ -16,6 +17,7 @@ use crate::error::OpenError;
 use crate::newest::NewestFile;
 use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, RecordKind};
+use crate::spare::SEGMENT_MODE;
 use crate::writer::Tail;
 
 /// The subdirectory that receives the moved segments.
@@ -154,7 +156,12 @@ fn shorten(dir: &Path, folder: &Path, cut: Cut) -> Result<(), InspectError> {
     let copy = dir.join(format!("{}.tmp", cut.segment));
     let kept = fs::read(&path).map_err(failed("read", &path))?;
     let write = || {
-        let mut file = File::create(&copy)?;
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(SEGMENT_MODE)
+            .open(&copy)?;
         file.write_all(&kept[..kept.len().min(cut.offset as usize)])?;
         let zeros = vec![0; 64 * BLOCK_BYTES];
         let mut at = cut.offset;

@@ -1,6 +1,5 @@
 //! Bootstraps a new group from a snapshot, to restore or clone a cluster.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
 
@@ -10,7 +9,7 @@ use wal::snapshot::{FileError, FileReader, FileWriter};
 use super::config::NodeConfig;
 use super::error::StartError;
 use super::identity;
-use super::snapshots::SnapshotDir;
+use super::snapshots::{SnapshotDir, create_private};
 use super::state_machine::RestoreError;
 
 /// [`bootstrap_from_snapshot`] failed. Also exported under the alias `FoundError`.
@@ -92,7 +91,7 @@ fn copy(
     let dir = SnapshotDir::open(config.data.join("snapshots"), config.group)?;
     let temp_path = dir.temp_path("founding");
     let mut new =
-        FileWriter::new(io::BufWriter::new(File::create(&temp_path)?), config.group, &meta)?;
+        FileWriter::new(io::BufWriter::new(create_private(&temp_path)?), config.group, &meta)?;
     let mut chunk = Vec::new();
     while old.next(&mut chunk)? {
         rewrite(&mut chunk)?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,6 +164,11 @@ impl SnapshotDir {
     }
 }
 
+/// Creates a snapshot file that only its owner can read.
+pub(super) fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
+}
+
 /// A file that is synced every `FLUSH_BYTES`.
 struct SyncingFile {
     file: File,
@@ -265,7 +271,7 @@ impl<M: StateMachine> Snapshots<M> {
         spawn_blocking(move || {
             let temp_path = dir.temp_path("taking");
             let mut write = || {
-                let file = SyncingFile { file: File::create(&temp_path)?, unflushed: 0 };
+                let file = SyncingFile { file: create_private(&temp_path)?, unflushed: 0 };
                 let written = write_snapshot(file, (dir.group, &meta), &mut chunks_rx)?;
                 dir.commit(&temp_path, &written.file, meta.last)
             };
@@ -411,7 +417,7 @@ fn receive<M: StateMachine>(
     mut chunks: mpsc::Receiver<Piece>,
     events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
 ) -> Result<(), LoadError> {
-    let mut file = SyncingFile { file: File::create(temp_path)?, unflushed: 0 };
+    let mut file = SyncingFile { file: create_private(temp_path)?, unflushed: 0 };
     let mut held = 0;
     let (term, snapshot) = loop {
         let interrupted = io::Error::from(io::ErrorKind::Interrupted);

@@ -73,6 +73,11 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     cluster.start_node(1);
     cluster.wait_until_ready();
     (1..=3).for_each(|node| cluster.kill(node));
+    // WAL segments and snapshots, written or received, are readable only by their owner.
+    for node in 1..=3 {
+        let files = test_support::modes::count_private_files(&cluster.data(node), 32 << 10);
+        assert!(files.unwrap() as u64 > groups);
+    }
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.wait_until_ready();
     for (number, value) in &expected {

@@ -4,6 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use crate::api::disk_machine::MachineResult;
@@ -36,7 +37,8 @@ impl SnapshotFiles {
         let name = parts.next().map(OsStr::from_bytes);
         let name = name.filter(|name| Path::new(name).file_name() == Some(name));
         let (name, data) = name.zip(parts.next()).ok_or(io::ErrorKind::InvalidData)?;
-        let mut file = File::options().create(true).append(true).open(dir.join(name))?;
+        let mut file =
+            File::options().create(true).append(true).mode(0o600).open(dir.join(name))?;
         file.write_all(data)?;
         if (data.len() as u64) < CHUNK_BYTES {
             file.sync_all()?;

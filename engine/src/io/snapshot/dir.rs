@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, Index};
@@ -89,7 +90,7 @@ impl SnapshotDir {
         kind: Unfinished,
     ) -> io::Result<File> {
         let path = self.unfinished(group, index, kind);
-        OpenOptions::new().create(true).truncate(true).read(true).write(true).open(path)
+        OpenOptions::new().create(true).truncate(true).read(true).write(true).mode(0o600).open(path)
     }
 
     /// Syncs a temporary file and renames it into place. For a local snapshot, also returns the

@@ -26,6 +26,8 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     let (well, said) = salvage(&[&file, &folders[0]]);
     assert!(!well && said.contains("in use"), "{said}");
     (0..3).for_each(|place| lost.kill(place));
+    // WAL segments and snapshots are readable only by their owner.
+    assert!(test_support::modes::count_private_files(&folders[0], 32 << 10).unwrap() >= 2);
     // What one folder cannot give, though its log goes as far, another does.
     let useless = folders.each_ref().map(|folder| {
         let copy = folder.with_extension("useless");
