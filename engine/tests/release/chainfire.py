@@ -1,0 +1,97 @@
+"""Record ChainFire's fixtures."""
+
+import base64
+import json
+import urllib.request
+
+from harness import NODES, http, wait_for, write_lines
+from interfaces import (
+    check_config_is_complete,
+    metric_lines,
+    source_matches,
+)
+
+
+def record_chainfire(cluster, commit, out):
+    def post(path, body, node=1):
+        text = json.dumps(body, default=lambda data: base64.b64encode(data).decode())
+        reply = http(cluster.client[node], f"/v3/{path}", text.encode())
+        return [json.loads(line) for line in reply.splitlines()]
+
+    def call(path, node=1, **body):
+        return post(path, body, node)[0]
+
+    def snapshot(node):
+        chunks = post("maintenance/snapshot", {}, node)
+        return b"".join(base64.b64decode(chunk["result"]["blob"]) for chunk in chunks)
+
+    def write(phase, lease):
+        """Return the revision of the first write."""
+        first = call("kv/put", key=b"history", value=phase + b"-1")["header"]["revision"]
+        call("kv/put", key=b"history", value=phase + b"-2")
+        call("kv/put", key=phase + b"/binary\0\xff", value=b"\0\xff\r\n")
+        for offset, name in enumerate([b"/leased", b"/revoked", b"/expired"]):
+            call("lease/grant", ID=lease + offset, TTL=3 if name == b"/expired" else 86_400)
+            call("kv/put", key=phase + name, value=b"value", lease=lease + offset)
+        call("lease/keepalive", ID=lease)
+        call("lease/revoke", ID=lease + 1)
+        wait_for(lambda: "kvs" not in call("kv/range", key=phase + b"/expired"))
+        puts = [{"request_put": {"key": phase + b"/txn/%d" % n}} for n in range(3)]
+        call("kv/txn", compare=[{"key": b"absent", "target": "VERSION"}], success=puts)
+        call("kv/deleterange", key=phase + b"/txn/1", range_end=phase + b"/txn/3")
+        return int(first)
+
+    def start_all(nodes):
+        for node in nodes:
+            cluster.start(node, nodes)
+        wait_for(lambda: all(call("kv/range", node, key=b"x") for node in nodes))
+
+    start_all((*NODES, 4))
+    wait_for(lambda: all("name" in member for member in call("cluster/member/list")["members"]))
+    call("cluster/member/remove", ID=4)
+    cluster.kill(4)
+    wait_for(lambda: call("kv/range", key=b"x"))
+    # Nodes dial stored peer addresses as well as configured ones. Nothing can listen on port 0.
+    for node in NODES:
+        call("cluster/member/update", ID=node, peerURLs=[f"http://127.0.0.{node}:0"])
+    first = write(b"snapshot", 10)
+    call("kv/compaction", revision=first)
+    # The WAL is truncated up to the older of two snapshots.
+    for node in NODES * 2:
+        call("lease/keepalive", node, ID=10)
+        snapshot(node)
+    write(b"tail", 20)
+    call("kv/compaction", revision=first + 1)
+    call("cluster/member/add", peerURLs=["http://127.0.0.5:0"], isLearner=True)
+    last = max(int(call("kv/range", node, key=b"x")["header"]["revision"]) for node in NODES)
+
+    def exchange(path, **body):
+        try:
+            (reply,) = post(path, body)
+        except urllib.error.HTTPError as error:
+            reply = json.load(error)
+        # These depend on the node and on the time.
+        for key in ("header", "TTL"):
+            reply.pop(key, None)
+        return json.dumps([f"/v3/{path}", body, reply])
+
+    # From the last compacted revision to the first future one; both ends are errors.
+    revisions = range(first, last + 2)
+    lines = [exchange("kv/range", key="AA==", range_end="AA==", revision=n) for n in revisions]
+    lines += [exchange("lease/timetolive", ID=lease, keys=True) for lease in (10, 20)]
+    write_lines(out / "content.jsonl", [*lines, exchange("lease/leases")])
+    write_lines(out / "metrics.txt", metric_lines(http(cluster.client[1], "/metrics")))
+    cluster.capture()
+    start_all(NODES)
+    (cluster.fixture / "backup.db").write_bytes(snapshot(1))
+    cluster.archive(out / "data.tar.gz")
+
+    def matches(pattern):
+        return sorted(set(source_matches(commit, "engine/chainfire/src", pattern)))
+
+    routes = [f"GET {path}" for path in matches(r'^ +"\K/\w+(?=" =>)')]
+    for path in matches(r'^    (call|stream)\("\K[^"]+'):
+        routes += [f"POST /v3/{path}", f"POST /v3beta/{path}"]
+    routes += [f"GRPC {path}" for path in matches(r'"\K/(etcdserverpb|grpc)\.[\w.]+/\w+')]
+    write_lines(out / "routes.txt", routes)
+    check_config_is_complete(cluster.program, out / "config.toml")

@@ -1,0 +1,268 @@
+"""Record FlareDB's fixtures."""
+
+import contextlib
+import json
+import re
+import shlex
+import socket
+import sys
+import time
+
+from harness import FIRST_RELEASE, NODES, http, run, wait_for, write_lines
+from interfaces import (
+    FLAREDB_VALUES,
+    check_config_is_complete,
+    json_paths,
+    metric_lines,
+    source_matches,
+)
+
+YEAR_2100_MS = 4_102_444_800_000
+CENTURY_SECONDS = 100 * 365 * 86_400
+
+# Run once before the snapshots and once after them. `@` is a key prefix with a hash tag.
+FLAREDB_WRITES = f"""
+SET @string value
+SET @empty ''
+SET @long {"0123456789" * 30}
+SET @deleted value
+DEL @deleted
+SET @taken value
+GETDEL @taken
+SET @compared value
+DELIFEQ @compared value
+INCRBY @integer -42
+INCRBYFLOAT @float 1.5
+MSET @appended a @patched abcdef @source moved
+APPEND @appended b
+SETRANGE @patched 8 xy
+RENAME @source @renamed
+COPY @renamed @copied
+SET @ttl value PXAT {YEAR_2100_MS + 1}
+SET @relative-ttl value EX {CENTURY_SECONDS}
+SET @expired value EX 86400
+SET @persisted value EX 86400
+PERSIST @persisted
+GETEX @copied PXAT {YEAR_2100_MS + 2}
+HSET @hash plain 1 deleted 2 ttl 3 expired 4
+HDEL @hash deleted
+HINCRBY @hash integer 7
+HINCRBYFLOAT @hash float 0.25
+HPEXPIREAT @hash {YEAR_2100_MS + 3} FIELDS 1 ttl
+HEXPIRE @hash 86400 FIELDS 1 expired
+HSETEX @hash PXAT {YEAR_2100_MS + 4} FIELDS 1 set-with-ttl 5
+PEXPIREAT @hash {YEAR_2100_MS + 5}
+HSET @large-hash {" ".join(f"f{n} {n}" for n in range(150))}
+MULTI; INCR @transaction; INCR @transaction; EXEC
+"""
+
+
+# Command versions 3 and 5, written in the same way. Each large collection takes several pages.
+FLAREDB_LATER_WRITES = f"""
+RPUSH @list a b c
+LMOVE @list @moved LEFT RIGHT
+RPUSH @large-list {" ".join(f"{n:040}" for n in range(300))}
+LREM @large-list 0 {7:040}
+SADD @integers 3 1 2
+SADD @set a b c d
+SPOP @set
+SADD @large-set {" ".join(f"{n:x>40}" for n in range(300))}
+ZADD @sorted-set 1.5 a -inf b 2 c
+ZADD @large-sorted-set {" ".join(f"{n % 7} {n:x>40}" for n in range(300))}
+ZPOPMIN @large-sorted-set
+XADD @stream 1-1 field value
+XADD @stream * a 1 b 2
+XADD @empty-stream MAXLEN 0 5-5 field value
+PEXPIREAT @list {YEAR_2100_MS + 6}
+EVAL "redis.call('SET', KEYS[1], 1) redis.call('SADD', KEYS[2], 2)" 2 @script @script-set
+EVAL "redis.call('SET', KEYS[1], 1) redis.call('RPUSH', KEYS[2], 2)" 2 {{a}}@script {{b}}@script
+MSET {{a}}@across 1 {{b}}@across 2 {{c}}@across 3
+RPOPLPUSH @list {{a}}@across-list
+"""
+
+# The command that reads a whole collection, by type.
+READ_COLLECTION = {
+    "list": "LRANGE {} 0 -1",
+    "set": "SMEMBERS {}",
+    "zset": "ZRANGE {} 0 -1 WITHSCORES",
+    "stream": "XRANGE {} - +",
+}
+
+
+def read_resp(stream):
+    line = stream.readline().decode().rstrip()
+    kind, rest = line[0], line[1:]
+    if kind == "-":
+        # These errors guarantee that the command was not applied.
+        retry = rest.startswith(("MOVED", "CLUSTERDOWN", "LOADING", "TRYAGAIN"))
+        raise (ConnectionRefusedError if retry else RuntimeError)(rest)
+    if kind == "$":
+        return None if rest == "-1" else stream.read(int(rest) + 2)[:-2].decode()
+    if kind == "*":
+        if rest == "-1":
+            return None
+        return [read_resp(stream) for _ in range(int(rest))]
+    return int(rest) if kind == ":" else rest
+
+
+def redis(address, commands):
+    """Send commands separated by semicolons on one connection and return the last reply."""
+    with socket.create_connection(address.split(":")) as connection:
+        stream = connection.makefile("rb")
+        for args in map(shlex.split, commands.split(";")):
+            parts = "".join(f"${len(arg)}\r\n{arg}\r\n" for arg in args)
+            connection.sendall(f"*{len(args)}\r\n{parts}".encode())
+            reply = read_resp(stream)
+        return reply
+
+
+def record_flaredb(cluster, commit, out):
+    is_first = commit == FIRST_RELEASE
+
+    def start(node, env=None):
+        settings = "cores = 2\npin = false\ngroups = 4\nsegment_bytes = 8388608\n"
+        settings += f'http = "{cluster.http[node]}"\njoin = {json.dumps(node not in NODES)}\n'
+        cluster.start(node, sorted({*NODES, node}), settings, env)
+        wait_for(lambda: http(cluster.http[node], "/livez"))
+
+    def start_all(env=None):
+        for node in NODES:
+            start(node, env)
+        wait_for(lambda: all(http(cluster.http[node], "/readyz") for node in NODES))
+
+    def call(commands):
+        def on_leader():
+            for node in NODES:
+                with contextlib.suppress(ConnectionRefusedError):
+                    return [redis(cluster.client[node], commands)]
+
+        return wait_for(on_leader)[0]
+
+    def admin(args):
+        run(cluster.program, "admin", "--at", cluster.client[1], *args.split())
+
+    def snapshot(count):
+        """Request snapshots until every replica has `count` of them."""
+
+        def taken(node, group, index):
+            redis(cluster.client[node], f"FLARE.ADMIN SNAPSHOT {group} {index}")
+            files = cluster.directory.glob(f"node-{node}/*/snapshots/{int(group):016x}-*.snap")
+            return len(list(files)) >= count
+
+        for node in NODES:
+            groups = redis(cluster.client[node], "FLARE.ADMIN GROUPS")
+            for group, last in re.findall(r"group=(\d+) .*? last=(\d+)", groups):
+                wait_for(lambda: taken(node, group, last))
+
+    def write_to_all_groups(phase):
+        for n in range(16):
+            call(f"APPEND spread-{n} {phase},")
+
+    def write(phase, session):
+        writes = FLAREDB_WRITES + ("" if is_first else FLAREDB_LATER_WRITES)
+        for line in filter(None, writes.splitlines()):
+            call(line.replace("@", f"{{{phase}}}"))
+        write_to_all_groups(phase)
+        # An idle session is kept as long as the timestamp in its ID is in the future.
+        session += YEAR_2100_MS << 22
+        call(f"FLARE.ONCE {session} 1 1 INCRBY once-{phase} 5")
+
+    def leave_work_open():
+        """Stop group 2 in the middle of a transaction and a handoff. Node 1 snapshots both."""
+
+        def info(node, field):
+            return int(re.search(rf"{field}:(\d+)", redis(cluster.client[node], "INFO"))[1])
+
+        admin("group transfer 4 1")
+        cluster.kill(3)
+        # Group 4 has the first key and coordinates. Group 2 has the second.
+        connection = socket.create_connection(cluster.client[1].split(":"))
+        connection.sendall(b"MSET {a}open 1 {c}open 1\r\n")
+        wait_for(lambda: info(1, "transactions_open") and info(1, "locked_keys"))
+        call("FLARE.ADMIN HANDOFF 4 12288 14000 2")
+        files = lambda: set(cluster.directory.glob(f"node-1/*/snapshots/{4:016x}-*.snap"))
+        before = files()
+        last = re.search(r" last=(\d+)", call("FLARE.ADMIN STATUS 4"))[1]
+        redis(cluster.client[1], f"FLARE.ADMIN SNAPSHOT 4 {last}")
+        wait_for(lambda: files() - before)
+        assert info(1, "transactions_open") and info(2, "locked_keys")
+        print("open handoff:", call("FLARE.ADMIN OWNERSHIP 4"), file=sys.stderr)
+
+    # Entries carry timestamps. With a date in the past, the short TTLs have always expired and no
+    # test host sees its clock go backwards.
+    past = {"LD_PRELOAD": run("faketime", "now", "printenv", "LD_PRELOAD").strip()}
+    past |= {"FAKETIME": f"-{int(time.time()) - 1_700_000_000}", "DONT_FAKE_MONOTONIC": "1"}
+    start_all(past)
+    write("snapshot", 1)
+    call("MSET {x}deleted-in-tail 1 {x}replaced-in-tail old")
+    if not is_first:
+        admin("autopilot on --grace 7m")
+        admin("autopilot off")
+        admin("group split 3")
+    # `admin node add` would store the addresses of all nodes, and stored addresses override the
+    # configuration file. Only node 4 gets a record, and it is removed before the end.
+    start(4, past)
+    for address in cluster.client.values():
+        redis(address, f"FLARE.ADMIN NODE 4 1 {cluster.peer[4]} {cluster.client[4]}")
+    admin("group add-replica 2 4")
+    admin("group remove-replica 1 3")
+    # The WAL is truncated up to the older of two snapshots.
+    snapshot(1)
+    write_to_all_groups("between")
+    snapshot(2)
+    write("tail", 2)
+    call("DEL {x}deleted-in-tail")
+    if not is_first:
+        admin("slots move 2000-4095 5")
+    call("SET {x}replaced-in-tail new")
+    admin("group remove-replica 2 4")
+    admin("node remove 4")
+    cluster.kill(4)
+    admin("group remove-replica 2 1")
+    if not is_first:
+        leave_work_open()
+
+    cluster.capture()
+    start_all()
+    if not is_first:
+        # Either outcome of the open transaction is correct, so the content omits its keys.
+        call("DEL {c}open {a}open")
+    run(cluster.program, "backup", "--at", cluster.client[1], cluster.fixture / "backup.rdb")
+    cluster.archive(out / "data.tar.gz")
+
+    def describe(key):
+        kind = call(f"TYPE {key}")
+        if kind == "string":
+            value = call(f"GET {key}")
+        elif kind in READ_COLLECTION:
+            value = call(READ_COLLECTION[kind].format(key))
+            value = [kind, sorted(value) if kind == "set" else value]
+        else:
+            value = {
+                field: [call(f"HGET {key} {field}"), *call(f"HPEXPIRETIME {key} FIELDS 1 {field}")]
+                for field in sorted(call(f"HKEYS {key}"))
+            }
+        return json.dumps([key, call(f"PEXPIRETIME {key}"), value])
+
+    keys = {key for node in NODES for key in redis(cluster.client[node], "KEYS *")}
+    write_lines(out / "content.jsonl", map(describe, sorted(keys)))
+    write_lines(out / "commands.txt", sorted(command[0] for command in call("COMMAND")))
+    if not is_first:
+        names = (out / "commands.txt").read_text().split()
+        queries = [f"COMMAND {part} {name}" for name in names for part in ("INFO", "DOCS")]
+        write_lines(out / "command-replies.jsonl", (json.dumps([q, call(q)]) for q in queries))
+    write_lines(out / "metrics.txt", metric_lines(http(cluster.http[1], "/metrics")))
+    state = json.loads(http(cluster.http[1], "/v1/state"))
+    write_lines(out / "state.txt", sorted(set(json_paths(state))))
+    routes = source_matches(commit, "engine/flaredb/src", r'\.route\("\K[^"]+')
+    write_lines(out / "routes.txt", (f"GET {route}" for route in routes))
+
+    settings = []
+    for key, value in check_config_is_complete(cluster.program, out / "config.toml").items():
+        if not isinstance(value, dict):
+            for text in FLAREDB_VALUES.get(key, [json.dumps(value).strip('"')]):
+                settings.append(f"FLAREDB_{key.upper()}={text}")
+                if key != "password":
+                    flag = "--" + key.replace("_", "-")
+                    settings.append(flag if key == "join" else f"{flag}={text}")
+    write_lines(out / "settings.txt", sorted(settings))
