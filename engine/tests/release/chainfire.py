@@ -4,7 +4,7 @@ import base64
 import json
 import urllib.request
 
-from harness import NODES, http, wait_for, write_lines
+from harness import EARLY_RELEASES, NODES, http, wait_for, write_lines
 from interfaces import (
     check_config_is_complete,
     metric_lines,
@@ -13,9 +13,11 @@ from interfaces import (
 
 
 def record_chainfire(cluster, commit, out):
+    has_users, token = commit not in EARLY_RELEASES, ""
+
     def post(path, body, node=1):
         text = json.dumps(body, default=lambda data: base64.b64encode(data).decode())
-        reply = http(cluster.client[node], f"/v3/{path}", text.encode())
+        reply = http(cluster.client[node], f"/v3/{path}", text.encode(), token)
         return [json.loads(line) for line in reply.splitlines()]
 
     def call(path, node=1, **body):
@@ -41,6 +43,30 @@ def record_chainfire(cluster, commit, out):
         call("kv/deleterange", key=phase + b"/txn/1", range_end=phase + b"/txn/3")
         return int(first)
 
+    def enable_authentication() -> None:
+        nonlocal token
+        token = ""
+        call("auth/enable")
+        token = call("auth/authenticate", name="root", password="root-password")["token"]
+
+    def write_users(phase: str) -> None:
+        """Use every kind of change. The user `phase` may then read the keys under `phase/`."""
+        deleted, prefix = f"deleted-{phase}", phase.encode()
+        for name in (phase, deleted):
+            call("auth/role/add", name=name)
+            call("auth/user/add", name=name, password="old")
+        call("auth/user/add", name=f"certificate-{phase}", options={"no_password": True})
+        call("auth/user/changepw", name=phase, password=f"{phase}-password")
+        for role in (phase, deleted, "root"):
+            call("auth/user/grant", user=phase, role=role)
+        call("auth/user/revoke", name=phase, role="root")
+        call("auth/role/grant", name=phase, perm={"key": prefix + b"/", "range_end": prefix + b"0"})
+        for key in (b"granted", b"history"):
+            call("auth/role/grant", name=phase, perm={"permType": "READWRITE", "key": key})
+        call("auth/role/revoke", role=phase, key=b"history")
+        call("auth/role/delete", role=deleted)
+        call("auth/user/delete", name=deleted)
+
     def start_all(nodes):
         for node in nodes:
             cluster.start(node, nodes)
@@ -54,12 +80,22 @@ def record_chainfire(cluster, commit, out):
     # Nodes dial stored peer addresses as well as configured ones. Nothing can listen on port 0.
     for node in NODES:
         call("cluster/member/update", ID=node, peerURLs=[f"http://127.0.0.{node}:0"])
+    if has_users:
+        call("auth/role/add", name="root")
+        call("auth/user/add", name="root", password="root-password")
+        call("auth/user/grant", user="root", role="root")
+        enable_authentication()
+        write_users("snapshot")
     first = write(b"snapshot", 10)
     call("kv/compaction", revision=first)
     # The WAL is truncated up to the older of two snapshots.
     for node in NODES * 2:
         call("lease/keepalive", node, ID=10)
         snapshot(node)
+    if has_users:
+        call("auth/disable")
+        enable_authentication()
+        write_users("tail")
     write(b"tail", 20)
     call("kv/compaction", revision=first + 1)
     call("cluster/member/add", peerURLs=["http://127.0.0.5:0"], isLearner=True)
@@ -79,6 +115,10 @@ def record_chainfire(cluster, commit, out):
     revisions = range(first, last + 2)
     lines = [exchange("kv/range", key="AA==", range_end="AA==", revision=n) for n in revisions]
     lines += [exchange("lease/timetolive", ID=lease, keys=True) for lease in (10, 20)]
+    if has_users:
+        lines += [exchange("auth/user/list"), exchange("auth/role/list")]
+        for name in ("snapshot", "tail"):
+            lines += [exchange("auth/user/get", name=name), exchange("auth/role/get", role=name)]
     write_lines(out / "content.jsonl", [*lines, exchange("lease/leases")])
     write_lines(out / "metrics.txt", metric_lines(http(cluster.client[1], "/metrics")))
     cluster.capture()
@@ -92,6 +132,6 @@ def record_chainfire(cluster, commit, out):
     routes = [f"GET {path}" for path in matches(r'^ +"\K/\w+(?=" =>)')]
     for path in matches(r'^    (call|stream)\("\K[^"]+'):
         routes += [f"POST /v3/{path}", f"POST /v3beta/{path}"]
-    routes += [f"GRPC {path}" for path in matches(r'"\K/(etcdserverpb|grpc)\.[\w.]+/\w+')]
+    routes += [f"GRPC {path}" for path in matches(r'"\K/(\w+pb|grpc)\.[\w.]+/\w+')]
     write_lines(out / "routes.txt", routes)
     check_config_is_complete(cluster.program, out / "config.toml")

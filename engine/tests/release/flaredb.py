@@ -7,8 +7,18 @@ import shlex
 import socket
 import sys
 import time
+from functools import partial
+from pathlib import Path
 
-from harness import FIRST_RELEASE, NODES, http, run, wait_for, write_lines
+from harness import (
+    EARLY_RELEASES,
+    FIRST_RELEASE,
+    NODES,
+    http,
+    run,
+    wait_for,
+    write_lines,
+)
 from interfaces import (
     FLAREDB_VALUES,
     check_config_is_complete,
@@ -80,6 +90,60 @@ MSET {{a}}@across 1 {{b}}@across 2 {{c}}@across 3
 RPOPLPUSH @list {{a}}@across-list
 """
 
+# Command versions 6 to 13, on the standalone port. The hash tag `c` is in another group than `@`.
+# Binary strings are in database 2, because content.jsonl has database 0 as text.
+STANDALONE_WRITES = f"""
+HSET @ordered z 1 deleted 2 m 3; HDEL @ordered deleted; HINCRBY @ordered a 4
+COPY @ordered {{c}}@ordered
+SUNIONSTORE {{c}}@union @integers @set
+EVAL "redis.call('SET', KEYS[1], redis.call('LLEN', KEYS[2]))" 2 {{c}}@length @large-list
+MULTI; INCR @checked; GET @long; GET {{c}}@length; EXEC
+MULTI; INCR @metered; LRANGE @list 0 -1; EXEC
+MULTI; INCR {{c}}@metered; HGETALL @ordered; EXEC
+MULTI; INCR {{c}}@metered; SINTERSTORE @bulk @integers @integers; EXEC
+MULTI; HSET {{c}}@ordered b 5; HGETALL @ordered; EXEC
+{"; ".join(f"XADD @jobs {n}-1 job {n}" for n in range(1, 8))}
+XGROUP CREATE @jobs workers 0; XGROUP CREATECONSUMER @jobs workers idle
+XGROUP CREATE @jobs destroyed $; XGROUP DESTROY @jobs destroyed
+XGROUP CREATE {{c}}@jobs workers $ MKSTREAM; XADD {{c}}@jobs 1-1 job 1
+XREADGROUP GROUP workers first COUNT 5 STREAMS @jobs {{c}}@jobs > >
+XACK @jobs workers 1-1; XACKDEL @jobs workers IDS 1 2-1; XDELEX @jobs IDS 1 7-1
+XCLAIM @jobs workers second 0 4-1; XAUTOCLAIM @jobs workers third 0 0 COUNT 1
+GEOADD @places 139.69 35.69 tokyo 135.5 34.69 osaka
+GEOSEARCHSTORE @near @places FROMMEMBER tokyo BYRADIUS 100 km
+SORT @integers DESC STORE @sorted
+MSETEX 2 @first 1 {{c}}@second 2 PXAT {YEAR_2100_MS + 7}
+SELECT 1; SET @string other PXAT {YEAR_2100_MS + 8}; RPUSH @list x y; MOVE @list 15
+COPY @ordered @ordered DB 1
+SELECT 2; SETBIT @bits 0 1; BITFIELD @bits SET u8 8 200; BITOP NOT {{c}}@bits @bits
+SELECT 2; PFADD @sparse a b c; PFADD @dense c d; PFDEBUG TODENSE @dense; PFMERGE @dense @sparse
+SELECT 2; PFCOUNT @sparse; PFCOUNT @dense
+SELECT 3; SET @flushed 1; FLUSHDB; SET @kept 1
+"""
+
+SHA1 = "EVAL_RO return(redis.sha1hex(redis.call('GET',KEYS[1]))) 1"
+
+# The reads for replies.jsonl, by database. They cover the state that content.jsonl omits.
+STANDALONE_READS = {
+    0: [
+        "ACL LIST",
+        "HKEYS @ordered",
+        "HKEYS {c}@ordered",
+        "HKEYS @hash",
+        "XINFO STREAM @jobs FULL",
+        "XINFO STREAM {c}@jobs FULL",
+        "GEOHASH @places tokyo osaka",
+    ],
+    1: ["DBSIZE", "GET @string", "PEXPIRETIME @string", "HGETALL @ordered"],
+    2: [
+        "DBSIZE",
+        "PFCOUNT @sparse @dense",
+        *(f"{SHA1} {key}" for key in ("@bits", "{c}@bits", "@sparse", "@dense")),
+    ],
+    3: ["KEYS *"],
+    15: ["DBSIZE", "LRANGE @list 0 -1"],
+}
+
 # The command that reads a whole collection, by type.
 READ_COLLECTION = {
     "list": "LRANGE {} 0 -1",
@@ -118,10 +182,13 @@ def redis(address, commands):
 
 def record_flaredb(cluster, commit, out):
     is_first = commit == FIRST_RELEASE
+    is_early = commit in EARLY_RELEASES
 
     def start(node, env=None):
         settings = "cores = 2\npin = false\ngroups = 4\nsegment_bytes = 8388608\n"
         settings += f'http = "{cluster.http[node]}"\njoin = {json.dumps(node not in NODES)}\n'
+        if not is_early:
+            settings += f'standalone = "{cluster.standalone[node]}"\n'
         cluster.start(node, sorted({*NODES, node}), settings, env)
         wait_for(lambda: http(cluster.http[node], "/livez"))
 
@@ -152,7 +219,7 @@ def record_flaredb(cluster, commit, out):
         for node in NODES:
             groups = redis(cluster.client[node], "FLARE.ADMIN GROUPS")
             for group, last in re.findall(r"group=(\d+) .*? last=(\d+)", groups):
-                wait_for(lambda: taken(node, group, last))
+                wait_for(partial(taken, node, group, last))
 
     def write_to_all_groups(phase):
         for n in range(16):
@@ -162,6 +229,12 @@ def record_flaredb(cluster, commit, out):
         writes = FLAREDB_WRITES + ("" if is_first else FLAREDB_LATER_WRITES)
         for line in filter(None, writes.splitlines()):
             call(line.replace("@", f"{{{phase}}}"))
+        if not is_early:
+            for line in filter(None, STANDALONE_WRITES.splitlines()):
+                redis(cluster.standalone[1], line.replace("@", f"{{{phase}}}"))
+            rules = f"%R~{{{phase}}}* &news +@read -keys +client|id (~other +set)"
+            call(f"ACL SETUSER {phase} on >{phase}-password {rules}")
+            call(f"ACL SETUSER deleted-{phase} on nopass")
         write_to_all_groups(phase)
         # An idle session is kept as long as the timestamp in its ID is in the future.
         session += YEAR_2100_MS << 22
@@ -179,8 +252,11 @@ def record_flaredb(cluster, commit, out):
         connection = socket.create_connection(cluster.client[1].split(":"))
         connection.sendall(b"MSET {a}open 1 {c}open 1\r\n")
         wait_for(lambda: info(1, "transactions_open") and info(1, "locked_keys"))
-        call("FLARE.ADMIN HANDOFF 4 12288 14000 2")
-        files = lambda: set(cluster.directory.glob(f"node-1/*/snapshots/{4:016x}-*.snap"))
+        call(f"FLARE.ADMIN HANDOFF 4 {12288 if is_early else 12000} 14000 2")
+
+        def files() -> set[Path]:
+            return set(cluster.directory.glob(f"node-1/*/snapshots/{4:016x}-*.snap"))
+
         before = files()
         last = re.search(r" last=(\d+)", call("FLARE.ADMIN STATUS 4"))[1]
         redis(cluster.client[1], f"FLARE.ADMIN SNAPSHOT 4 {last}")
@@ -199,6 +275,10 @@ def record_flaredb(cluster, commit, out):
         admin("autopilot on --grace 7m")
         admin("autopilot off")
         admin("group split 3")
+    if not is_early:
+        # Each move leaves a partition, so that the later handoffs from group 4 combine two.
+        for slots in ("11000-11499", "11500-11999", "12000-12287"):
+            admin(f"slots move {slots} 4")
     # `admin node add` would store the addresses of all nodes, and stored addresses override the
     # configuration file. Only node 4 gets a record, and it is removed before the end.
     start(4, past)
@@ -214,6 +294,9 @@ def record_flaredb(cluster, commit, out):
     call("DEL {x}deleted-in-tail")
     if not is_first:
         admin("slots move 2000-4095 5")
+    if not is_early:
+        admin("slots move 11000-11999 3")
+        call("ACL DELUSER deleted-snapshot deleted-tail")
     call("SET {x}replaced-in-tail new")
     admin("group remove-replica 2 4")
     admin("node remove 4")
@@ -244,6 +327,18 @@ def record_flaredb(cluster, commit, out):
             }
         return json.dumps([key, call(f"PEXPIRETIME {key}"), value])
 
+    def exchange(database: int, query: str) -> str:
+        reply = redis(cluster.standalone[1], f"SELECT {database}; {shlex.join(query.split())}")
+        return json.dumps([database, query, reply])
+
+    if not is_early:
+        reads = {
+            (database, query.replace("@", tag))
+            for database, queries in STANDALONE_READS.items()
+            for query in queries
+            for tag in ("{snapshot}", "{tail}")
+        }
+        write_lines(out / "replies.jsonl", (exchange(*read) for read in sorted(reads)))
     keys = {key for node in NODES for key in redis(cluster.client[node], "KEYS *")}
     write_lines(out / "content.jsonl", map(describe, sorted(keys)))
     write_lines(out / "commands.txt", sorted(command[0] for command in call("COMMAND")))
@@ -262,7 +357,7 @@ def record_flaredb(cluster, commit, out):
         if not isinstance(value, dict):
             for text in FLAREDB_VALUES.get(key, [json.dumps(value).strip('"')]):
                 settings.append(f"FLAREDB_{key.upper()}={text}")
-                if key != "password":
+                if not key.endswith("password"):
                     flag = "--" + key.replace("_", "-")
                     settings.append(flag if key == "join" else f"{flag}={text}")
     write_lines(out / "settings.txt", sorted(settings))

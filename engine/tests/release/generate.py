@@ -3,8 +3,8 @@
 
 Usage: generate.py COMMIT BIN_DIR
 
-BIN_DIR contains flaredb, chainfire, bench and sim built from COMMIT. Output goes to
-tests/compat/COMMIT/ in each of the four crates. The config.toml files there are inputs: this script
+BIN_DIR contains flaredb, chainfire, bench, sim and range_store built from COMMIT. Output goes to
+tests/compat/COMMIT/ in each of the five crates. The config.toml files there are inputs: this script
 checks that they set every key of the release. Needs Python 3.11, GNU tar, fallocate and faketime.
 """
 
@@ -13,8 +13,9 @@ from pathlib import Path
 
 from chainfire import record_chainfire
 from flaredb import record_flaredb
-from harness import ROOT, Cluster, write_lines
+from harness import EARLY_RELEASES, ROOT, Cluster, write_lines
 from interfaces import command_lines
+from range_store import record_range_store
 
 
 def main(commit, binaries):
@@ -26,6 +27,11 @@ def main(commit, binaries):
             with Cluster(program) as cluster:
                 servers[crate.name](cluster, commit, out)
         write_lines(out / "cli.txt", map(" ".join, command_lines(program)))
+    if commit not in EARLY_RELEASES:
+        out = ROOT / "engine/tests/compat" / commit
+        out.mkdir(exist_ok=True)
+        with Cluster(Path(binaries).resolve() / "range_store") as cluster:
+            record_range_store(cluster, out)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 FIRST_RELEASE = "3f9d942"
+# These have no users, databases or on-disk example.
+EARLY_RELEASES = (FIRST_RELEASE, "d040c65")
 NODES = (1, 2, 3)
 
 
@@ -33,8 +35,10 @@ def write_lines(path, lines):
     path.write_text("".join(f"{line}\n" for line in lines))
 
 
-def http(address, path, body=None):
+def http(address: str, path: str, body: bytes | None = None, token: str = "") -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    if token:
+        opener.addheaders.append(("Authorization", token))
     with opener.open(f"http://{address}{path}", body, timeout=30) as reply:
         return reply.read().decode()
 
@@ -47,11 +51,13 @@ class Cluster(contextlib.AbstractContextManager):
         self.temporary = tempfile.TemporaryDirectory(dir="/var/tmp")
         self.directory = Path(self.temporary.name)
         self.fixture = self.directory / "fixture"
-        sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(12)]
-        free = ["%s:%d" % each.getsockname() for each in sockets]
+        sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(16)]
+        free = [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
         for each in sockets:
             each.close()
-        self.peer, self.client, self.http = (dict(enumerate(free[n::3], 1)) for n in range(3))
+        self.peer, self.client, self.http, self.standalone = (
+            dict(enumerate(free[n::4], 1)) for n in range(4)
+        )
 
     def __exit__(self, *_):
         self.kill(*self.processes)
@@ -85,5 +91,6 @@ class Cluster(contextlib.AbstractContextManager):
         for file in self.fixture.rglob("*"):
             if file.is_file() and file.stat().st_size > 4096:
                 run("fallocate", "--dig-holes", file)
-        options = "--sparse --sort=name --owner=0 --group=0 --numeric-owner --mtime=@86400".split()
+        options = ["--sparse", "--sort=name", "--mtime=@86400"]
+        options += ["--owner=0", "--group=0", "--numeric-owner"]
         run("tar", *options, "-czf", path, *sorted(os.listdir(self.fixture)), cwd=self.fixture)

@@ -28,7 +28,8 @@ def command_lines(program, path=()):
     """Yield a command line for every subcommand, flag, positional argument and named value."""
 
     def accepted(args):
-        return subprocess.run([program, *args, "--help"], capture_output=True).returncode == 0
+        done = subprocess.run([program, *args, "--help"], check=False, capture_output=True)
+        return done.returncode == 0
 
     def examples(before, prefix, description):
         named = re.search(r"\[possible values: (.*?)]", description)
@@ -42,10 +43,10 @@ def command_lines(program, path=()):
         return lines if named else lines[:1]
 
     text = run(program, *path, "-h", env={**os.environ, "COLUMNS": "1000"})
-    sections = dict(re.findall(r"^(\w+):\n((?: .*\n)+)", text, re.M))
+    sections = dict(re.findall(r"^(\w+):\n((?: .*\n)+)", text, re.MULTILINE))
 
     def entries(section):
-        parts = re.split(r"^ {2,6}(?=\S)", sections.get(section, ""), flags=re.M)
+        parts = re.split(r"^ {2,6}(?=\S)", sections.get(section, ""), flags=re.MULTILINE)
         return [" ".join(part.split()) for part in parts[1:]]
 
     lines = [list(path)]
@@ -69,7 +70,8 @@ def check_config_is_complete(program, path):
 
     def tables(file):
         config = tomllib.loads(file.read_text())
-        named = {f"[{key}]": config[key] for key in ("tls", "client_tls", "limits") if key in config}
+        names = ("tls", "client_tls", "http_tls", "limits")
+        named = {f"[{key}]": config[key] for key in names if key in config}
         return {"": config, "[[nodes]]": config["nodes"][0]} | named
 
     # A file cannot set both a key and its alias, so the first release's file has the aliases.
@@ -78,16 +80,16 @@ def check_config_is_complete(program, path):
         with tempfile.NamedTemporaryFile("w") as file:
             print(f"{header}\nx = 1", file=file, flush=True)
             args = [program, "start", "--config", file.name]
-            done = subprocess.run(args, capture_output=True, text=True)
+            done = subprocess.run(args, check=False, capture_output=True, text=True)
         missing = set(re.findall(r"`(\w+)`", done.stderr.split("expected")[1]))
-        missing -= {*table, *first[header]}
+        missing -= {*table, *first.get(header, ())}
         assert not missing, f"{path} {header} lacks {missing}"
     return own[""]
 
 
 def metric_lines(page):
-    for name, kind in sorted(re.findall(r"^# TYPE (\S+) (\S+)", page, re.M)):
-        samples = "".join(re.findall(rf"^{name}(?:_bucket)?{{.*}}", page, re.M))
+    for name, kind in sorted(re.findall(r"^# TYPE (\S+) (\S+)", page, re.MULTILINE)):
+        samples = "".join(re.findall(rf"^{name}(?:_bucket)?{{.*}}", page, re.MULTILINE))
         yield " ".join([name, kind, *sorted(set(re.findall(r'(\w+)="', samples)))])
 
 
