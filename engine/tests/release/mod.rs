@@ -1,4 +1,4 @@
-//! Checks shared by the `compat` tests of flaredb, chainfire, bench and sim.
+//! Checks shared by the `compat` tests of engine, flaredb, chainfire, bench and sim.
 //!
 //! Each crate keeps what `generate.py` recorded from a release in `tests/compat/<commit>/`.
 
@@ -21,7 +21,8 @@ pub(crate) struct Release(&'static str);
 
 pub(crate) const FIRST: Release = Release("3f9d942");
 pub(crate) const SECOND: Release = Release("d040c65");
-pub(crate) const ALL: [Release; 2] = [FIRST, SECOND];
+pub(crate) const THIRD: Release = Release("d43f2b59");
+pub(crate) const ALL: [Release; 3] = [FIRST, SECOND, THIRD];
 
 impl Release {
     /// Returns the path of a recorded file of the crate under test.
@@ -36,7 +37,7 @@ impl Release {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Extracts the data directories `node-1` to `node-3` and the backup file.
+    /// Extracts the data directories `node-1` to `node-3` and a server's backup file.
     pub(crate) fn unpack(self, directory: &Path) {
         run(Command::new("tar").arg("-xzf").arg(self.path("data.tar.gz")).current_dir(directory));
     }
@@ -57,6 +58,11 @@ pub(crate) fn old_program(current: &Path) -> PathBuf {
         Some(directory) => Path::new(&directory).join(current.file_name().unwrap()),
         None => current.to_owned(),
     }
+}
+
+/// Whether `program` is of the first or second release, which share a version number.
+pub(crate) fn is_before_third(program: &Path) -> bool {
+    run(Command::new(program).arg("--version")).split_whitespace().nth(1) == Some("0.1.0")
 }
 
 /// Asserts that every line of a list that any release recorded is still supported.

@@ -2,19 +2,20 @@
 //!
 //! `content.jsonl` has requests and the release's replies: all keys at every revision, and the
 //! leases. Keys under `snapshot/` were written before the snapshots. Keys under `tail/` exist only
-//! in the WAL.
+//! in the WAL. The third release adds users and roles with those names, and requires a login.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
 use chainfire::api::{LeaseRevokeRequest, MemberListResponse};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::release::{self, Release};
-use crate::support::client::Client;
-use crate::support::post;
+use crate::release::{self, Release, THIRD};
+use crate::support::client::{Client, Failure};
 use crate::support::process::{PROGRAM, Processes};
+use crate::support::{post, until};
 
 async fn assert_content(release: Release, nodes: &Processes) {
     for place in 0..3 {
@@ -31,6 +32,46 @@ async fn assert_content(release: Release, nodes: &Processes) {
     }
 }
 
+async fn log_in(node: SocketAddr, user: &str) -> Client {
+    let request = json!({ "name": user, "password": format!("{user}-password") }).to_string();
+    let mut token = None;
+    until("the user logs in", || {
+        let (_, reply) = post(node, "/v3/auth/authenticate", &request);
+        token = serde_json::from_str::<Value>(&reply).unwrap()["token"].as_str().map(str::to_owned);
+        std::future::ready(token.is_some())
+    })
+    .await;
+    let mut client = Client::connect(node).await.unwrap();
+    client.token = token;
+    client
+}
+
+/// Waits until a read of `history`, which only root may read, is refused with this message.
+async fn wait_for_refusal(client: &Client, message: &str) {
+    until(message, async || {
+        let failure = client.get("history").await.unwrap_err();
+        matches!(failure, Failure::Refused(it) if it.contains(message))
+    })
+    .await;
+}
+
+/// Checks the passwords and permissions, then disables authentication for the other checks.
+async fn assert_users_and_disable_authentication(nodes: &Processes) {
+    for (&node, user) in nodes.clients.iter().zip(["snapshot", "tail", "root"]) {
+        until("the node listens", async || Client::connect(node).await.is_ok()).await;
+        let client = log_in(node, user).await;
+        wait_for_refusal(&Client::connect(node).await.unwrap(), "user name is empty").await;
+        if user == "root" {
+            let disable = async || client.call::<()>("Auth/AuthDisable", &()).await.is_ok();
+            until("authentication is disabled", disable).await;
+        } else {
+            let read = async || client.get(&format!("{user}/leased")).await.is_ok();
+            until("the user reads its key", read).await;
+            wait_for_refusal(&client, "permission denied").await;
+        }
+    }
+}
+
 async fn restart(nodes: &mut Processes) -> Client {
     (0..3).for_each(|place| nodes.kill(place));
     (0..3).for_each(|place| nodes.boot(place));
@@ -39,6 +80,9 @@ async fn restart(nodes: &mut Processes) -> Client {
 
 /// Checks the released content before and after a restart, then that new writes survive another.
 async fn assert_usable(release: Release, nodes: &mut Processes) {
+    if release == THIRD {
+        assert_users_and_disable_authentication(nodes).await;
+    }
     assert_content(release, nodes).await;
     let client = restart(nodes).await;
     assert_content(release, nodes).await;

@@ -3,11 +3,13 @@
 use std::fs;
 
 use chainfire::Config;
+use chainfire::api::DeleteRangeRequest;
 use tokio::runtime::Runtime;
 
 use crate::release::{self, assert_supported, http};
 use crate::support::client::Client;
 use crate::support::process::{PROGRAM, Processes};
+use crate::support::until;
 
 #[test]
 fn released_command_lines_parse() {
@@ -27,12 +29,29 @@ fn released_config_keys_are_accepted() {
     assert!(Config::read(unknown.path()).is_err());
 }
 
+/// Keeps a call on the lock or election with the empty name from waiting.
+async fn prepare_queue(client: &Client, route: &str) {
+    match route.to_lowercase().rsplit('/').next() {
+        Some("lock" | "campaign") => {
+            let all =
+                DeleteRangeRequest { key: "/".into(), range_end: "0".into(), ..Default::default() };
+            let delete = async || client.call::<()>("KV/DeleteRange", &all).await.is_ok();
+            until("the queue is empty", delete).await;
+        }
+        Some("observe") => {
+            until("the election has a leader", async || client.put("/1", "").await.is_ok()).await;
+        }
+        _ => {}
+    }
+}
+
 #[test]
 fn released_routes_and_metrics_are_served() {
     let (runtime, nodes) = (Runtime::new().unwrap(), Processes::start());
     let address = nodes.clients[runtime.block_on(nodes.leader())];
     let client = runtime.block_on(Client::connect(address)).unwrap();
     let served = |route: &str| {
+        runtime.block_on(prepare_queue(&client, route));
         if let Some(path) = route.strip_prefix("GRPC ") {
             let found = runtime.block_on(client.is_implemented(path));
             return found.unwrap_or_else(|error| panic!("{route}: {error:?}"));

@@ -62,6 +62,14 @@ async fn move_leader(nodes: &Processes, place: usize) {
     .await;
 }
 
+async fn add_role(node: SocketAddr, name: &str) {
+    until("the cluster accepts a role", async || {
+        let (code, reply) = post(node, "/v3/auth/role/add", &format!(r#"{{"name":"{name}"}}"#));
+        code == 200 || reply.contains("already exists")
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn acknowledged_writes_are_applied_exactly_once() {
     let old = release::old_program(Path::new(PROGRAM));
@@ -84,16 +92,14 @@ async fn acknowledged_writes_are_applied_exactly_once() {
         load.wait_for_writes(0..3, 20).await;
         move_leader(&nodes, place).await;
         load.wait_for_writes(0..3, 20).await;
-        if place < 2 && old != Path::new(PROGRAM) {
+        if place == 2 || !release::is_before_third(&old) {
+            add_role(nodes.clients[place], &format!("role-{place}")).await;
+        } else {
             let (_, reply) = post(nodes.clients[place], "/v3/auth/role/add", r#"{"name":"r"}"#);
             assert!(reply.contains("not capable") || reply.contains("no leader"), "{reply}");
         }
     }
-    until("the upgraded cluster accepts a role", async || {
-        let (code, reply) = post(nodes.clients[0], "/v3/auth/role/add", r#"{"name":"r"}"#);
-        code == 200 || reply.contains("already exists")
-    })
-    .await;
+    add_role(nodes.clients[0], "r").await;
     load.stop.store(true, Ordering::Relaxed);
     for writer in writers {
         writer.await.unwrap();

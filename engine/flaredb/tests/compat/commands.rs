@@ -11,14 +11,11 @@ use flaredb::resp::reply::{self, put_command};
 use serde_json::{Value, json};
 
 use crate::common::{Client, Host, OTHER, show};
-use crate::release::{SECOND, TIMEOUT};
+use crate::release::{Release, SECOND, THIRD, TIMEOUT};
 use crate::support::resp::{Connection, Reply};
 
-/// The command version of the second release.
-const COMMAND_VERSION: u8 = 5;
-
-/// Queries whose reply has changed on purpose since the release.
-const CHANGED: &[&str] = &[
+/// Queries whose reply has changed on purpose since the second release.
+const CHANGED_SINCE_SECOND: &[&str] = &[
     // Scripts may call them.
     "COMMAND INFO wait",
     "COMMAND INFO waitaof",
@@ -38,6 +35,9 @@ const CHANGED: &[&str] = &[
     "COMMAND DOCS select",
 ];
 
+/// The same since the third release.
+const CHANGED_SINCE_THIRD: &[&str] = &[];
+
 /// Converts a reply as the generator does.
 pub(crate) fn to_json(reply: &Reply) -> Value {
     match reply {
@@ -48,22 +48,27 @@ pub(crate) fn to_json(reply: &Reply) -> Value {
     }
 }
 
-/// The ACL categories are compared with those of Redis instead. The release had no users.
+/// The second release had no users, so its ACL categories are not binding.
 fn remove_categories(info: &mut Value) {
     info[6] = Value::Null;
     info[9].as_array_mut().unwrap().iter_mut().for_each(remove_categories);
 }
 
-/// Asserts that `COMMAND INFO` and `COMMAND DOCS` describe each command as the release did.
+/// Asserts that `COMMAND INFO` and `COMMAND DOCS` describe each command as the releases did.
 pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
+    assert_descriptions(node, SECOND, CHANGED_SINCE_SECOND);
+    assert_descriptions(node, THIRD, CHANGED_SINCE_THIRD);
+}
+
+fn assert_descriptions(node: SocketAddr, release: Release, changed: &[&str]) {
     let mut connection = Connection::open(node, TIMEOUT).unwrap();
-    for line in SECOND.lines("command-replies.jsonl") {
+    for line in release.lines("command-replies.jsonl") {
         let (query, mut expected): (String, Value) = serde_json::from_str(&line).unwrap();
         let mut reply = to_json(&connection.call(&Vec::from_iter(query.split(' '))).unwrap());
-        if query.starts_with("COMMAND INFO ") {
+        if release == SECOND && query.starts_with("COMMAND INFO ") {
             [&mut reply[0], &mut expected[0]].into_iter().for_each(remove_categories);
         }
-        assert_eq!(reply != expected, CHANGED.contains(&&*query), "{query}:\n{reply}\n{expected}");
+        assert_eq!(reply != expected, changed.contains(&&*query), "{query}:\n{reply}\n{expected}");
     }
 }
 
@@ -136,19 +141,24 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
     text + &format!("  reply {}\n", show(&reply).escape_debug().to_string().replace("\\'", "'"))
 }
 
-/// In `entries.txt`, each command is followed by its indented transcript. `RECORD_ENTRIES=1`
-/// rewrites the transcripts, which is valid only in a checkout of the release.
-#[test]
-fn released_commands_keep_their_entries_and_effects() {
+/// In `entries.txt`, each command is followed by its indented transcript. The commands from the
+/// first `SELECT` on use the standalone port.
+///
+/// `RECORD_ENTRIES=N` rewrites the transcripts of the release with command version `N`, which is
+/// valid only in a checkout of that release.
+fn assert_entries_are_kept(release: Release, command_version: u8) {
+    let is_recording = env::var("RECORD_ENTRIES") == Ok(command_version.to_string());
     let mut host = Host::new(2);
     host.groups = [1, 2].map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).into();
-    host.view.note_command_version(OTHER, COMMAND_VERSION);
+    host.view.note_command_version(OTHER, command_version);
     let mut client = host.connect();
-    let lines = SECOND.lines("entries.txt");
+    let mut standalone = Some(host.connect_standalone());
+    let lines = release.lines("entries.txt");
     let mut recorded = String::new();
     for expected in lines.chunk_by(|_, line| line.starts_with(' ')) {
+        client = standalone.take_if(|_| expected[0].starts_with("SELECT ")).unwrap_or(client);
         let transcript = transcribe(&mut host, &mut client, &expected[0]);
-        if env::var_os("RECORD_ENTRIES").is_none() {
+        if !is_recording {
             // A page of SCAN may end anywhere, so only its first query is fixed.
             let fixed = if expected[0].starts_with("SCAN ") { 2 } else { usize::MAX };
             let expected = Vec::from_iter(expected.iter().take(fixed));
@@ -156,23 +166,33 @@ fn released_commands_keep_their_entries_and_effects() {
         }
         recorded += &transcript;
     }
-    if env::var_os("RECORD_ENTRIES").is_some() {
-        fs::write(SECOND.path("entries.txt"), recorded).unwrap();
+    if is_recording {
+        fs::write(release.path("entries.txt"), recorded).unwrap();
     }
 }
 
 #[test]
+fn released_commands_keep_their_entries_and_effects() {
+    assert_entries_are_kept(SECOND, 5);
+    assert_entries_are_kept(THIRD, 13);
+}
+
+#[test]
 fn every_released_data_command_has_a_recorded_entry() {
-    let lines = SECOND.lines("entries.txt");
+    [SECOND, THIRD].into_iter().for_each(assert_entries_are_complete);
+}
+
+fn assert_entries_are_complete(release: Release) {
+    let lines = release.lines("entries.txt");
     let name = |line: &String| line.split(' ').next().unwrap().to_lowercase();
     let recorded = BTreeSet::from_iter(lines.iter().map(name));
     let mut missing = Vec::new();
-    for line in SECOND.lines("command-replies.jsonl") {
+    for line in release.lines("command-replies.jsonl") {
         let (query, reply): (String, Value) = serde_json::from_str(&line).unwrap();
         let Some(name) = query.strip_prefix("COMMAND INFO ") else { continue };
         let flags = reply[0][2].as_array().unwrap();
         let is_data = flags.iter().any(|flag| flag == "write" || flag == "readonly");
         missing.extend((is_data && !recorded.contains(name)).then(|| name.to_owned()));
     }
-    assert_eq!(missing, [""; 0]);
+    assert_eq!(missing, [""; 0], "{release:?}");
 }

@@ -2,7 +2,8 @@
 //!
 //! Names that contain `snapshot` were written before the snapshots. Names that contain `tail` exist
 //! only in the WAL. The second release adds collections, scripts, the autopilot's record, a split
-//! and a move, and its nodes were killed during a transaction and a handoff.
+//! and a move, and its nodes were killed during a transaction and a handoff. The third adds users,
+//! databases, field order, consumer groups, bits, HyperLogLog, geo and combined handoffs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,11 +13,11 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::commands::to_json;
-use crate::release::{self, FIRST, Release, SECOND, TIMEOUT};
+use crate::release::{self, FIRST, Release, SECOND, THIRD, TIMEOUT};
 use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, fresh_folder};
 use crate::support::node::{PROGRAM, ask, wait_for};
-use crate::support::resp::Reply;
+use crate::support::resp::{Connection, Reply};
 
 /// The base of the recorded session IDs. Their timestamp is in 2100, so they do not time out.
 const SESSIONS: u64 = 4_102_444_800_000 << 22;
@@ -57,7 +58,45 @@ fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
     (read(&["PEXPIRETIME", key]).integer(), value)
 }
 
-fn assert_content(cluster: &Cluster, expected: &Content) {
+/// Repeats the reads in `replies.jsonl`, which cover the state that [`Content`] omits.
+fn assert_replies(release: Release, cluster: &Cluster) {
+    let mut connection = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
+    for line in release.lines("replies.jsonl") {
+        let (database, query, expected): (u8, String, Value) = serde_json::from_str(&line).unwrap();
+        read(&mut connection, &format!("SELECT {database}"));
+        assert_eq!(to_json(&read(&mut connection, &query)), expected, "{database}: {query}");
+    }
+}
+
+/// Retries after an error, because an election may start at any time.
+fn read(connection: &mut Connection, query: &str) -> Reply {
+    let mut reply = Reply::Nil;
+    wait_for(&format!("`{query}` succeeds"), TIMEOUT, || {
+        reply = connection.call(&Vec::from_iter(query.split(' '))).unwrap();
+        !matches!(reply, Reply::Error(_))
+    });
+    reply
+}
+
+/// Asserts that a node has the users of the third release, with their passwords and restrictions.
+fn assert_users(cluster: &Cluster, node: usize) {
+    let at = cluster.client(node);
+    wait_for("the node listens", TIMEOUT, || ask(at, &["PING"]).is_ok());
+    let mut connection = Connection::open(at, TIMEOUT).unwrap();
+    for user in ["snapshot", "tail"] {
+        read(&mut connection, &format!("AUTH {user} {user}-password"));
+        let refused = connection.call(&["CLIENT", "LIST"]).unwrap();
+        assert!(matches!(&refused, Reply::Error(it) if it.starts_with("NOPERM")), "{refused:?}");
+        let deleted = connection.call(&["AUTH", &format!("deleted-{user}"), "any"]).unwrap();
+        assert!(matches!(deleted, Reply::Error(_)), "{deleted:?}");
+    }
+}
+
+fn assert_content(release: Release, cluster: &Cluster, expected: &Content) {
+    if release == THIRD {
+        assert_replies(release, cluster);
+        (1..=3).for_each(|node| assert_users(cluster, node));
+    }
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (key, entry) in expected {
         assert_eq!(&read_key(&mut client, key), entry, "{key}");
@@ -91,7 +130,7 @@ fn assert_transaction_ended(cluster: &Cluster) {
 fn assert_usable(release: Release, cluster: &mut Cluster) {
     assert_transaction_ended(cluster);
     let mut content = released_content(release);
-    assert_content(cluster, &content);
+    assert_content(release, cluster, &content);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 1..=16 {
         let key = format!("new-{n}");
@@ -101,11 +140,12 @@ fn assert_usable(release: Release, cluster: &mut Cluster) {
     }
     (1..=3).for_each(|node| cluster.kill(node));
     cluster.start_all();
-    assert_content(cluster, &content);
+    assert_content(release, cluster, &content);
 }
 
 fn assert_restores(release: Release, file: &Path) {
-    let mut cluster = Cluster::start("restored");
+    let mut cluster = Cluster::prepare("restored").with_standalone();
+    cluster.start_all();
     let at = cluster.client(1).to_string();
     release::run(Command::new(PROGRAM).args(["restore", "--at", &at]).arg(file));
     assert_usable(release, &mut cluster);
@@ -131,11 +171,16 @@ fn assert_membership(cluster: &Cluster) {
     }
 }
 
-fn assert_opens(release: Release) -> Cluster {
-    let mut cluster = Cluster::prepare("release");
+fn released_nodes(release: Release) -> Cluster {
+    let mut cluster = Cluster::prepare("release").with_standalone();
     (cluster.layout.cores, cluster.layout.groups) = (2, 4);
     cluster.layout.segment_bytes = Some(8 << 20);
     release.unpack(cluster.data(1).parent().unwrap());
+    cluster
+}
+
+fn assert_opens(release: Release) -> Cluster {
+    let mut cluster = released_nodes(release);
     cluster.start_all();
     assert_membership(&cluster);
 
@@ -157,22 +202,47 @@ fn data_directories_of_the_first_release_open() {
 
 #[test]
 fn data_directories_of_the_second_release_open() {
-    let cluster = assert_opens(SECOND);
+    assert_placement(&assert_opens(SECOND), "12288-14000");
+}
+
+#[test]
+fn data_directories_of_the_third_release_open() {
+    assert_placement(&assert_opens(THIRD), "12000-14000");
+}
+
+#[test]
+fn released_users_load_from_their_file_alone_and_from_their_group_alone() {
+    let mut cluster = released_nodes(THIRD);
+    // Node 3 has no replica of the home group.
+    cluster.start_node(3);
+    assert_users(&cluster, 3);
+    cluster.kill(3);
+    for node in 1..=2 {
+        fs::remove_file(cluster.data(node).join("USERS")).unwrap();
+        cluster.start_node(node);
+    }
+    // A node may load the snapshot's users first. This command waits for the current ones.
+    wait_for("the users are confirmed", TIMEOUT, || {
+        matches!(ask(cluster.client(1), &["ACL", "USERS"]), Ok(Reply::List(_)))
+    });
+    assert_users(&cluster, 1);
+}
+
+/// Checks the autopilot's record, the finished move, and the open handoff of the slots `moving`.
+fn assert_placement(cluster: &Cluster, moving: &str) {
     let autopilot = cluster.admin(1, "autopilot status").unwrap();
     assert!(autopilot.contains("grace 7m"), "{autopilot}");
     wait_for("the open handoff has finished", TIMEOUT, || {
         let slots = cluster.admin(1, "slots list").unwrap();
         let owners = slots.lines().map(|line| Vec::from_iter(line.split_whitespace().take(2)));
         let owners = Vec::from_iter(owners);
-        [["2000-4095", "5"], ["12288-14000", "2"]].iter().all(|it| owners.contains(&it.to_vec()))
+        [["2000-4095", "5"], [moving, "2"]].iter().all(|it| owners.contains(&it.to_vec()))
     });
 }
 
 /// Starts the released nodes, which have two cores each, with these counts.
 fn assert_usable_with_cores(release: Release, cores: [usize; 3]) {
-    let mut cluster = Cluster::prepare("release");
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (4, Some(8 << 20));
-    release.unpack(cluster.data(1).parent().unwrap());
+    let mut cluster = released_nodes(release);
     for node in 1..=3 {
         assert_eq!(engine::shards_of(&cluster.data(node)), Some(2));
         cluster.layout.cores = cores[node - 1];

@@ -151,7 +151,7 @@ fn assert_version_5_works(cluster: &Cluster) {
     });
 }
 
-/// Asserts that an old node cannot be added to an upgraded cluster.
+/// Asserts that a node without command version 6 cannot be added to an upgraded cluster.
 fn assert_old_node_is_refused(cluster: &mut Cluster, old: &Path) {
     cluster.program = old.to_owned();
     let node = cluster.start_joiner();
@@ -240,7 +240,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
         });
     }
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
-    if old != new {
+    if release::is_before_third(&old) {
         assert_old_node_is_refused(&mut cluster, &old);
     }
     let writes: usize = acknowledged.values().map(BTreeSet::len).sum();
