@@ -1,5 +1,6 @@
 //! Applies a shard's spooled snapshot and stream to the target.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use super::batch::{self, Step};
 use super::checkpoint::{Checkpoint, KEY, Position, Stage};
-use super::commands::{BATCH_BYTES, Commands, create, describe};
+use super::commands::{BATCH_BYTES, Commands, create, describe, quote};
 use super::commit::{Committer, Outcome, Store};
 use super::error::{ImportError, Result, at_path};
 use super::expiry::postpone_entry;
@@ -17,12 +18,12 @@ use super::spool::{Snapshot, Spool};
 use super::writer::Writer;
 use crate::cli::backup::{Contents, Filter, Progress};
 use crate::database::Database;
-use crate::rdb::Reader;
+use crate::rdb::{Object, ObjectEntry, Reader, Value};
 use crate::slots::slot_of;
 use crate::sync::lock;
 
-/// Skipped commands beyond this many in a run are printed only now and then.
-const WARNINGS_MAX: usize = 20;
+/// The most warnings that a run remembers, so as not to repeat them.
+const WARNINGS_MAX: usize = 10_000;
 
 pub(super) struct Applier<S> {
     committer: Committer<S>,
@@ -32,13 +33,13 @@ pub(super) struct Applier<S> {
     commands: usize,
     /// The commands that clients of the source have caused, plus snapshots, which may hide some.
     client_writes: usize,
-    warnings: (usize, Progress),
+    warnings: HashSet<String>,
 }
 
 impl<S: Store> Applier<S> {
     /// The committer must have claimed the checkpoint.
     pub(super) fn new(committer: Committer<S>, filter: Filter, skip_unsupported: bool) -> Self {
-        let warnings = (0, Progress::new());
+        let warnings = HashSet::new();
         Self { committer, filter, skip_unsupported, commands: 0, client_writes: 0, warnings }
     }
 
@@ -129,10 +130,16 @@ impl<S: Store> Applier<S> {
         eprintln!("slots {slots}: loading a snapshot of {total} keys, from key {loaded}");
         let (mut reader, mut progress) = (Reader::new(second)?, Progress::new());
         let mut writer = Writer::new(&mut self.committer);
+        let mut skipped = 0;
         // The position counts all keys of the file, so that it does not depend on the filter.
-        for (keys, entry) in reader.objects().enumerate().skip(loaded) {
+        for (keys, entry) in reader.objects().enumerate() {
             let mut entry = entry?;
-            if self.filter.accepts(&mut entry) && slots.contains(slot_of(&entry.key)) {
+            let is_accepted = self.filter.accepts(&mut entry);
+            if let Some(line) = omission(self.filter, &entry, is_accepted) {
+                eprintln!("{line}");
+                skipped += 1;
+            }
+            if is_accepted && keys >= loaded && slots.contains(slot_of(&entry.key)) {
                 postpone_entry(&mut entry);
                 writer.set_stage(shard, Stage::Loading { snapshot: number, keys });
                 create(&entry, keys == loaded, |words| writer.add(words))?;
@@ -141,6 +148,7 @@ impl<S: Store> Applier<S> {
         }
         let (position, db) = (snapshot.position().clone(), reader.stream_db());
         writer.set_stage(shard, Stage::Following { position, db });
+        writer.add_skipped(skipped);
         writer.flush().inspect(|()| eprintln!("slots {slots}: loaded the snapshot"))
     }
 
@@ -194,10 +202,11 @@ impl<S: Store> Applier<S> {
                 Outcome::Refused(why) => (vec![(0, why)], false),
             };
         self.commands += if is_applied { commands.count() } else { 0 };
-        skipped.iter().for_each(|why| self.warn(|| why.clone()));
+        skipped.into_iter().for_each(|why| self.warn(why));
+        let all = if errors.is_empty() { Vec::new() } else { Vec::from_iter(commands.iter()) };
         for (index, why) in &errors {
-            let command = || commands.iter().nth(*index).map(|words| describe(&words));
-            self.warn(|| format!("{}: {why}", command().unwrap_or_default()));
+            let command = all.get(*index).map(|words| describe(words));
+            self.warn(format!("{}: {why}", command.unwrap_or_default()));
         }
         if errors.is_empty() {
             return Ok(());
@@ -211,14 +220,31 @@ impl<S: Store> Applier<S> {
         self.apply(shard, history, second)
     }
 
-    fn warn(&mut self, why: impl FnOnce() -> String) {
-        let line = || format!("skipped {}. The cut-over copies the keys that differ", why());
-        self.warnings.0 += 1;
-        match self.warnings.0 {
-            ..=WARNINGS_MAX => eprintln!("{}", line()),
-            _ => self.warnings.1.print(line),
+    fn warn(&mut self, why: String) {
+        if self.warnings.len() == WARNINGS_MAX {
+            self.warnings.clear();
+        }
+        if !self.warnings.contains(&why) {
+            eprintln!("skipped {why}. The cut-over copies the keys that differ");
+            self.warnings.insert(why);
         }
     }
+}
+
+/// Names a key that has been through the filter, if FlareDB cannot hold all of it.
+pub(super) fn omission(filter: Filter, entry: &ObjectEntry, is_accepted: bool) -> Option<String> {
+    let why = match (&entry.object, filter.target(entry.db)) {
+        (Object::Stream(stream), _) if is_accepted => {
+            let state = stream.omitted()?;
+            return Some(format!("skipped the {state} of key {}", quote(&entry.key)));
+        }
+        _ if is_accepted => return None,
+        (_, None) if filter.database().is_some() => return None,
+        (_, None) => format!("its database {} is out of range", entry.db),
+        (Object::Basic(Value::Other(kind)), _) => format!("its type {kind} is not supported"),
+        _ => format!("it is too large for a value_bytes_max of {}", filter.value_bytes_max()),
+    };
+    Some(format!("skipped key {}: {why}", quote(&entry.key)))
 }
 
 pub(super) fn open(path: &Path) -> Result<File> {

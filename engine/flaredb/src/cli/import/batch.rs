@@ -47,6 +47,8 @@ pub(super) fn parse(
         let words = match read_command(&mut reader) {
             Ok(words) => words,
             Err(ReadError::Incomplete) => break,
+            // The commands before a torn tail may have been acknowledged.
+            Err(ReadError::Malformed) if steps.iter().any(|step: &Step| !step.is_open) => break,
             Err(ReadError::Malformed) => return Err(ImportError::Stream(start)),
         };
         let name = words[0].to_ascii_lowercase();

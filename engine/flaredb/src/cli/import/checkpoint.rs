@@ -55,7 +55,7 @@ pub(super) struct Checkpoint {
     version: (u64, u64),
     database: u64,
     shards: Vec<(SlotSet, Stage)>,
-    /// The number of commands of the source that did not take effect in the target.
+    /// The number of keys and commands of the source that did not take effect in the target.
     skipped: u64,
     /// Whether the source is no longer followed, and expiry times are being restored.
     is_finishing: bool,
@@ -65,6 +65,15 @@ impl Checkpoint {
     /// Returns a copy that `owner` writes `steps` versions later.
     pub(super) fn successor(&self, owner: u64, steps: u64) -> Self {
         Self { version: (owner, self.version.1 + steps), ..self.clone() }
+    }
+
+    /// Returns the run that wrote it.
+    pub(super) fn owner(&self) -> u64 {
+        self.version.0
+    }
+
+    pub(super) fn database(&self) -> u64 {
+        self.database
     }
 
     /// Sets the source's database. Fails if keys of another one have been imported.

@@ -9,7 +9,7 @@ use crate::resp::{ReadError, Reader, Token};
 pub(super) const BATCH_BYTES: usize = 512 << 10;
 pub(super) const BATCH_COMMANDS: usize = if cfg!(test) { 8 } else { 2048 };
 /// The most bytes of a key or a command name that a message shows.
-const BYTES_SHOWN: usize = 64;
+const BYTES_SHOWN: usize = 1024;
 
 /// Commands in RESP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -61,6 +61,10 @@ impl<S: Store> Committer<S> {
         &self.checkpoint
     }
 
+    pub(super) fn owner(&self) -> u64 {
+        self.owner
+    }
+
     /// Reads the stored checkpoint.
     pub(super) fn read(&mut self) -> Result<Option<Checkpoint>> {
         self.stored = self.retry(S::begin)?;

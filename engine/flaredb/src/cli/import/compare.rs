@@ -48,12 +48,15 @@ impl Comparison {
         self.differences.insert(entry.key, difference);
     }
 
-    /// Returns the keys that differ, and a report.
-    pub(super) fn finish(mut self) -> (BTreeMap<Vec<u8>, &'static str>, String) {
+    /// Returns the keys that differ, and a report that also counts the `skipped` keys.
+    pub(super) fn finish(mut self, skipped: u64) -> (BTreeMap<Vec<u8>, &'static str>, String) {
         let extra = self.unmatched.into_keys().map(|key| (key.into(), "only in FlareDB"));
         self.differences.extend(extra);
         let mut report =
             format!("{} keys are equal, {} differ", self.equal, self.differences.len());
+        if skipped > 0 {
+            report += &format!(", {skipped} are skipped");
+        }
         for (key, difference) in self.differences.iter().take(KEYS_SHOWN) {
             report += &format!("\n  {}: {difference}", quote(key));
         }

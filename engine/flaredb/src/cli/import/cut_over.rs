@@ -4,22 +4,22 @@
 //! including keys that are about to expire.
 
 use std::collections::BTreeMap;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use super::ImportOptions;
-use super::apply::open;
+use super::apply::{omission, open};
 use super::checkpoint::{Checkpoint, Position};
 use super::commands::{create, quote};
 use super::commit::Committer;
 use super::compare::Comparison;
-use super::error::{ImportError, Result};
+use super::error::{ImportError, Result, at_path};
 use super::expiry::{original, postpone_entry};
 use super::follow::Follower;
 use super::link::fetch_snapshot;
+use super::pause::Pause;
 use super::state_dir::StateDir;
 use super::target::Target;
 use super::writer::Writer;
+use super::{ImportOptions, users};
 use crate::cli::backup::{Destination, Filter};
 use crate::database::Database;
 use crate::rdb::{Object, ObjectEntry, Reader, Value};
@@ -33,6 +33,8 @@ pub(super) struct CutOver<'a, 'f> {
     dir: &'a StateDir,
     options: &'a ImportOptions,
     shards: Vec<SlotSet>,
+    /// A line for each key of the last comparison that FlareDB cannot hold.
+    skipped: Vec<String>,
 }
 
 impl<'a, 'f> CutOver<'a, 'f> {
@@ -43,49 +45,37 @@ impl<'a, 'f> CutOver<'a, 'f> {
         options: &'a ImportOptions,
     ) -> Self {
         let shards = follower.applier().checkpoint().shards();
-        Self { follower, destination, dir, options, shards }
+        Self { follower, destination, dir, options, shards, skipped: Vec::new() }
     }
 
     pub(super) fn run(mut self) -> Result<()> {
         self.check_slots()?;
+        let source = self.follower.source();
+        let prepare = |duration| Pause::prepare(&source, self.shards.clone(), duration);
+        let mut pause = self.options.pause_source.map(prepare).transpose()?;
         // The second round applies the writes that arrived during a long first one.
         self.follower.catch_up().and_then(|()| self.follower.catch_up())?;
-        let (pause, started) = (self.options.pause_source, Instant::now());
-        let left = |since: Instant| pause.map(|pause| pause.saturating_sub(since.elapsed()));
-        let result = self.pause(pause).and_then(|()| self.verify()).and_then(|()| {
-            // Restoring the expiry times gets a whole pause of its own.
-            let renewed = Instant::now();
-            self.pause(pause)?;
-            match left(started) {
-                Some(Duration::ZERO) => Err(failed("the pause has ended; raise --pause-source")),
-                _ => Ok(renewed),
-            }
+        let result = pause.iter_mut().try_for_each(Pause::begin).and_then(|()| {
+            self.verify()?;
+            // The users and the expiry times get a whole pause of their own.
+            pause.iter_mut().try_for_each(Pause::renew)?;
+            if self.options.skip_users { Ok(None) } else { users::copy(&source, self.destination) }
         });
-        if result.is_err() && pause.is_some() {
-            // Otherwise the pause ends by itself.
-            let _ = self.on_primaries(&[b"CLIENT", b"UNPAUSE"]);
-        }
-        let renewed = result?;
+        let skipped_users = result.inspect_err(|_| pause.iter().for_each(Pause::cancel))?;
+        self.skipped.iter().for_each(|line| println!("{line}"));
         finish(self.follower.stop(), self.dir)?;
-        match left(renewed) {
-            Some(Duration::ZERO) => return Err(ImportError::Unverified("the pause ran out")),
-            Some(left) => println!("the source stays paused for another {} s", left.as_secs()),
-            None => {}
+        self.dir.remove()?;
+        if let Some(pause) = pause {
+            let ended = |_| ImportError::Unverified("the pause ran out or the source failed");
+            println!(
+                "the source stays paused for another {} s",
+                pause.check().map_err(ended)?.as_secs()
+            );
         }
-        println!("cut-over complete; FlareDB can serve applications");
+        let counts = [(self.skipped.len() as u64, "keys"), (skipped_users.unwrap_or(0), "users")];
+        let users = if skipped_users.is_none() { "; imported no users" } else { "" };
+        println!("cut-over complete; FlareDB can serve applications{}{users}", omissions(&counts));
         Ok(())
-    }
-
-    fn pause(&self, pause: Option<Duration>) -> Result<()> {
-        let Some(ms) = pause.map(|pause| pause.as_millis().to_string()) else { return Ok(()) };
-        self.on_primaries(&[b"CLIENT", b"PAUSE", ms.as_bytes(), b"WRITE"])
-    }
-
-    /// Sends a command to every primary, even if it fails on some.
-    fn on_primaries(&self, words: &[&[u8]]) -> Result<()> {
-        let source = self.follower.source();
-        let send = |slots| source.ask(source.primary(slots)?, words).map(drop);
-        Vec::from_iter(self.shards.iter().map(send)).into_iter().collect()
     }
 
     /// Succeeds if the target is equal to the source, and no client has written to that since.
@@ -164,11 +154,11 @@ impl<'a, 'f> CutOver<'a, 'f> {
         for entry in Reader::new(open(&self.dir.target_snapshot())?)?.objects() {
             comparison.add_target(with_stored_key(entry?));
         }
-        for_each_source_key(self.dir, &self.shards, filter, |entry| {
+        self.skipped = for_each_source_key(self.dir, &self.shards, filter, |entry| {
             comparison.add_source(entry);
             Ok(())
         })?;
-        let (differences, report) = comparison.finish();
+        let (differences, report) = comparison.finish(self.skipped.len() as u64);
         println!("{report}");
         Ok(differences)
     }
@@ -185,13 +175,15 @@ impl<'a, 'f> CutOver<'a, 'f> {
     }
 }
 
-/// Visits the keys of the source's snapshots, as the target should hold them.
+/// Visits the keys of the source's snapshots, as the target should hold them. Returns a line for
+/// each key that it cannot hold.
 fn for_each_source_key(
     dir: &StateDir,
     shards: &[SlotSet],
     filter: Filter,
     mut visit: impl FnMut(ObjectEntry) -> Result<()>,
-) -> Result<()> {
+) -> Result<Vec<String>> {
+    let mut skipped = Vec::new();
     for (shard, slots) in shards.iter().enumerate() {
         for entry in Reader::new(open(&dir.source_snapshot(shard))?)?.objects() {
             let mut entry = entry?;
@@ -200,16 +192,25 @@ fn for_each_source_key(
                 return Err(failed(&format!(
                     "key {key} is outside its primary's slots, so {MIGRATING}"
                 )));
-            } else if filter.accepts(&mut entry) {
+            }
+            let is_accepted = filter.accepts(&mut entry);
+            skipped.extend(omission(filter, &entry, is_accepted));
+            if is_accepted {
                 postpone_entry(&mut entry);
                 visit(entry)?;
             }
         }
     }
-    Ok(())
+    Ok(skipped)
 }
 
-/// Restores the expiry times that the target's backup shows, and deletes the state of the import.
+/// Returns the end of an import's last line, which counts the things that were skipped.
+pub(super) fn omissions(counts: &[(u64, &str)]) -> String {
+    let counts = counts.iter().filter(|(count, _)| *count > 0);
+    Vec::from_iter(counts.map(|(count, things)| format!("; skipped {count} {things}"))).concat()
+}
+
+/// Restores the expiry times that the target's backup shows, and deletes it and the checkpoint.
 /// It can be repeated with a new backup.
 pub(super) fn finish(committer: &mut Committer<Target>, dir: &StateDir) -> Result<()> {
     committer.update(Checkpoint::begin_finishing)?;
@@ -229,7 +230,7 @@ pub(super) fn finish(committer: &mut Committer<Target>, dir: &StateDir) -> Resul
     }
     writer.flush()?;
     committer.remove()?;
-    dir.remove()
+    fs::remove_file(dir.target_snapshot()).map_err(at_path(dir.path()))
 }
 
 /// Reverses what a backup does to the keys.

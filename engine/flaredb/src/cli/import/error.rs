@@ -22,15 +22,34 @@ pub(in crate::cli) enum ImportError {
     File { path: PathBuf, error: io::Error },
     #[error("another import is using {0}; stop it first")]
     Locked(PathBuf),
-    #[error("cannot read a snapshot: {0}. Delete the spool in --state-dir to fetch a new one")]
+    #[error(
+        "cannot read a snapshot: {0}. If the source is intact, delete the spool in \
+         --state-dir and pass --resync"
+    )]
     Snapshot(#[from] RdbError),
     #[error(
-        "the replication stream is malformed at offset {0}; delete the spool in --state-dir to \
-         fetch it again"
+        "the replication stream is malformed at offset {0}; if the source is intact, delete the \
+         spool in --state-dir to fetch it again"
     )]
     Stream(u64),
     #[error("the cluster is not empty ({0} keys); pass --flush-target to delete all its keys")]
     NotEmpty(u64),
+    #[error(
+        "--flush-target has been used before, and applications may have written the cluster's {0} \
+         keys since. To delete them anyway, move or delete {1}"
+    )]
+    FlushedBefore(u64, PathBuf),
+    #[error(
+        "the source may lack writes that the import holds in {0}. It may have restarted or failed \
+         over, or --from, --at or --state-dir is wrong. Pass --detach to keep the imported data, \
+         or --resync to replace it with the source's"
+    )]
+    Diverged(String),
+    #[error(
+        "cannot complete the import from {0}:\n  {1}\npass the --state-dir of the import, or \
+         --allow-incomplete to end it without the missing data"
+    )]
+    Incomplete(PathBuf, String),
     #[error("no import is in progress in this cluster; start one with --from")]
     NotStarted,
     #[error("the import in progress copies database {0}; pass --database {0}")]

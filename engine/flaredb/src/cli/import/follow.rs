@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::apply::Applier;
-use super::checkpoint::Position;
+use super::apply::{Applier, open};
+use super::checkpoint::{Position, Stage};
 use super::commands::BATCH_BYTES;
 use super::commit::Committer;
+use super::discard::Discard;
 use super::error::{ImportError, Result};
+use super::history::{History, Trust};
 use super::link::Link;
 use super::source::Source;
 use super::spool::Spool;
@@ -39,10 +41,11 @@ impl<'a> Follower<'a> {
         source: Arc<Source>,
         dir: &'a StateDir,
         timeout: Duration,
+        resync: bool,
     ) -> Result<Self> {
         let (links, status) = (Vec::new(), (Instant::now(), 0, String::new()));
         let mut follower = Self { applier, source, dir, timeout, links, status };
-        follower.start_links().map(|()| follower)
+        follower.start_links(resync).map(|()| follower)
     }
 
     pub(super) fn applier(&mut self) -> &mut Applier<Target> {
@@ -78,8 +81,11 @@ impl<'a> Follower<'a> {
             match (self.moved_shards(), moved.take()) {
                 (Some(shards), Some(before)) if shards == before => {
                     eprintln!("slots have moved in the source; their shards need new snapshots");
-                    self.stop().update(|checkpoint| checkpoint.set_shards(&shards, false))?;
-                    self.start_links()?;
+                    let discard = Discard::find(self.dir, self.stop().checkpoint(), &shards)?;
+                    discard.check_copied(&self.source)?;
+                    discard.delete_spools()?;
+                    self.applier.committer().update(|it| it.set_shards(&shards, false))?;
+                    self.start_links(false)?;
                 }
                 (shards, _) => moved = shards,
             }
@@ -123,11 +129,40 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    fn start_links(&mut self) -> Result<()> {
+    /// Waits until every shard has spooled a valid snapshot. Applies nothing.
+    pub(super) fn await_snapshots(&mut self) -> Result<()> {
+        for shard in 0..self.links.len() {
+            let started = Instant::now();
+            let file = loop {
+                self.links[shard].check()?;
+                let spool = lock(self.links[shard].spool());
+                if let Some(snapshot) = spool.snapshot() {
+                    break open(&spool.snapshot_path(snapshot))?;
+                }
+                drop(spool);
+                if self.report() && self.moved_shards().is_some() {
+                    let why = "slots have moved in the source".to_owned();
+                    return Err(ImportError::Timeout { timeout: started.elapsed(), why });
+                }
+                thread::sleep(BATCH_DELAY);
+            };
+            self.applier.validate(file)?;
+        }
+        Ok(())
+    }
+
+    /// The caller has checked, with [`Discard`], the shards that have nothing to continue from.
+    fn start_links(&mut self, resync: bool) -> Result<()> {
         let checkpoint = self.applier.checkpoint();
         for (shard, slots) in checkpoint.shards().into_iter().enumerate() {
-            let spool = Spool::open(self.dir.spool(&slots), checkpoint.stage(shard))?;
-            self.links.push(Link::start(self.source(), slots, spool));
+            let stage = checkpoint.stage(shard);
+            let spool = Spool::open(self.dir.spool(&slots))?.resume(stage)?;
+            let trust = match spool.end() {
+                None if *stage == Stage::Empty => Trust::Any,
+                Some(_) if !resync => Trust::None,
+                _ => self.source.history(&slots).map_or(Trust::None, History::trust),
+            };
+            self.links.push(Link::start(self.source(), slots, spool, trust));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Replication links: they copy what a primary sends to files, however slow the target is.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,11 +11,13 @@ use std::time::{Duration, Instant};
 
 use super::checkpoint::Position;
 use super::error::{ImportError, Result, at_path};
-use super::psync::{Decoder, Event};
-use super::source::{Source, failed};
-use super::spool::Spool;
+use super::history::Trust;
+use super::psync::{AckRequests, Decoder, Event, acknowledged};
+use super::source::{Source, failed, read_history};
+use super::spool::{Spool, sync};
 use super::unique_number;
 use crate::cli::backup::Progress;
+use crate::cli::dial::Dialed;
 use crate::resp::reply::put_command;
 use crate::slots::SlotSet;
 use crate::sync::lock;
@@ -40,11 +42,12 @@ struct Shared {
 }
 
 impl Link {
-    pub(super) fn start(source: Arc<Source>, slots: SlotSet, spool: Spool) -> Self {
+    /// `trust` lasts until the link is first established.
+    pub(super) fn start(source: Arc<Source>, slots: SlotSet, spool: Spool, trust: Trust) -> Self {
         let (is_streaming, must_stop) = Default::default();
         let shared = Arc::new(Shared { spool: Mutex::new(spool), is_streaming, must_stop });
         let own = Arc::clone(&shared);
-        Self { shared, thread: Some(thread::spawn(move || own.run(&source, &slots))) }
+        Self { shared, thread: Some(thread::spawn(move || own.run(&source, &slots, trust))) }
     }
 
     pub(super) fn spool(&self) -> &Mutex<Spool> {
@@ -77,10 +80,10 @@ impl Drop for Link {
 }
 
 impl Shared {
-    fn run(&self, source: &Source, slots: &SlotSet) -> Result<()> {
+    fn run(&self, source: &Source, slots: &SlotSet, mut trust: Trust) -> Result<()> {
         let mut progress = Progress::new();
         while !self.must_stop.load(Ordering::Relaxed) {
-            let result = source.primary(slots).and_then(|addr| self.replicate(source, slots, addr));
+            let result = self.replicate(source, slots, &mut trust);
             self.is_streaming.store(false, Ordering::Relaxed);
             match &result {
                 Err(error @ ImportError::Source { why, .. })
@@ -95,22 +98,39 @@ impl Shared {
         Ok(())
     }
 
-    fn replicate(&self, source: &Source, slots: &SlotSet, addr: SocketAddr) -> Result<()> {
+    fn replicate(&self, source: &Source, slots: &SlotSet, trust: &mut Trust) -> Result<()> {
+        let addr = source.primary(slots)?;
+        let mut connection = source.dial(addr)?;
+        let history = read_history(&mut connection, addr)?;
         let from = lock(&self.spool).end();
         let path = lock(&self.spool).partial_path();
-        psync(source, addr, from, &path, |event| {
+        let mut synced = 0;
+        let sync_tail = || {
+            let tail = lock(&self.spool).tail();
+            if let Some((path, end)) = tail.filter(|(_, end)| *end > synced) {
+                synced = sync(&path).map(|()| end)?;
+            }
+            Ok(synced)
+        };
+        psync(connection, addr, from.clone(), &path, sync_tail, |event| {
             match event {
                 Some(Event::Continue(at)) => {
                     eprintln!("slots {slots}: resuming from {addr} at offset {}", at.offset());
                     lock(&self.spool).continue_at(at)?;
                 }
                 Some(Event::SnapshotEnd(at)) => {
-                    eprintln!("slots {slots}: received a snapshot from {addr}");
+                    if !history.may_replace(from.as_ref(), &at, trust) {
+                        fs::remove_file(&path).map_err(at_path(&path))?;
+                        return Err(ImportError::Diverged(format!("slots {slots}")));
+                    }
+                    sync(&path)?;
                     lock(&self.spool).install(at, unique_number())?;
+                    eprintln!("slots {slots}: received a snapshot from {addr}");
                 }
                 Some(Event::Stream(bytes)) => lock(&self.spool).append(&bytes)?,
                 _ => return Ok(self.must_stop.load(Ordering::Relaxed).then_some(())),
             }
+            *trust = Trust::None;
             self.is_streaming.store(true, Ordering::Relaxed);
             Ok(None)
         })
@@ -119,7 +139,10 @@ impl Shared {
 
 /// Writes a new snapshot of a shard to `path`, and returns its position.
 pub(super) fn fetch_snapshot(source: &Source, slots: &SlotSet, path: &Path) -> Result<Position> {
-    psync(source, source.primary(slots)?, None, path, |event| match event {
+    let addr = source.primary(slots)?;
+    // The link ends with the snapshot, so it never counts as a second copy.
+    let sync_nothing = || Ok(0);
+    psync(source.dial(addr)?, addr, None, path, sync_nothing, |event| match event {
         Some(Event::SnapshotEnd(position)) => Ok(Some(position)),
         _ => Ok(None),
     })
@@ -127,23 +150,23 @@ pub(super) fn fetch_snapshot(source: &Source, slots: &SlotSet, path: &Path) -> R
 
 /// Requests the stream after `from`, and writes a snapshot to `path` if the source sends one.
 /// Passes the other events to `handle`, and `None` at intervals, until it returns a value.
+/// `sync_stream` makes the handled stream durable, and returns its end.
 fn psync<T>(
-    source: &Source,
+    mut connection: Dialed,
     addr: SocketAddr,
     from: Option<Position>,
     path: &Path,
+    mut sync_stream: impl FnMut() -> Result<u64>,
     mut handle: impl FnMut(Option<Event>) -> Result<Option<T>>,
 ) -> Result<T> {
-    let (mut connection, broken) = (source.dial(addr)?, |error| failed(addr, error));
+    let broken = |error| failed(addr, error);
     connection.tell(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]).map_err(broken)?;
     // Valkey sends hash field TTLs only to a replica of version 9 or later. Redis rejects this.
     connection.ask(&[b"REPLCONF", b"version", b"9.1.0"]).map_err(broken)?;
-    let (mut request, mut ack) = (Vec::new(), Vec::new());
+    let (mut request, mut ack_requests) = (Vec::new(), AckRequests::default());
     let next = from.as_ref().map_or("-1".to_owned(), |at| (at.offset() + 1).to_string());
     let id = from.as_ref().map_or("?", Position::id);
     put_command(&mut request, &[b"PSYNC", id.as_bytes(), next.as_bytes()]);
-    // Offset 0 keeps the link alive, but satisfies neither WAIT nor the choice of a new primary.
-    put_command(&mut ack, &[b"REPLCONF", b"ACK", b"0"]);
     connection
         .send(&request)
         .and_then(|()| connection.set_timeout(POLL_INTERVAL))
@@ -151,6 +174,7 @@ fn psync<T>(
     let (mut decoder, mut file, mut progress) = (Decoder::Status(from), None, Progress::new());
     let (mut received_at, mut polled_at, mut bytes) = (Instant::now(), Instant::now(), 0);
     loop {
+        let mut is_ack_due = false;
         match connection.receive() {
             Ok(input) => {
                 while let Some(event) = decoder.decode(input).map_err(|why| failed(addr, why))? {
@@ -165,6 +189,10 @@ fn psync<T>(
                     }
                     // An open file would keep its space after the snapshot is deleted.
                     file = None;
+                    is_ack_due |= match &event {
+                        Event::Stream(bytes) => ack_requests.is_due_after(bytes),
+                        _ => true,
+                    };
                     if let Some(result) = handle(Some(event))? {
                         return Ok(result);
                     }
@@ -182,11 +210,15 @@ fn psync<T>(
             }
             Err(_) => {}
         }
-        if polled_at.elapsed() >= POLL_INTERVAL {
+        if is_ack_due || polled_at.elapsed() >= POLL_INTERVAL {
             polled_at = Instant::now();
             if let Some(result) = handle(None)? {
                 return Ok(result);
             } else if decoder.is_streaming() {
+                let (offset, mut ack) = (acknowledged(sync_stream()?).to_string(), Vec::new());
+                // FACK is for WAITAOF. Servers without that command ignore it.
+                let offset = offset.as_bytes();
+                put_command(&mut ack, &[b"REPLCONF", b"ACK", offset, b"FACK", offset]);
                 connection.send(&ack).map_err(broken)?;
             }
         }

@@ -10,6 +10,8 @@
 //!   checkpoint has changed. So nothing is applied twice, by this process or another.
 //! - In a shard's slots, the target holds the keys of the primary at the checkpoint's offset,
 //!   unless the checkpoint counts a skipped command.
+//! - An acknowledged write is synced in the spool or applied. It is given up only if the source's
+//!   `history` contains it, or with `--resync`.
 //! - Only the source decides that a key has expired; see `expiry`.
 
 mod apply;
@@ -19,12 +21,16 @@ mod commands;
 mod commit;
 mod compare;
 mod cut_over;
+mod detach;
+mod discard;
 mod error;
 mod expiry;
 mod follow;
+mod history;
 mod link;
 #[cfg(test)]
 mod model;
+mod pause;
 mod psync;
 mod rewrite;
 mod source;
@@ -32,6 +38,7 @@ mod spool;
 mod state_dir;
 mod target;
 mod url;
+mod users;
 mod writer;
 
 use std::path::PathBuf;
@@ -39,11 +46,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use rustix::fs::Mode;
 
 use self::apply::Applier;
 use self::checkpoint::Checkpoint;
 use self::commit::Committer;
 use self::cut_over::CutOver;
+use self::discard::Discard;
 use self::error::{ImportError, Result};
 use self::follow::Follower;
 use self::source::Source;
@@ -62,10 +71,16 @@ pub(super) struct ImportOptions {
     /// Import only this database, into database 0 [default: all, with their numbers]
     #[arg(long, value_name = "N")]
     database: Option<u64>,
-    /// Skip and count unsupported keys and commands instead of stopping
+    /// Skip, name and count unsupported keys and commands instead of stopping
     #[arg(long)]
     skip_unsupported: bool,
-    /// Start in a non-empty cluster, and delete all its keys
+    /// Do not copy the source's ACL users at the cut-over
+    #[arg(long)]
+    skip_users: bool,
+    /// Replace the imported keys and the spool even if the source has lost writes that they hold
+    #[arg(long, conflicts_with = "detach")]
+    resync: bool,
+    /// Start in a non-empty cluster: save its keys in --state-dir, and delete them
     #[arg(long, conflicts_with = "cut_over")]
     flush_target: bool,
     /// Catch up, compare all keys, and end the import if they are equal
@@ -77,9 +92,12 @@ pub(super) struct ImportOptions {
     /// Copy the keys that differ during the cut-over, and compare again
     #[arg(long, requires = "cut_over")]
     repair: bool,
-    /// End the import without the source, keeping the unverified keys
+    /// Apply the spool and end the import without the source, unverified
     #[arg(long, conflicts_with_all = ["cut_over", "flush_target"])]
     detach: bool,
+    /// Detach even if the spool is missing or a snapshot is incomplete
+    #[arg(long, requires = "detach")]
+    allow_incomplete: bool,
     #[command(flatten)]
     connect: ConnectOptions,
     #[command(flatten)]
@@ -88,6 +106,8 @@ pub(super) struct ImportOptions {
 
 /// Runs an import. Without `--cut-over` or `--detach`, it returns only after an error.
 pub(super) fn run(options: &ImportOptions) -> Result<()> {
+    // The files hold the source's data, so only their owner may read them.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let source = options.source.parse()?.filter(|_| !options.detach);
     let destination = Destination::find(&options.connect)?;
     let dir = StateDir::open(&options.state_dir)?;
@@ -96,14 +116,7 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     let is_finishing = stored.as_ref().is_some_and(Checkpoint::is_finishing);
     let Some((address, dialer)) = source.filter(|_| !is_finishing) else {
         stored.ok_or(ImportError::NotStarted)?;
-        committer.claim(|_| Ok(()))?;
-        destination.save(&dir.target_snapshot())?;
-        cut_over::finish(&mut committer, &dir)?;
-        if is_finishing && !options.detach {
-            return Err(ImportError::Unverified("the cut-over was interrupted"));
-        }
-        println!("the import has ended; FlareDB can serve applications");
-        return Ok(());
+        return detach::run(committer, &destination, &dir, options);
     };
     let source = Arc::new(Source::connect(address, dialer)?);
     let shards = source.shards()?;
@@ -112,26 +125,61 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     let keys = keys.saturating_sub(stored.is_some().into());
     if keys > 0 && !options.flush_target {
         return Err(ImportError::NotEmpty(keys));
+    } else if keys > 0 && dir.flushed_keys().exists() {
+        return Err(ImportError::FlushedBefore(keys, dir.flushed_keys()));
     }
+    let discard = Discard::find(&dir, committer.checkpoint(), &shards)?;
+    if !options.resync {
+        discard.check_known().and_then(|()| discard.check_copied(&source))?;
+    }
+    discard.delete_spools()?;
+    dir.adopt(committer.checkpoint(), committer.owner())?;
     committer.claim(|checkpoint| {
         checkpoint.select(options.database.unwrap_or(0))?;
-        checkpoint.set_shards(&shards, keys > 0);
+        checkpoint.set_shards(&shards, false);
         Ok(())
     })?;
-    let filter = Filter::without_expiry(options.database, destination.value_bytes_max()?)
-        .with_databases(destination.dialer().databases());
+    if !options.cut_over && !options.skip_users {
+        users::announce(&source);
+    }
+    let filter = filter(options.database, &destination)?;
     let applier = Applier::new(committer, filter, options.skip_unsupported);
-    let mut follower = Follower::new(applier, source, &dir, destination.timeout())?;
-    let result = match options.cut_over {
-        true => CutOver::new(&mut follower, &destination, &dir, options).run(),
-        false => follower.follow(),
+    let mut follower = Follower::new(applier, source, &dir, destination.timeout(), options.resync)?;
+    let result = if options.cut_over {
+        CutOver::new(&mut follower, &destination, &dir, options).run()
+    } else if is_unused && options.flush_target && !dir.flushed_keys().exists() {
+        flush(&mut follower, &destination, &dir).and_then(|()| follower.follow())
+    } else {
+        follower.follow()
     };
     if result.is_err() && !follower.applier().checkpoint().has_written() {
-        // The cluster is left empty. If that fails, the first error is the one to report.
-        let _ = follower.stop().remove();
-        let _ = dir.remove();
+        // If this fails, the first error is the one to report.
+        let _ = abandon(&mut follower, &dir);
     }
     result
+}
+
+fn filter(database: Option<u64>, destination: &Destination) -> Result<Filter> {
+    let filter = Filter::without_expiry(database, destination.value_bytes_max()?);
+    Ok(filter.with_databases(destination.dialer().databases()))
+}
+
+/// Marks the target's keys for deletion, once they are saved and their replacement is spooled.
+/// An empty target is saved too, because the file keeps a repeated command from flushing it later.
+fn flush(follower: &mut Follower<'_>, destination: &Destination, dir: &StateDir) -> Result<()> {
+    follower.await_snapshots()?;
+    destination.save(&dir.flushed_keys())?;
+    eprintln!("saved the keys of FlareDB to {}", dir.flushed_keys().display());
+    follower.applier().committer().update(|it| it.set_shards(&it.shards(), true))
+}
+
+/// Removes an import that has written no key, unless its spool may be the last copy.
+fn abandon(follower: &mut Follower<'_>, dir: &StateDir) -> Result<()> {
+    let source = follower.source();
+    let committer = follower.stop();
+    Discard::find(dir, committer.checkpoint(), &[])?.check_copied(&source)?;
+    committer.remove()?;
+    dir.remove()
 }
 
 /// Returns a number that no other run has used.

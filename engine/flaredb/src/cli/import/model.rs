@@ -2,6 +2,7 @@
 //!
 //! The source restarts, fails over with lost writes, and trims its backlog. The target loses,
 //! delays and refuses transactions, and expires keys. Imports crash, lose their spool and compete.
+//! Half of the runs end with the loss of the source, and apply only their spool.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,13 +11,16 @@ use std::sync::Mutex;
 
 use super::apply::Applier;
 use super::checkpoint::{KEY, Position, Stage};
-use super::commands::Commands;
+use super::commands::{Commands, read_command};
 use super::commit::{Committer, Errors, Failure, Store};
 use super::error::{ImportError, Result};
 use super::expiry::{original, postpone};
+use super::history::{History, Trust};
+use super::psync::acknowledged;
 use super::spool::Spool;
 use crate::cli::backup::Filter;
 use crate::rdb::Writer;
+use crate::resp::Reader;
 use crate::resp::number::parse_u64;
 use crate::resp::reply::put_command;
 use crate::slots::SlotSet;
@@ -26,6 +30,9 @@ enum Bug {
     IgnoredWatch,
     SeparateCheckpoint,
     TimelyExpiry,
+    AnySnapshotTrusted,
+    WholeStreamAcknowledged,
+    SpoolNotApplied,
 }
 
 /// Lists with their expiry times. A repeated, lost or reordered push changes them.
@@ -69,6 +76,12 @@ struct World {
     /// The watched and the next checkpoint of transactions that may still arrive.
     in_flight: Vec<(Stored, Stored, Commands)>,
     saw_half_a_transaction: bool,
+    /// The stream of each earlier replication ID, as it was when that ID ended.
+    old_streams: Vec<Vec<u8>>,
+    /// Whether a snapshot has replaced writes that it lacks, without `--resync`.
+    lost_writes: bool,
+    /// Whether `FAILOVER` could have chosen the import.
+    was_promotable: bool,
 }
 
 impl World {
@@ -93,7 +106,11 @@ impl World {
         for (key, _) in self.primary.keys.clone().iter().filter(|(_, it)| it.1 == Some(now)) {
             self.write(&format!("del {}", key.escape_ascii()));
         }
-        match self.random(100) {
+        let event = self.random(100);
+        if matches!(event, 1 | 2) {
+            self.old_streams.push(self.primary.stream.clone());
+        }
+        match event {
             0 => self.write("flushall"),
             1 => self.id = (self.id.0 + 1, self.primary.stream.len()),
             2 => {
@@ -118,6 +135,42 @@ impl World {
         }
     }
 
+    fn stream_until(&self, end: &Position) -> &[u8] {
+        let stream = self.old_streams.get(end.id().parse::<usize>().unwrap());
+        &stream.unwrap_or(&self.primary.stream)[..end.offset() as usize]
+    }
+
+    /// Returns the keys after the complete commands and transactions up to `end`.
+    fn keys_at(&self, end: &Position) -> Keys {
+        let (mut reader, mut keys, mut before) =
+            (Reader::new(self.stream_until(end)), Keys::new(), None);
+        while let Ok(words) = read_command(&mut reader) {
+            match words[0] {
+                b"multi" => before = Some(keys.clone()),
+                b"exec" => before = None,
+                _ => run_command(&mut keys, &words),
+            }
+        }
+        before.unwrap_or(keys)
+    }
+
+    /// Checks the link's decision on a snapshot. After a refusal, the operator passes `--resync`.
+    fn check_replacement(&mut self, held: &Position, snapshot: &Position) {
+        let history = History::parse(&format!(
+            "master_replid:{}\nmaster_repl_offset:{}\nmaster_replid2:{}\nsecond_repl_offset:{}",
+            snapshot.id(),
+            snapshot.offset(),
+            self.id.0.wrapping_sub(1),
+            self.id.1 + 1
+        ));
+        let trust =
+            if self.bug == Some(Bug::AnySnapshotTrusted) { Trust::Any } else { Trust::None };
+        let is_accepted = history.may_replace(Some(held), snapshot, &trust);
+        assert!(is_accepted || held.id() != snapshot.id());
+        self.lost_writes |=
+            is_accepted && !self.primary.stream.starts_with(self.stream_until(held));
+    }
+
     /// Does the work of a link that has reconnected: fetches a snapshot or a part of the stream.
     fn replicate(&mut self, spool: &mut Spool) {
         let (id, length) = (self.id.0.to_string(), self.primary.stream.len());
@@ -128,7 +181,13 @@ impl World {
         if let Some((_, at)) = from.filter(is_known).filter(|(_, at)| *at >= self.backlog_start) {
             let to = if self.has_faults { at + self.random(length - at + 1) } else { length };
             spool.continue_at(end.at(at as u64)).unwrap();
+            let is_whole = self.bug == Some(Bug::WholeStreamAcknowledged);
+            let offset = if is_whole { to as u64 } else { acknowledged(to as u64) };
+            self.was_promotable |= length > 0 && offset == end.offset();
             return spool.append(&self.primary.stream[at..to]).unwrap();
+        }
+        if let Some(held) = spool.end() {
+            self.check_replacement(&held, &end);
         }
         let mut keys = Vec::from_iter(self.primary.keys.clone());
         keys.sort_by_cached_key(|_| self.random(100));
@@ -220,11 +279,12 @@ fn start(world: &RefCell<World>) -> Result<Applier<Connection<'_>>> {
     Ok(Applier::new(committer, Filter::without_expiry(None, 100), false))
 }
 
-/// Returns whether the target ends equal to the source, and has never shown half a transaction.
+/// Returns whether the target ends with all that was received, and no invariant was broken.
 fn ends_equal(seed: u64, bug: Option<Bug>) -> bool {
     let world = RefCell::new(World { seed, bug, has_faults: true, ..World::default() });
     let dir = tempfile::tempdir().unwrap();
-    let open = |stage: &Stage| Mutex::new(Spool::open(dir.path().join("spool"), stage).unwrap());
+    let find = || Spool::open(dir.path().join("spool")).unwrap();
+    let open = |stage: &Stage| Mutex::new(find().resume(stage).unwrap());
     let (mut spool, mut appliers) = (open(&Stage::Empty), Vec::new());
     for round in 0..=120 {
         world.borrow_mut().has_faults = round < 120;
@@ -240,23 +300,44 @@ fn ends_equal(seed: u64, bug: Option<Bug>) -> bool {
         world.borrow_mut().replicate(spool.get_mut().unwrap());
         appliers.retain_mut(|applier| applier.step(0, &spool, u64::MAX).is_ok());
     }
+    let mut expected = world.borrow().primary.keys.clone();
+    if seed % 2 == 1 {
+        world.borrow_mut().has_faults = true;
+        (0..20).for_each(|_| world.borrow_mut().run_source());
+        world.borrow_mut().replicate(spool.get_mut().unwrap());
+        world.borrow_mut().has_faults = false;
+        expected = world.borrow().keys_at(&spool.get_mut().unwrap().end().unwrap());
+        if bug == Some(Bug::SpoolNotApplied) {
+            fs::remove_dir_all(dir.path().join("spool")).unwrap();
+        }
+        spool = Mutex::new(find());
+        appliers.push(start(&world).unwrap());
+    }
     while appliers.last_mut().unwrap().step(0, &spool, u64::MAX).unwrap() {}
     let mut world = world.borrow_mut();
     for transaction in std::mem::take(&mut world.in_flight) {
         world.commit(transaction);
     }
-    world.primary.keys.values_mut().for_each(|(_, deadline)| *deadline = deadline.map(postpone));
-    world.keys == world.primary.keys && !world.saw_half_a_transaction
+    expected.values_mut().for_each(|(_, deadline)| *deadline = deadline.map(postpone));
+    world.keys == expected
+        && !(world.saw_half_a_transaction || world.lost_writes || world.was_promotable)
 }
 
 #[test]
 fn the_target_ends_equal_to_the_source() {
-    (0..40).for_each(|seed| assert!(ends_equal(seed, None), "seed {seed}"));
+    (0..80).for_each(|seed| assert!(ends_equal(seed, None), "seed {seed}"));
 }
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::IgnoredWatch, Bug::SeparateCheckpoint, Bug::TimelyExpiry] {
+    for bug in [
+        Bug::IgnoredWatch,
+        Bug::SeparateCheckpoint,
+        Bug::TimelyExpiry,
+        Bug::AnySnapshotTrusted,
+        Bug::WholeStreamAcknowledged,
+        Bug::SpoolNotApplied,
+    ] {
         assert!((0..200).any(|seed| !ends_equal(seed, Some(bug))), "{bug:?}");
     }
 }

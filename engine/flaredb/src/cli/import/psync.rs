@@ -1,4 +1,5 @@
-//! Decodes the reply to `PSYNC`: a status line, perhaps a snapshot, and then the stream. Pure.
+//! Decodes the reply to `PSYNC`: a status line, perhaps a snapshot, and then the stream. Decides
+//! when and how far the stream is acknowledged. Pure.
 
 use bytes::{Buf, BytesMut};
 
@@ -6,6 +7,33 @@ use super::checkpoint::Position;
 
 /// The length of the random mark that ends a snapshot of unknown size.
 const MARK_BYTES: usize = 40;
+/// The end of the command by which a primary asks for an acknowledgement.
+const GETACK: &[u8] = b"GETACK\r\n$1\r\n*\r\n";
+/// After a read of this size, more input is probably waiting.
+const LARGE_READ_BYTES: usize = 32 << 10;
+
+/// Returns the offset to acknowledge when the stream is durable up to `synced`.
+///
+/// `FAILOVER` chooses a replica that has acknowledged the whole stream, so the last byte is left
+/// out. `WAIT` is still satisfied, because it appends a `REPLCONF GETACK` to the stream.
+pub(super) fn acknowledged(synced: u64) -> u64 {
+    synced.saturating_sub(1)
+}
+
+/// Notices requests for an acknowledgement. One that two reads divide waits for the periodic one.
+#[derive(Default)]
+pub(super) struct AckRequests {
+    is_pending: bool,
+}
+
+impl AckRequests {
+    /// Returns whether to acknowledge after these bytes. A backlog shares one sync.
+    pub(super) fn is_due_after(&mut self, bytes: &[u8]) -> bool {
+        self.is_pending = self.is_pending || bytes.windows(GETACK.len()).any(|it| it == GETACK);
+        let is_drained = bytes.len() < LARGE_READ_BYTES || bytes.ends_with(GETACK);
+        is_drained && std::mem::take(&mut self.is_pending)
+    }
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Event {
@@ -115,6 +143,14 @@ mod tests {
             }
         }
         Ok(text)
+    }
+
+    #[test]
+    fn a_request_is_answered_at_the_end_of_the_backlog() {
+        let (mut requests, large) = (AckRequests::default(), &[0; LARGE_READ_BYTES][..]);
+        let (first, last) = ([GETACK, large].concat(), [large, GETACK].concat());
+        let due = [&first[..], large, b"x", b"x", &last].map(|read| requests.is_due_after(read));
+        assert_eq!(due, [false, false, true, false, true]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use server_common::address::Address;
 
 use super::checkpoint::Position;
 use super::error::{ImportError, Result};
+use super::history::History;
 use crate::cli::dial::{Dialed, Dialer};
 use crate::resp::reply::Reply;
 use crate::slots::{SLOTS, SlotRange, SlotSet};
@@ -28,6 +29,7 @@ struct Node {
     slots: SlotSet,
     /// A node reports only its own migrations.
     is_migrating: bool,
+    is_live_replica: bool,
 }
 
 impl Source {
@@ -42,9 +44,18 @@ impl Source {
         self.dialer.dial(addr).map_err(|error| failed(addr, error))
     }
 
+    pub(super) fn is_cluster(&self) -> bool {
+        self.is_cluster
+    }
+
+    /// Sends a command on a new connection, and returns its reply, which may be an error.
+    pub(super) fn request(&self, addr: SocketAddr, words: &[&[u8]]) -> Result<Reply> {
+        self.dial(addr)?.ask(words).map_err(|error| failed(addr, error))
+    }
+
     /// Sends a command on a new connection, and returns its reply as text.
     pub(super) fn ask(&self, addr: SocketAddr, words: &[&[u8]]) -> Result<String> {
-        match self.dial(addr)?.ask(words).map_err(|error| failed(addr, error))? {
+        match self.request(addr, words)? {
             Reply::Error(text) => Err(failed(addr, String::from_utf8_lossy(&text))),
             reply => Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()),
         }
@@ -94,6 +105,22 @@ impl Source {
         position.ok_or_else(|| failed(addr, "it is not a primary; name the primary in --from"))
     }
 
+    /// Returns the history of a shard's primary.
+    pub(super) fn history(&self, slots: &SlotSet) -> Result<History> {
+        let addr = self.primary(slots)?;
+        read_history(&mut self.dial(addr)?, addr)
+    }
+
+    /// Returns the replicas that a cluster can promote.
+    pub(super) fn replicas(&self) -> Result<Vec<SocketAddr>> {
+        if !self.is_cluster {
+            return Ok(Vec::new());
+        }
+        let (asked, text) = self.ask_any(&[b"CLUSTER", b"NODES"])?;
+        let replicas = parse_nodes(&text, asked.ip()).filter(|node| node.is_live_replica);
+        Ok(replicas.map(|node| node.addr).collect())
+    }
+
     fn primaries(&self) -> Result<Vec<Node>> {
         let (asked, text) = self.ask_any(&[b"CLUSTER", b"NODES"])?;
         let mut nodes = Vec::from_iter(parse_nodes(&text, asked.ip()));
@@ -115,6 +142,13 @@ impl Source {
     }
 }
 
+/// Fails while the server is loading its data, and so does not know its history yet.
+pub(super) fn read_history(connection: &mut Dialed, addr: SocketAddr) -> Result<History> {
+    let reply = connection.tell(&[b"PING"]).and_then(|()| connection.ask(&[b"INFO"]));
+    let reply = reply.map_err(|error| failed(addr, error))?;
+    Ok(History::parse(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default())))
+}
+
 /// Builds an error, with the flags and variables that apply to the source.
 pub(super) fn failed(addr: impl Display, why: impl Display) -> ImportError {
     let mut why = why.to_string().replace(" --c", " --source-c").replace("--sni", "--source-sni");
@@ -125,7 +159,7 @@ pub(super) fn failed(addr: impl Display, why: impl Display) -> ImportError {
 }
 
 /// Returns a field of an `INFO` reply.
-fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
@@ -142,6 +176,9 @@ fn parse_nodes(text: &str, asked: IpAddr) -> impl Iterator<Item = Node> {
         let addr =
             SocketAddr::new(if is_own { asked } else { ip.parse().ok()? }, port.parse().ok()?);
         let slots = line.split(' ').skip(8).filter_map(range).collect();
-        Some(Node { addr, slots, is_migrating: line.contains(" [") })
+        let flags = line.split(' ').nth(2)?;
+        let has = |flag| flags.split(',').any(|own| own == flag);
+        let is_live_replica = has("slave") && !has("fail");
+        Some(Node { addr, slots, is_migrating: line.contains(" ["), is_live_replica })
     })
 }

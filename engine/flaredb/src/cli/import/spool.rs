@@ -5,11 +5,12 @@
 //! OFFSET-ID.stream       a segment of the stream, received under this replication ID
 //! ```
 //!
-//! The segments are consecutive parts of one history. They are not synced: the source can send
-//! a lost tail again.
+//! The segments are consecutive parts of one history. Everything is synced but the tail of the
+//! last one, which the link syncs before it acknowledges it.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -52,11 +53,11 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// Opens the spool of a shard, and discards its contents unless they continue `stage`.
-    pub(super) fn open(dir: PathBuf, stage: &Stage) -> Result<Self> {
-        fs::create_dir_all(&dir).map_err(at_path(&dir))?;
+    /// Opens the spool of a shard, which need not exist, without changing it.
+    pub(super) fn open(dir: PathBuf) -> Result<Self> {
         let (mut snapshot, mut segments) = (None, Vec::new());
-        for file in fs::read_dir(&dir).map_err(at_path(&dir))? {
+        let files = dir.exists().then(|| fs::read_dir(&dir)).transpose().map_err(at_path(&dir))?;
+        for file in files.into_iter().flatten() {
             let file = file.map_err(at_path(&dir))?;
             let bytes = file.metadata().map_err(at_path(&dir))?.len();
             match Vec::from_iter(file.file_name().to_string_lossy().split(['-', '.']))[..] {
@@ -72,21 +73,53 @@ impl Spool {
             }
         }
         segments.sort_by_key(|segment| (segment.start.offset(), segment.end));
-        let has_gap = segments.windows(2).any(|pair| pair[0].end != pair[1].start.offset());
-        let mut spool =
-            Self { dir, snapshot, segments: segments.into(), arrivals: VecDeque::new() };
-        match (stage, &spool.snapshot) {
-            (Stage::Following { position, .. }, _) if !has_gap && spool.covers(position) => {}
-            (Stage::Following { position, .. }, _) => {
-                spool.clear()?;
-                spool.continue_at(position.clone())?;
+        Ok(Self { dir, snapshot, segments: segments.into(), arrivals: VecDeque::new() })
+    }
+
+    /// Prepares the spool for a link. Discards contents that cannot be applied in `stage`.
+    pub(super) fn resume(mut self, stage: &Stage) -> Result<Self> {
+        fs::create_dir_all(&self.dir).map_err(at_path(&self.dir))?;
+        match stage {
+            _ if self.continues(stage) => {}
+            Stage::Following { position, .. } => {
+                self.clear()?;
+                self.continue_at(position.clone())?;
             }
-            (Stage::Loading { snapshot, .. }, Some(found))
-                if !has_gap && found.number == *snapshot && spool.covers(&found.position) => {}
-            _ => spool.clear()?,
+            _ if self.starts_with_snapshot() => {}
+            _ => self.clear()?,
         }
-        spool.arrivals.extend(spool.end().map(|end| (Instant::now(), end.offset())));
-        Ok(spool)
+        // The previous run may have synced nothing, and the directories may be new.
+        self.snapshot.iter().try_for_each(|it| sync(&self.snapshot_path(it)))?;
+        self.segments.iter().try_for_each(|it| sync(&self.segment_path(&it.start)))?;
+        self.dir.ancestors().take(3).try_for_each(sync)?;
+        self.arrivals.extend(self.end().map(|end| (Instant::now(), end.offset())));
+        Ok(self)
+    }
+
+    /// Returns whether it has the rest of the stream or the snapshot that `stage` names.
+    pub(super) fn continues(&self, stage: &Stage) -> bool {
+        match (stage, &self.snapshot) {
+            (Stage::Following { position, .. }, _) => !self.has_gap() && self.covers(position),
+            (Stage::Loading { snapshot, .. }, Some(found)) => {
+                found.number == *snapshot && self.starts_with_snapshot()
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether it has a complete snapshot, and all that was received after it.
+    pub(super) fn starts_with_snapshot(&self) -> bool {
+        !self.has_gap() && self.snapshot.as_ref().is_some_and(|it| self.covers(&it.position))
+    }
+
+    fn has_gap(&self) -> bool {
+        let mut pairs = self.segments.iter().zip(self.segments.iter().skip(1));
+        pairs.any(|(first, second)| first.end != second.start.offset())
+    }
+
+    /// Returns the file that is being appended to, and the offset of its end.
+    pub(super) fn tail(&self) -> Option<(PathBuf, u64)> {
+        self.segments.back().map(|last| (self.segment_path(&last.start), last.end))
     }
 
     /// Returns whether `position` is in this history, and all that was received after it is here.
@@ -121,7 +154,7 @@ impl Spool {
         self.dir.join("partial")
     }
 
-    /// Replaces the contents by the snapshot that has been received.
+    /// Replaces the contents by the snapshot that has been received and synced.
     pub(super) fn install(&mut self, position: Position, number: u64) -> Result<()> {
         self.clear()?;
         let snapshot = Snapshot { position: position.clone(), number };
@@ -135,7 +168,9 @@ impl Spool {
     pub(super) fn continue_at(&mut self, start: Position) -> Result<()> {
         if self.segments.back().is_none_or(|last| last.start != start) {
             let path = self.segment_path(&start);
+            self.tail().map_or(Ok(()), |(previous, _)| sync(&previous))?;
             File::create(&path).map_err(at_path(&path))?;
+            sync(&self.dir)?;
             self.segments.push_back(Segment { end: start.offset(), start });
         }
         Ok(())
@@ -190,6 +225,17 @@ impl Spool {
 
     fn segment_path(&self, start: &Position) -> PathBuf {
         self.dir.join(format!("{}-{}.stream", start.offset(), start.id()))
+    }
+}
+
+/// Makes a file or a directory durable.
+pub(super) fn sync(path: &Path) -> Result<()> {
+    // The model creates thousands of segments.
+    let synced = File::open(path).and_then(|it| if cfg!(test) { Ok(()) } else { it.sync_all() });
+    match synced.as_ref().map_err(std::io::Error::kind) {
+        // A parent may be unreadable, and some network file systems cannot sync a directory.
+        Err(PermissionDenied | InvalidInput | Unsupported) if path.is_dir() => Ok(()),
+        _ => synced.map_err(at_path(path)),
     }
 }
 

@@ -9,16 +9,22 @@ pub(super) struct Writer<'a, S> {
     committer: &'a mut Committer<S>,
     commands: Commands,
     stage: Option<(usize, Stage)>,
+    skipped: usize,
 }
 
 impl<'a, S: Store> Writer<'a, S> {
     pub(super) fn new(committer: &'a mut Committer<S>) -> Self {
-        Self { committer, commands: Commands::default(), stage: None }
+        Self { committer, commands: Commands::default(), stage: None, skipped: 0 }
     }
 
     /// Sets the stage that the following transactions record for `shard`.
     pub(super) fn set_stage(&mut self, shard: usize, stage: Stage) {
         self.stage = Some((shard, stage));
+    }
+
+    /// Counts skipped keys in the next transaction.
+    pub(super) fn add_skipped(&mut self, count: usize) {
+        self.skipped += count;
     }
 
     /// Queues a command, after committing the earlier ones if they fill a batch.
@@ -34,6 +40,7 @@ impl<'a, S: Store> Writer<'a, S> {
     pub(super) fn flush(&mut self) -> Result<()> {
         let (commands, stage) = (std::mem::take(&mut self.commands), self.stage.clone());
         let outcome = self.committer.commit(&commands, |checkpoint| {
+            checkpoint.add_skipped(std::mem::take(&mut self.skipped));
             stage.into_iter().for_each(|(shard, stage)| checkpoint.set_stage(shard, stage));
         })?;
         let (index, why) = match outcome {

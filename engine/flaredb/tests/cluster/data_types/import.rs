@@ -1,6 +1,9 @@
 //! `flaredb import` from real Redis processes.
 
+mod failover;
 mod harness;
+mod last_copy;
+mod omissions;
 mod workload;
 
 use std::fs;
@@ -71,9 +74,6 @@ fn expiry_restarts_and_limits_lose_nothing() {
     let mut import = target.import("");
     target.catch_up(&source, "marker", &mut import);
 
-    let mut client = connect(source.address);
-    assert_eq!(harness::send(&mut client, "INCR n,WAIT 1 600")[1], redis::Value::Int(0));
-
     // The source restarts with a new replication ID, and can continue the stream.
     source.run("CONFIG SET repl-ping-replica-period 3600");
     target.catch_up(&source, "marker", &mut import);
@@ -105,6 +105,8 @@ fn expiry_restarts_and_limits_lose_nothing() {
     target.catch_up(&source, "marker", &mut import);
     source.restart();
     source.run("DEL gone,SET new 1");
+    expect_exit(import, 1, "the source may lack writes");
+    import = target.import("--resync");
     target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("EXISTS gone extra lost"), Reply::Integer(0));
 
@@ -198,20 +200,11 @@ fn unsafe_imports_stop_with_a_remedy() {
 
 #[test]
 fn a_cluster_is_followed_through_a_failover_and_a_migration() {
-    let start = || Source::start("--cluster-enabled yes");
-    let (Some(mut first), Some(second), Some(replica)) = (start(), start(), start()) else {
-        return;
-    };
+    let nodes = Source::start_cluster(&["0 8191", "8192 16383", ""]);
+    let Ok([mut first, second, replica]) = <[Source; 3]>::try_from(nodes) else { return };
     let [first_id, second_id, replica_id] =
         [&first, &second, &replica].map(|node| node.call::<String>("CLUSTER MYID"));
-    first.run("CLUSTER ADDSLOTSRANGE 0 8191");
-    second.run("CLUSTER ADDSLOTSRANGE 8192 16383");
-    for (node, other) in [(&first, &second), (&replica, &first), (&replica, &second)] {
-        node.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.address.port(), other.bus));
-    }
     let mut target = Target::start("import-cluster", &first);
-    let is_ready = |node: &Source| node.call::<String>("CLUSTER INFO").contains("state:ok");
-    wait_for("the nodes have met", || [&first, &second, &replica].map(is_ready) == [true; 3]);
     replica.run(&format!("CLUSTER REPLICATE {first_id}"));
     // The tags `b` and `c` belong to the first primary, and `a` to the second.
     first.run("RPUSH {b}list 1,SET {c}moved 1 EX 9000,SADD {c}set 1");
@@ -223,10 +216,12 @@ fn a_cluster_is_followed_through_a_failover_and_a_migration() {
     target.catch_up(&first, "{b}marker", &mut import);
     assert_eq!(target.ask("EXISTS {a}flushed {b}list"), Reply::Integer(1));
 
-    wait_for("the replica has caught up", || {
-        harness::send(&mut connect(first.address), "PUBLISH a b,WAIT 1 100");
-        replica.call::<i64>("DBSIZE") == 4
-    });
+    // The replica must have every byte that the import has.
+    first.run("CONFIG SET repl-ping-replica-period 3600");
+    let offset = |node: &Source| {
+        node.call::<redis::InfoDict>("INFO replication").get::<u64>("master_repl_offset").unwrap()
+    };
+    wait_for("the replica has caught up", || offset(&replica) == offset(&first));
     first.kill();
     replica.run("CLUSTER FAILOVER TAKEOVER,RPUSH {b}list 2");
     target.catch_up(&replica, "{b}marker", &mut import);

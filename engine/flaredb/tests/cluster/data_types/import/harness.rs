@@ -9,7 +9,8 @@ use redis::{Connection, FromRedisValue, Value};
 use tempfile::TempDir;
 use test_support::ports;
 
-use crate::support::cluster::{Cluster, fresh_folder};
+use crate::support::chaos::nemesis;
+use crate::support::cluster::{Cluster, fresh_folder, is_ready};
 use crate::support::node::{self, Process, ask};
 use crate::support::resp::Reply;
 use crate::support::tools;
@@ -53,7 +54,7 @@ pub(super) fn send(connection: &mut Connection, commands: &str) -> Vec<Value> {
 pub(super) struct Source {
     process: Option<Process>,
     pub(super) address: SocketAddr,
-    pub(super) bus: u16,
+    bus: u16,
     options: String,
     dir: TempDir,
 }
@@ -70,6 +71,28 @@ impl Source {
         let mut source = Self { process: None, address, bus, options, dir: fresh_folder() };
         source.restart();
         Some(source)
+    }
+
+    /// Starts a cluster with a node for each range of slots, or no node if Redis is missing.
+    pub(super) fn start_cluster(ranges: &[&str]) -> Vec<Self> {
+        let nodes =
+            Vec::from_iter(ranges.iter().map_while(|_| Self::start("--cluster-enabled yes")));
+        for (index, (node, range)) in nodes.iter().zip(ranges).enumerate() {
+            if !range.is_empty() {
+                node.run(&format!("CLUSTER ADDSLOTSRANGE {range}"));
+            }
+            for other in &nodes[..index] {
+                node.run(&format!("CLUSTER MEET 127.0.0.1 {} {}", other.address.port(), other.bus));
+            }
+        }
+        wait_for("the nodes have met", || {
+            nodes.iter().all(|node| node.call::<String>("CLUSTER INFO").contains("state:ok"))
+        });
+        nodes
+    }
+
+    pub(super) fn wait_for_info(&self, text: &str) {
+        wait_for(text, || self.call::<String>("INFO").contains(text));
     }
 
     /// Kills the process, and starts it from its last saved snapshot.
@@ -118,6 +141,33 @@ impl Target {
         let mut cluster = Cluster::prepare(name).with_standalone();
         (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 64 << 20);
         cluster.start_all();
+        Self::new(cluster, source)
+    }
+
+    /// Starts a cluster of one node.
+    pub(super) fn start_single(name: &str, source: &Source) -> Self {
+        let mut cluster = Cluster::prepare(name).with_standalone();
+        cluster.layout.peers.truncate(1);
+        (cluster.layout.groups, cluster.layout.replicas) = (1, 1);
+        let mut target = Self::new(cluster, source);
+        target.run_single(&[]);
+        target
+    }
+
+    /// Starts the only node with these environment variables.
+    pub(super) fn run_single(&mut self, settings: &[(&str, &str)]) {
+        let mut command = self.cluster.command(1);
+        command.envs(settings.iter().copied());
+        self.cluster.run(1, command);
+        wait_for("the node is ready", || is_ready(self.cluster.client(1)));
+    }
+
+    /// Sends a signal to the first node.
+    pub(super) fn signal(&mut self, signal: i32) {
+        nemesis::signal(&mut self.cluster, 1, signal);
+    }
+
+    fn new(cluster: Cluster, source: &Source) -> Self {
         let url = format!("redis://{}", source.address);
         Self { cluster, url, dir: fresh_folder(), logs: fresh_folder(), runs: 0 }
     }

@@ -1,0 +1,143 @@
+//! Copies the source's ACL users, which replication does not carry.
+//!
+//! They are copied only at the cut-over, so a user that the source revokes before it never exists
+//! in the target. No user of the target is changed, so the import cannot lock itself out.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::commands::quote;
+use super::error::{ImportError, Result};
+use super::source::Source;
+use crate::acl::DEFAULT;
+use crate::cli::admin::remote::{AskError, Remote};
+use crate::cli::backup::{Destination, is_retryable};
+use crate::resp::reply::Reply;
+
+/// Shorter than `--timeout`, because the application cannot write meanwhile.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Rules that describe every user of FlareDB.
+const IMPLIED: [&[u8]; 3] = [b"sanitize-payload", b"skip-sanitize-payload", b"alldbs"];
+const INITIAL_DEFAULT: &[u8] = b"on nopass ~* &* +@all";
+
+type Rules = Vec<Vec<u8>>;
+/// The rules of each user, or why it is not imported.
+type Users = BTreeMap<Vec<u8>, Result<Rules, &'static str>>;
+
+/// Prints what the cut-over will do with each user.
+pub(super) fn announce(source: &Source) {
+    match read(source) {
+        Ok(users) => users.iter().flatten().for_each(|(name, rules)| match rules {
+            Ok(_) => eprintln!("user {} is left for the cut-over", quote(name)),
+            Err(why) => eprintln!("user {} will be skipped: {why}", quote(name)),
+        }),
+        Err(error) => eprintln!("cannot list the users yet: {error}"),
+    }
+}
+
+/// Creates the users that the target lacks, and names each. Returns how many it has skipped, or
+/// `None` if the source refuses to list them.
+pub(super) fn copy(source: &Source, destination: &Destination) -> Result<Option<u64>> {
+    let Some(users) = read(source)? else { return Ok(None) };
+    let mut skipped = 0;
+    for (name, rules) in users {
+        let outcome = match rules {
+            Ok(rules) => create(destination, &name, rules)?,
+            Err(why) => Err(why.to_owned()),
+        };
+        skipped += u64::from(outcome.is_err());
+        match outcome {
+            Ok(dropped) if dropped.is_empty() => println!("imported user {}", quote(&name)),
+            Ok(dropped) => println!(
+                "imported user {} without {}, which FlareDB lacks",
+                quote(&name),
+                dropped.join(&b' ').escape_ascii()
+            ),
+            Err(why) => println!("skipped user {}: {why}", quote(&name)),
+        }
+    }
+    Ok(Some(skipped))
+}
+
+fn read(source: &Source) -> Result<Option<Users>> {
+    let (shards, mut copies) = (source.shards()?, BTreeMap::<_, Vec<Rules>>::new());
+    for slots in &shards {
+        let addr = source.primary(slots)?;
+        let Reply::Array(lines) = source.request(addr, &[b"ACL", b"LIST"])? else {
+            eprintln!("no users are imported: {addr} refuses ACL LIST; allow +acl|list there");
+            return Ok(None);
+        };
+        for line in lines.iter().filter_map(Reply::as_bytes) {
+            let mut words = line.split(|byte| *byte == b' ').skip(1);
+            let name = words.next().unwrap_or_default().to_vec();
+            let rules = words.filter(|rule| !IMPLIED.contains(rule)).map(<[u8]>::to_vec);
+            copies.entry(name).or_default().push(rules.collect());
+        }
+    }
+    copies.retain(|name, all| {
+        name != DEFAULT || all.iter().any(|it| it.join(&b' ') != INITIAL_DEFAULT)
+    });
+    let decide = |(name, mut all): (Vec<u8>, Vec<Rules>)| {
+        let has = |flag: &[u8]| all[0].iter().any(|rule| rule == flag);
+        let rules = if name == DEFAULT {
+            Err("FlareDB keeps its own default user; change it with ACL SETUSER")
+        } else if all.len() < shards.len() || all.iter().any(|rules| *rules != all[0]) {
+            Err("it differs between the source's primaries, so it may have been revoked")
+        } else if has(b"on") && has(b"nopass") {
+            Err("it has no password, so anyone could log in; create it with ACL SETUSER")
+        } else {
+            Ok(all.swap_remove(0))
+        };
+        (name, rules)
+    };
+    Ok(Some(copies.into_iter().map(decide).collect()))
+}
+
+/// Returns the rules that were left out, or why the user was not created.
+fn create(
+    destination: &Destination,
+    name: &[u8],
+    mut rules: Rules,
+) -> Result<Result<Rules, String>> {
+    let (nodes, started) = (destination.nodes(), Instant::now());
+    let (mut dropped, mut failures, mut is_uncertain) = (Rules::new(), 0, false);
+    loop {
+        let mut node = Remote::new(nodes[failures % nodes.len()], destination.dialer().clone());
+        let found = node.command(&[b"ACL", b"GETUSER", name]);
+        let is_sent = found.is_ok();
+        let result = match found {
+            Ok(Reply::Nil) => {
+                let head = [&b"ACL"[..], b"SETUSER", name, b"reset"].into_iter();
+                node.command(&Vec::from_iter(head.chain(rules.iter().map(Vec::as_slice))))
+            }
+            Ok(_) if !is_uncertain => return Ok(Err("FlareDB keeps its user of that name".into())),
+            other => other,
+        };
+        match result {
+            Ok(_) => return Ok(Ok(dropped)),
+            Err(AskError::Refused(why)) if !is_retryable(why.as_bytes()) => {
+                // Leaving out a grant never widens the permissions.
+                let is_unknown_grant = |rule: &Vec<u8>| {
+                    let text = format!("'{}': Unknown command", rule.escape_ascii());
+                    rule.starts_with(b"+") && why.contains(&text)
+                };
+                let Some(at) = rules.iter().position(is_unknown_grant) else { return Ok(Err(why)) };
+                dropped.push(rules.remove(at));
+            }
+            Err(error) if started.elapsed() > destination.timeout().min(RETRY_TIMEOUT) => {
+                return Err(ImportError::CutOver(format!(
+                    "cannot create user {}: {error}; run it again, or pass --skip-users",
+                    quote(name)
+                )));
+            }
+            Err(error) => {
+                is_uncertain |= is_sent
+                    && !matches!(error, AskError::Refused(why) if !why.starts_with("UNCERTAIN"));
+                failures += 1;
+                thread::sleep(RETRY_DELAY);
+            }
+        }
+    }
+}

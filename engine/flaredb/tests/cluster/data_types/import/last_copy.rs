@@ -1,0 +1,161 @@
+//! The import deletes nothing that may be the last copy.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use super::CHECKPOINT;
+use super::harness::{Source, Target, expect_exit, wait_for, wait_for_output};
+use crate::support::cluster::{flaredb, fresh_folder};
+use crate::support::resp::Reply;
+
+fn paths_in(dir: &Path) -> Vec<PathBuf> {
+    let entries = dir.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| [paths_in(&path), vec![path]].concat()).collect()
+}
+
+/// Increments `n`, and waits until those writes are in the spool.
+fn spool_increments(source: &Source, target: &Target, count: usize) {
+    source.run(&format!("{}PUBLISH last increment", "INCR n,".repeat(count)));
+    wait_for("the writes are spooled", || {
+        let mut files = paths_in(target.dir.path()).into_iter().flat_map(fs::read);
+        files.any(|bytes| String::from_utf8_lossy(&bytes).contains("increment"))
+    });
+}
+
+#[test]
+fn detach_applies_the_spool() {
+    let Some(mut source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-detach", &source);
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    target.signal(libc::SIGSTOP);
+    source.run("SET timed 1 EX 9000");
+    spool_increments(&source, &target, 5000);
+    source.kill();
+    import.kill();
+    target.signal(libc::SIGCONT);
+    target.expect("--detach", 0, "can serve applications");
+    assert_eq!(target.ask("GET n").text(), "5000");
+    assert!((1..=9000).contains(&target.ask("TTL timed").integer()));
+    assert!(paths_in(target.dir.path()).is_empty());
+}
+
+#[test]
+fn detach_loads_a_spooled_snapshot_from_its_own_directory_only() {
+    let Some(mut source) = Source::start("--repl-diskless-sync-delay 9000") else { return };
+    let mut target = Target::start_single("import-snapshot", &source);
+    source.run("SET n 100");
+    let mut import = target.import("");
+    source.wait_for_info("connected_slaves:1");
+    target.signal(libc::SIGSTOP);
+    source.run("CONFIG SET repl-diskless-sync-delay 0");
+    wait_for_output(&mut import, "received a snapshot");
+    spool_increments(&source, &target, 5);
+    import.kill();
+    source.restart();
+    target.signal(libc::SIGCONT);
+
+    let own = std::mem::replace(&mut target.dir, fresh_folder());
+    target.expect("--detach", 1, "pass the --state-dir of the import");
+    target.dir = own;
+    target.expect("", 1, "the source may lack writes");
+    let runs = target.dir.path().join("flaredb-import.spool/runs");
+    let own = fs::read(&runs).unwrap();
+    fs::write(&runs, "1\n").unwrap();
+    target.expect("--detach", 1, "used another directory");
+    fs::write(&runs, own).unwrap();
+    target.expect("--detach", 0, "can serve applications");
+    assert_eq!(target.ask("GET n").text(), "105");
+}
+
+#[test]
+fn detach_reports_and_keeps_a_half_received_snapshot() {
+    let options = "--rdb-key-save-delay 100000 --rdbcompression no";
+    let Some(mut source) = Source::start(options) else { return };
+    let mut target = Target::start_single("import-partial", &source);
+    source.run(&String::from_iter((0..1000).map(|n| format!("SETRANGE {n} 20000 v,"))));
+    let mut import = target.import("");
+    let partial = target.dir.path().join("flaredb-import.spool/slot-0/partial");
+    wait_for("a part arrives", || partial.exists());
+    source.kill();
+    import.kill();
+    target.expect("--detach", 1, "no complete snapshot");
+    target.expect("--detach --allow-incomplete", 0, "may lack keys and writes");
+    assert!(partial.exists());
+}
+
+#[test]
+fn a_source_that_restarts_empty_deletes_nothing() {
+    let Some(mut source) = Source::start("--repl-backlog-size 16kb") else { return };
+    let mut target = Target::start_single("import-empty", &source);
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+
+    // A later snapshot of the same history needs no consent.
+    import.kill();
+    source.run(&format!("SET filler {},", "v".repeat(20_000)).repeat(20));
+    import = target.import("");
+    wait_for_output(&mut import, "loaded the snapshot");
+
+    target.signal(libc::SIGSTOP);
+    spool_increments(&source, &target, 5);
+    source.restart();
+    source.wait_for_info("sync_full:1");
+    target.signal(libc::SIGCONT);
+    wait_for("the import stops", || {
+        assert_eq!(target.ask("EXISTS marker"), Reply::Integer(1));
+        !import.is_running()
+    });
+    expect_exit(import, 1, "Pass --detach to keep the imported data");
+    target.expect("--cut-over --repair", 1, "the source may lack writes");
+
+    // A cluster has other shards, and none of the writes either.
+    let nodes = Source::start_cluster(&["0 9", "10 16383"]);
+    target.url = format!("redis://{}", nodes[0].address);
+    target.expect("", 1, "the source may lack writes");
+    target.expect("--detach", 0, "can serve applications");
+    assert_eq!(target.ask("GET n").text(), "5");
+}
+
+#[test]
+fn flush_target_waits_for_a_snapshot_saves_the_keys_and_runs_once() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-flush", &source);
+    target.ask("SET old 1");
+    source.run("ACL SETUSER default -psync");
+    target.expect("--flush-target", 1, "NOPERM");
+    assert_eq!(target.ask(&format!("EXISTS {CHECKPOINT}")), Reply::Integer(0));
+    source.run("ACL SETUSER default +@all");
+    target.expect("", 1, "not empty (1 keys)");
+
+    // The second run resumes the first.
+    for _ in 0..2 {
+        let mut import = target.import("--flush-target");
+        target.catch_up(&source, "marker", &mut import);
+    }
+    target.expect("--cut-over", 0, "1 keys are equal, 0 differ");
+    target.ask("SET new 1");
+    target.expect("--flush-target", 1, "--flush-target has been used before");
+    let saved = target.dir.path().join("flaredb-import.flushed.rdb");
+    let at = target.cluster.client(1).to_string();
+    flaredb(&["restore", saved.to_str().unwrap(), "--replace", "--at", &at]).unwrap();
+    assert_eq!(target.ask("EXISTS old new"), Reply::Integer(2));
+}
+
+#[test]
+fn only_the_owner_can_read_the_files() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-modes", &source);
+    let mut import = target.import("--flush-target");
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    target.ask("SET extra 1");
+    target.expect("--cut-over", 1, ", 1 differ");
+    let paths = paths_in(target.dir.path());
+    assert!(paths.iter().any(|path| path.ends_with("target.rdb")));
+    for path in paths {
+        let mode = path.metadata().unwrap().permissions().mode() & 0o777;
+        assert_eq!(format!("{mode:o}"), if path.is_dir() { "700" } else { "600" }, "{path:?}");
+    }
+}

@@ -1,0 +1,74 @@
+//! The import names every key and user that it leaves behind.
+
+use super::harness::{Source, Target, call, connect};
+use crate::support::resp::Reply;
+
+#[test]
+fn skipped_keys_are_named_and_counted() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-skipped", &source);
+    let value = "v".repeat(2000);
+    let write =
+        |name| source.run(&String::from_iter((0..38).map(|n| format!("SET {name}{n} {value},"))));
+    let names_all = |output: &str, name| (0..38).all(|n| output.contains(&format!("`{name}{n}`")));
+    target.cluster.kill(1);
+    target.run_single(&[("FLAREDB_VALUE_BYTES_MAX", "1024")]);
+    write("old");
+    for (end, last) in [("--cut-over", "skipped 76 keys\n"), ("--detach", "76 keys or commands\n")]
+    {
+        let mut import = target.import("--skip-unsupported");
+        target.catch_up(&source, "marker", &mut import);
+        if end == "--cut-over" {
+            write("new");
+            target.catch_up(&source, "marker", &mut import);
+        }
+        target.catch_up(&source, "marker", &mut import);
+        import.kill();
+        let output = target.expect(&format!("--skip-unsupported {end}"), 0, "can serve");
+        assert!(output.ends_with(last), "{output}");
+        for name in ["old", "new"] {
+            assert!(names_all(&import.output(), name));
+            assert!(end == "--detach" || names_all(&output, name));
+        }
+        target.ask("DEL marker");
+    }
+}
+
+#[test]
+fn users_are_imported_or_named() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-users", &source);
+    source.run(
+        "ACL SETUSER shop on >secret ~shop:* +get +pfselftest (~log:* +append),\
+         ACL SETUSER revoked on >secret,ACL SETUSER disabled on >secret ~* +@all,\
+         ACL SETUSER open on nopass ~* +@all,ACL SETUSER default -eval",
+    );
+    target.ask("ACL SETUSER disabled off");
+    let own = |target: &Target| {
+        ["default", "disabled"].map(|it| target.ask(&format!("ACL GETUSER {it}")))
+    };
+    let before = own(&target);
+    let mut import = target.import("");
+    target.catch_up(&source, "shop:n", &mut import);
+    import.kill();
+    source.run("ACL DELUSER revoked");
+    let output = target.expect("--cut-over", 0, "imported user `shop`");
+    for name in ["default", "disabled", "open"] {
+        assert!(output.contains(&format!("skipped user `{name}`: ")), "{output}");
+    }
+    assert!(output.ends_with("skipped 3 users\n") && import.output().contains("user `shop`"));
+    assert_eq!(own(&target), before);
+    let names = target.ask("ACL USERS");
+    assert_eq!(
+        Vec::from_iter(names.list().iter().map(Reply::text)),
+        ["default", "disabled", "shop"]
+    );
+    let mut client = connect(target.cluster.standalone_addr(1));
+    call::<()>(&mut client, "AUTH shop secret");
+    assert_eq!(["GET shop:n", "APPEND log:a x"].map(|it| call::<i64>(&mut client, it)), [1, 1]);
+    redis::cmd("GET").arg("log:a").exec(&mut client).unwrap_err();
+
+    target.ask("DEL shop:n log:a");
+    source.run("ACL SETUSER default -acl");
+    assert!(target.expect("--cut-over", 0, "refuses ACL LIST").ends_with("imported no users\n"));
+}
