@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod hanging_disk;
 pub mod modes;
 pub mod ports;
 
