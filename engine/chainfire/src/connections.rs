@@ -72,7 +72,7 @@ pub(crate) async fn serve(
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
-        let Ok((stream, _)) = accepted else {
+        let Ok((stream, client)) = accepted else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
@@ -81,7 +81,8 @@ pub(crate) async fn serve(
         prepare(&stream);
         let tls = tls.as_ref().map(ClientTls::config);
         let watcher = served.watcher();
-        let (builder, router, activity) = (builder.clone(), router.clone(), connection.activity());
+        let (builder, router, activity) =
+            (builder.clone(), router.for_client(client), connection.activity());
         tokio::spawn(connection.run(async move {
             let Some(tls) = tls else {
                 return serve_client(&builder, stream, router, activity, watcher).await;

@@ -39,6 +39,8 @@ pub(crate) struct Machine {
     bytes: Arc<AtomicUsize>,
     /// Whether authentication is enabled, shared with the services.
     auth_enabled: Arc<AtomicBool>,
+    /// The auth revision of which the watches were last told, if authentication was enabled.
+    auth_revision: Option<u64>,
 }
 
 impl Machine {
@@ -95,14 +97,15 @@ impl Machine {
         expired.collect()
     }
 
-    /// Like [`Watches::take`], but fails if `caller` may no longer read one of the updates.
+    /// Like [`Watches::take`], but fails if `caller` may no longer read one of the watched ranges.
     pub(crate) fn take_updates(
         &mut self,
         stream: u64,
         caller: &Caller,
     ) -> Result<(Vec<(i64, WatchUpdate)>, bool), AuthError> {
         let (updates, more) = self.watches.take(&self.store, stream);
-        for (key, end) in updates.iter().filter_map(|(id, _)| self.watches.range((stream, *id))) {
+        let ids = updates.iter().map(|(id, _)| *id).chain(self.watches.take_unchecked(stream));
+        for (key, end) in ids.filter_map(|id| self.watches.range((stream, id))) {
             self.store.auth().rights(caller)?.read(key, end)?;
         }
         Ok((updates, more))
@@ -141,6 +144,10 @@ impl StateMachine for Machine {
 
     fn settled(&mut self) {
         self.watches.notify(&self.store);
+        let revision = self.store.auth().is_enabled().then(|| self.store.auth().revision());
+        if std::mem::replace(&mut self.auth_revision, revision) != revision {
+            self.watches.mark_unchecked();
+        }
         self.update_timers(Instant::now());
         self.auth_enabled.store(self.store.auth().is_enabled(), Ordering::Relaxed);
         self.bytes.store(self.store.bytes(), Ordering::Relaxed);

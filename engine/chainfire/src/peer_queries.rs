@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use raft_core::NodeId;
 use ring::digest::{SHA256, digest};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::machine::Machine;
@@ -55,6 +56,29 @@ struct Answer {
     /// Absent if authentication is disabled here, but this member may be behind.
     #[prost(bool, optional, tag = "4")]
     auth_enabled: Option<bool>,
+    /// Absent in the answers of release 0.1.1 and earlier.
+    #[prost(message, optional, tag = "5")]
+    auth_version: Option<AuthVersion>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct AuthVersion {
+    /// See [`Auth::index`]. A login also advances it.
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    revision: u64,
+}
+
+impl AuthVersion {
+    const fn of(auth: &Auth) -> Self {
+        Self { index: auth.index(), revision: auth.revision() }
+    }
+
+    /// Returns whether it has a change of users or roles that `other` lacks.
+    const fn supersedes(self, other: Self) -> bool {
+        self.index > other.index && self.revision != other.revision
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -96,7 +120,9 @@ pub(crate) fn answer(machine: &mut Machine, query: &[u8]) -> Vec<u8> {
     // The timers are synchronized after a linearizable read.
     let is_known = auth.is_enabled() || machine.timers_synced.is_some();
     let auth_enabled = is_known.then_some(auth.is_enabled());
-    Answer { timers: timers.collect(), hash, auth_digest, auth_enabled }.encode_to_vec()
+    let auth_version = Some(AuthVersion::of(auth));
+    Answer { timers: timers.collect(), hash, auth_digest, auth_enabled, auth_version }
+        .encode_to_vec()
 }
 
 fn digest_of(auth: &Auth) -> Vec<u8> {
@@ -132,6 +158,29 @@ pub(crate) async fn leader_time_left(
 /// Returns whether authentication is enabled on the leader, if that knows and answers.
 pub(crate) async fn leader_auth_enabled(node: &RaftNode<Machine>) -> Option<bool> {
     ask(node, node.status().leader?, Query::default()).await?.auth_enabled
+}
+
+/// Returns the log index that this member must apply to have the users and roles of its peers, if
+/// it lacks a change. Waits for the leader and a majority of the voters, as far as they answer.
+pub(crate) async fn missing_auth_index(node: &RaftNode<Machine>) -> Option<u64> {
+    let own = node.local(|machine| AuthVersion::of(machine.store.auth())).await.ok()?;
+    let (status, mut answers) = (node.status(), JoinSet::new());
+    let mut awaited = other_voters(node);
+    for peer in awaited.iter().copied() {
+        let node = node.clone();
+        answers.spawn(async move { Some((peer, ask(&node, peer, Query::default()).await?)) });
+    }
+    let mut missing = None;
+    while let Some(answer) = answers.join_next().await {
+        let Ok(Some((peer, Answer { auth_version: Some(theirs), .. }))) = answer else { continue };
+        missing = missing.max(theirs.supersedes(own).then_some(theirs.index));
+        awaited.retain(|other| *other != peer);
+        let has_leader = status.leader.is_none_or(|leader| !awaited.contains(&leader));
+        if has_leader && 2 * awaited.len() < status.members.voters.len() {
+            break;
+        }
+    }
+    missing
 }
 
 /// Returns whether a peer has other users, roles or tokens after the same commands.
@@ -230,5 +279,19 @@ pub(crate) async fn compare_hashes(node: RaftNode<Machine>, diverged: Arc<Atomic
             diverged.store(different, Ordering::Relaxed);
         }
         sleep(if equal == peers.len() { HASH_INTERVAL } else { HASH_RETRY_INTERVAL }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_auth_version_has_a_fixed_format_and_a_login_supersedes_nothing() {
+        let version = |index, revision| AuthVersion { index, revision };
+        let answer = Answer { auth_version: Some(version(9, 3)), ..Answer::default() };
+        assert_eq!(answer.encode_to_vec(), [0x2a, 4, 8, 9, 16, 3]);
+        let others = [version(8, 2), version(8, 3), version(10, 4)];
+        assert_eq!(others.map(|other| version(9, 3).supersedes(other)), [true, false, false]);
     }
 }

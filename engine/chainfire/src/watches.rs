@@ -38,6 +38,8 @@ struct Stream {
     wake: Arc<Notify>,
     /// Watches that may have undelivered events.
     due: BTreeSet<i64>,
+    /// The permissions have changed since all its watches were last checked.
+    is_unchecked: bool,
 }
 
 /// The next delivery for a watch.
@@ -87,7 +89,8 @@ impl Watches {
     /// Registers a stream and returns its ID. `wake` is notified when it has events.
     pub(crate) fn open(&mut self, wake: Arc<Notify>) -> u64 {
         self.last_stream += 1;
-        self.streams.insert(self.last_stream, Stream { wake, due: BTreeSet::new() });
+        self.streams
+            .insert(self.last_stream, Stream { wake, due: BTreeSet::new(), is_unchecked: false });
         self.last_stream
     }
 
@@ -136,6 +139,22 @@ impl Watches {
     /// Returns a watch's key and range end.
     pub(crate) fn range(&self, id: WatchId) -> Option<(&Bytes, &Bytes)> {
         self.watches.get(&id).map(|watch| (&watch.key, &watch.end))
+    }
+
+    /// Wakes all streams, so that their permissions are checked again.
+    pub(crate) fn mark_unchecked(&mut self) {
+        for stream in self.streams.values_mut() {
+            stream.is_unchecked = true;
+            stream.wake.notify_one();
+        }
+    }
+
+    /// Returns the IDs of a stream's watches, once after each [`Watches::mark_unchecked`].
+    pub(crate) fn take_unchecked(&mut self, stream: u64) -> Vec<i64> {
+        if !self.streams.get_mut(&stream).is_some_and(|it| std::mem::take(&mut it.is_unchecked)) {
+            return Vec::new();
+        }
+        self.watches.range((stream, i64::MIN)..=(stream, i64::MAX)).map(|(id, _)| id.1).collect()
     }
 
     fn wake(&mut self, (stream, watch): WatchId) {

@@ -6,6 +6,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use prost::Message;
 use tonic::Code;
 
+use super::audit::{self, Record};
+use super::authenticator::COMPARISON_TTL;
 use super::context::Context;
 use super::status::GrpcError;
 use crate::api::{AuthRequest, AuthResponse, ResponseHeader};
@@ -200,22 +202,31 @@ async fn change(context: &Context, change: AuthChange) -> Done {
             return Err(GrpcError::new(Code::FailedPrecondition, text));
         }
     }
-    let reply = context.propose(context.caller().change_entry(change)).await??;
-    Ok(AuthResponse { header: context.header_of(&reply)? })
+    let may_revoke = match change {
+        AuthChange::Enable(is_enabled) => is_enabled,
+        AuthChange::AddUser(_) | AuthChange::AddRole(_) | AuthChange::GrantRole(_) => false,
+        _ => context.authenticator.is_enabled(),
+    };
+    let record = Record::new(context, &audit::auth(&change));
+    let reply = context.propose(context.caller().change_entry(change)).await;
+    let header = reply.and_then(|reply| context.header_of(&reply?));
+    record.finish(&header);
+    if may_revoke && header.is_ok() {
+        // Members store the commit index with the next entry, and need it to apply this one after
+        // a restart without a quorum. The store always rejects this entry.
+        let next = Caller::Anonymous.change_entry(AuthChange::AddRole(String::new()));
+        let _ = context.propose(next).await;
+        tokio::time::sleep(COMPARISON_TTL).await;
+    }
+    Ok(AuthResponse { header: header? })
 }
 
 pub(super) async fn enable(context: Context, _: AuthRequest) -> Done {
-    let done = change(&context, AuthChange::Enable(true)).await?;
-    tracing::info!("authentication is enabled");
-    // Members store the commit index with the next entry, and need it to apply this one after a
-    // restart without a quorum. The store rejects this entry.
-    let _ = context.propose(Caller::Anonymous.change_entry(AuthChange::Enable(true))).await;
-    Ok(done)
+    change(&context, AuthChange::Enable(true)).await
 }
 
 pub(super) async fn disable(context: Context, _: AuthRequest) -> Done {
-    let done = change(&context, AuthChange::Enable(false)).await;
-    done.inspect(|_| tracing::info!("authentication is disabled"))
+    change(&context, AuthChange::Enable(false)).await
 }
 
 /// Returns the hash to store. If neither argument is given, no password matches it.

@@ -18,7 +18,7 @@ use super::Shared;
 use super::status::GrpcError;
 use crate::machine::Machine;
 use crate::node::Condition;
-use crate::peer_queries::leader_auth_enabled;
+use crate::peer_queries::{leader_auth_enabled, missing_auth_index};
 use crate::store::auth::{Caller, Identity, Login};
 
 /// etcd's default, which takes about 60 ms of a core.
@@ -27,6 +27,19 @@ const BCRYPT_COST: u32 = 10;
 const PASSWORD_BYTES_MAX: usize = 72;
 /// How long after its start a member that knows no leader expects to find one.
 const STARTUP: Duration = Duration::from_secs(3);
+/// How long a comparison of the users with the peers' is valid. The reply to a revocation waits as
+/// long, so every later request causes a new comparison.
+pub(super) const COMPARISON_TTL: Duration = Duration::from_millis(50);
+/// How long a request waits for this member to apply a change of the users.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last comparison of this member's users and roles with its peers'.
+#[derive(Default)]
+struct Comparison {
+    valid_until: Option<Instant>,
+    /// The log index that this member must have applied before it checks permissions by itself.
+    required: u64,
+}
 
 /// A member's local authentication state.
 pub(crate) struct Authenticator {
@@ -34,6 +47,7 @@ pub(crate) struct Authenticator {
     enabled: Arc<AtomicBool>,
     /// Whether this member has learned, since its start, if authentication is enabled.
     is_confirmed: AtomicBool,
+    comparison: tokio::sync::Mutex<Comparison>,
     started: Instant,
     token_ttl: Duration,
     /// The owner and last use of each token in use here, by digest.
@@ -60,6 +74,7 @@ impl Authenticator {
         Self {
             enabled,
             is_confirmed: AtomicBool::new(false),
+            comparison: tokio::sync::Mutex::default(),
             started: Instant::now(),
             token_ttl,
             tokens: Mutex::default(),
@@ -144,18 +159,53 @@ impl Shared {
     }
 
     /// Call it before serving keys or users from the local state. If this member may have missed
-    /// that authentication was enabled, it waits until the member has caught up.
+    /// a revocation, or that authentication was enabled, it waits until the member has caught up.
     pub(super) async fn confirm_auth_state(&self) -> Result<(), GrpcError> {
-        let Authenticator { is_confirmed, started, .. } = &self.authenticator;
+        self.confirm_disabled().await?;
+        self.confirm_users().await
+    }
+
+    /// Fails if authentication is enabled, and a peer has a change that this member cannot apply.
+    pub(super) async fn confirm_users(&self) -> Result<(), GrpcError> {
+        if !self.authenticator.is_enabled() {
+            return Ok(());
+        }
+        let arrived = Instant::now();
+        let mut last = self.authenticator.comparison.lock().await;
+        if last.valid_until.is_none_or(|until| until <= arrived) {
+            self.find_leader().await;
+            let valid_until = Some(Instant::now() + COMPARISON_TTL);
+            let missing = missing_auth_index(&self.node).await;
+            *last = Comparison { valid_until, required: last.required.max(missing.unwrap_or(0)) };
+        }
+        let (required, mut status) = (last.required, self.status.clone());
+        drop(last);
+        let applied = async { status.wait_for(|it| it.applied.0 >= required).await.is_ok() };
+        if tokio::time::timeout(CATCH_UP_TIMEOUT, applied).await == Ok(true) {
+            return Ok(());
+        }
+        let text = "etcdserver: request timed out, this member has not applied the latest change \
+                    of users or roles; use another member";
+        Err(GrpcError::new(Code::Unavailable, text))
+    }
+
+    /// Returns whether a leader is known. A member that has just started waits for one.
+    async fn find_leader(&self) -> bool {
+        let (mut status, deadline) = (self.status.clone(), self.authenticator.started + STARTUP);
+        let led = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
+        tokio::time::timeout_at(deadline.into(), led).await.is_ok()
+    }
+
+    /// Catches up if authentication is disabled here, but may be enabled on the leader.
+    async fn confirm_disabled(&self) -> Result<(), GrpcError> {
+        let is_confirmed = &self.authenticator.is_confirmed;
         let condition = || self.node.inspect_health(|health| health.condition);
         let is_behind =
             matches!(condition(), Condition::CatchingUp | Condition::Lagging | Condition::DiskFull);
         if self.authenticator.is_enabled() || is_confirmed.load(Ordering::Relaxed) && !is_behind {
             return Ok(());
         }
-        let mut status = self.status.clone();
-        let led = async { status.wait_for(|status| status.leader.is_some()).await.is_ok() };
-        let has_leader = tokio::time::timeout_at((*started + STARTUP).into(), led).await.is_ok();
+        let has_leader = self.find_leader().await;
         let on_leader = leader_auth_enabled(&self.node).await;
         // A member that is cut off may serve its own log: those keys were public when written.
         let must_catch_up = on_leader == Some(true) || condition() == Condition::CatchingUp;

@@ -1,5 +1,6 @@
 //! The caller of a request, and what is checked before and while it runs.
 
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ pub(super) enum Access {
 pub(super) struct Context {
     shared: Arc<Shared>,
     caller: Caller,
+    client: Option<SocketAddr>,
     /// The digest of the caller's token.
     token: Option<Arc<str>>,
 }
@@ -61,6 +63,7 @@ impl Context {
     pub(super) async fn identify(
         shared: Arc<Shared>,
         mut caller: Caller,
+        client: Option<SocketAddr>,
         headers: &HeaderMap,
         access: Access,
     ) -> Result<Self, GrpcError> {
@@ -72,13 +75,16 @@ impl Context {
         if let Some(digest) = &token {
             caller = shared.token_owner(digest).await?;
         }
-        Ok(Self { shared, caller, token })
+        Ok(Self { shared, caller, client, token })
     }
 
     pub(super) async fn check(&self, access: Access) -> Result<(), GrpcError> {
         match access {
             Access::Public | Access::PerRequest => Ok(()),
-            Access::User => self.read_as_caller(true, |_, _| Ok(())).await,
+            Access::User => {
+                self.confirm_users().await?;
+                self.read_as_caller(true, |_, _| Ok(())).await
+            }
             Access::Root => self.require_root(true).await,
             Access::RootWithQuorum => self.require_root(false).await,
         }
@@ -86,6 +92,10 @@ impl Context {
 
     pub(super) const fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    pub(super) const fn client(&self) -> Option<SocketAddr> {
+        self.client
     }
 
     /// Keeps the caller's token from expiring while its stream is active.

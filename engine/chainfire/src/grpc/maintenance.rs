@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::NodeId;
@@ -30,6 +30,8 @@ pub(super) const CLUSTER_VERSION: &str = "3.6.0";
 const HASH_BYTES: usize = 1 << 20;
 /// How long a client may pause a snapshot that is sent from memory, which delays all others.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval at which a snapshot transfer compares this member's users with its peers'.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// [`crate::api::StatusResponse`] with the fields that etcd 3.6 added.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -168,18 +170,36 @@ pub(super) async fn move_leader(
     Ok(MoveLeaderResponse { header: shared.header_at(0) })
 }
 
+/// Checks the caller before a chunk of a snapshot. The peers were last asked at `compared`.
+async fn check_root(context: &Context, compared: &mut Instant) -> Result<(), GrpcError> {
+    if !context.authenticator.is_enabled() {
+        return Ok(());
+    } else if compared.elapsed() >= COMPARISON_INTERVAL {
+        context.confirm_users().await?;
+        *compared = Instant::now();
+    }
+    context.read_as_caller(true, |rights, _| rights.root()).await
+}
+
 /// Takes a snapshot and sends its file. If no file can be written, sends it from memory.
 pub(super) async fn snapshot(
-    shared: Arc<Shared>,
+    context: Context,
     _: Streaming<SnapshotRequest>,
     responses: Sender<Result<SnapshotResponse, Status>>,
 ) {
-    let file = shared.node.snapshot().await;
-    let export = if file.is_none() { shared.node.export_snapshot().await } else { None };
+    let file = context.node.snapshot().await;
+    let export = if file.is_none() { context.node.export_snapshot().await } else { None };
     let (parts, runtime) = (responses.clone(), tokio::runtime::Handle::current());
     let send = move || {
+        let mut compared = Instant::now();
         let part = |blob, remaining_bytes| {
-            let (header, blob) = (shared.header_at(0), Bytes::from(blob));
+            // The caller may lose the root role during the transfer.
+            if let Err(error) = runtime.block_on(check_root(&context, &mut compared)) {
+                // The first error ends the stream.
+                let _ = runtime.block_on(parts.send_timeout(Err(error.into()), EXPORT_TIMEOUT));
+                return false;
+            }
+            let (header, blob) = (context.header_at(0), Bytes::from(blob));
             let response = Ok(SnapshotResponse { header, remaining_bytes, blob });
             match file {
                 Some(_) => parts.blocking_send(response).is_ok(),
@@ -187,9 +207,9 @@ pub(super) async fn snapshot(
             }
         };
         match (&file, export) {
-            (Some(file), _) => backup::save(&file.path, shared.cluster_id, part),
+            (Some(file), _) => backup::save(&file.path, context.cluster_id, part),
             (_, Some(export)) => {
-                backup::stream(0, |out| export.write_to(out), shared.cluster_id, part)
+                backup::stream(0, |out| export.write_to(out), context.cluster_id, part)
             }
             (None, None) => {
                 Err(io::Error::other("nothing is applied yet, or the node has stopped"))

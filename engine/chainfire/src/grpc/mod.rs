@@ -2,6 +2,7 @@
 //!
 //! There is no generated code: [`Router`] maps each path to a handler function.
 
+mod audit;
 mod auth;
 mod authenticator;
 mod cluster;

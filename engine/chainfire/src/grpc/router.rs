@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::marker::PhantomData;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{self, Poll};
 
@@ -16,6 +17,7 @@ use tonic::server::{Grpc, StreamingService, UnaryService};
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::audit::{self, Record};
 use super::context::Access::{PerRequest, Public, Root, RootWithQuorum, User};
 use super::context::{Access, Context};
 use super::status::{GrpcError, too_large};
@@ -32,6 +34,8 @@ pub(crate) struct Router {
     shared: Arc<Shared>,
     /// The caller of requests without a token.
     caller: Caller,
+    /// `None` in the listener's router, which serves no request.
+    client: Option<SocketAddr>,
 }
 
 /// Adapts a handler function to a bidirectional streaming call.
@@ -92,8 +96,8 @@ struct Call(Router, http::Request<Body>);
 
 impl Call {
     async fn identify(self, access: Access) -> Result<(Context, http::Request<Body>), Status> {
-        let (Router { shared, caller }, (head, body)) = (self.0, self.1.into_parts());
-        let context = Context::identify(shared, caller, &head.headers, access).await?;
+        let (Router { shared, caller, client }, (head, body)) = (self.0, self.1.into_parts());
+        let context = Context::identify(shared, caller, client, &head.headers, access).await?;
         Ok((context, http::Request::from_parts(head, body)))
     }
 
@@ -105,10 +109,30 @@ impl Call {
         F: Fn(S, Q) -> A + Copy + Send + 'static,
         A: Future<Output = Result<R, GrpcError>> + Send + 'static,
     {
+        self.audited(access, handler, |_| None)
+    }
+
+    /// Like [`Call::unary`], and logs each request for which `describe` returns a text.
+    fn audited<S, Q, R, F, A>(
+        self,
+        access: Access,
+        handler: F,
+        describe: fn(&Q) -> Option<String>,
+    ) -> ResponseFuture
+    where
+        S: From<Context> + Clone + Send + 'static,
+        Q: Message + Default + Send + Sync + 'static,
+        R: Message + Send + Sync + 'static,
+        F: Fn(S, Q) -> A + Copy + Send + 'static,
+        A: Future<Output = Result<R, GrpcError>> + Send + 'static,
+    {
         // The check follows the body, which a client can delay until it has lost its rights.
         let checked = move |context: Context, request| async move {
             context.check(access).await?;
-            handler(context.into(), request).await
+            let record = describe(&request).map(|command| Record::new(&context, &command));
+            let result = handler(context.into(), request).await;
+            record.into_iter().for_each(|record| record.finish(&result));
+            result
         };
         Box::pin(async move {
             let response = match self.identify(access).await {
@@ -145,7 +169,12 @@ impl Call {
 
 impl Router {
     pub(crate) fn new(shared: Shared) -> Self {
-        Self { shared: Arc::new(shared), caller: Caller::Anonymous }
+        Self { shared: Arc::new(shared), caller: Caller::Anonymous, client: None }
+    }
+
+    /// Returns the router for a connection from this address.
+    pub(crate) fn for_client(&self, client: SocketAddr) -> Self {
+        Self { client: Some(client), ..self.clone() }
     }
 
     /// Returns the router for a connection whose client certificate has this common name.
@@ -193,9 +222,11 @@ fn route(call: Call, path: &str, leader: bool) -> ResponseFuture {
     match path.strip_prefix("/etcdserverpb.").unwrap_or(path) {
         "KV/Range" => call.unary(PerRequest, kv::range),
         "KV/Put" => call.unary(PerRequest, kv::put),
-        "KV/DeleteRange" => call.unary(PerRequest, kv::delete),
-        "KV/Txn" => call.unary(PerRequest, kv::txn),
-        "KV/Compact" => call.unary(RootWithQuorum, kv::compact),
+        "KV/DeleteRange" => call.audited(PerRequest, kv::delete, audit::delete),
+        "KV/Txn" => call.audited(PerRequest, kv::txn, audit::txn),
+        "KV/Compact" => {
+            call.audited(RootWithQuorum, kv::compact, |it| Some(format!("Compact {}", it.revision)))
+        }
         "Watch/Watch" => call.stream(PerRequest, move |context, requests, responses| {
             watch::serve(context, requests, responses, leader)
         }),
@@ -204,11 +235,19 @@ fn route(call: Call, path: &str, leader: bool) -> ResponseFuture {
         "Lease/LeaseTimeToLive" => call.unary(PerRequest, lease::time_to_live),
         "Lease/LeaseLeases" => call.unary(PerRequest, lease::leases),
         "Lease/LeaseKeepAlive" => call.stream(PerRequest, lease::keep_alive),
-        "Cluster/MemberAdd" => call.unary(RootWithQuorum, cluster::add),
-        "Cluster/MemberRemove" => call.unary(RootWithQuorum, cluster::remove),
-        "Cluster/MemberUpdate" => call.unary(RootWithQuorum, cluster::update),
+        "Cluster/MemberAdd" => call.audited(RootWithQuorum, cluster::add, |it| {
+            Some(format!("MemberAdd {}", it.peer_urls.join(",")))
+        }),
+        "Cluster/MemberRemove" => call.audited(RootWithQuorum, cluster::remove, |it| {
+            Some(format!("MemberRemove {:x}", it.id))
+        }),
+        "Cluster/MemberUpdate" => call.audited(RootWithQuorum, cluster::update, |it| {
+            Some(format!("MemberUpdate {:x}", it.id))
+        }),
         "Cluster/MemberList" => call.unary(User, cluster::list),
-        "Cluster/MemberPromote" => call.unary(RootWithQuorum, cluster::promote),
+        "Cluster/MemberPromote" => call.audited(RootWithQuorum, cluster::promote, |it| {
+            Some(format!("MemberPromote {:x}", it.id))
+        }),
         "Maintenance/Status" => call.unary(User, maintenance::status),
         "Maintenance/Alarm" => call.unary(User, maintenance::alarm),
         "Maintenance/Defragment" => call.unary(Root, maintenance::defragment),

@@ -6,17 +6,22 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chainfire::api::watch_request::RequestUnion;
-use chainfire::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use chainfire::api::{
+    LeaseKeepAliveRequest, SnapshotResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use serde_json::{Value, json};
+use test_support::hanging_disk::HangingDisk;
 
 use super::cluster::Kind::{ChainFire, Etcd};
 use super::cluster::{Cluster, base64, has_etcd, wait};
+use crate::support::PATIENCE;
 use crate::support::authority::Authority;
 use crate::support::client::{Client, Failure};
 use crate::support::process::PROGRAM;
 
 const PASSWORD: &str = "a clear password";
 const ANONYMOUS: &str = "etcdserver: user name is empty";
+const INVALID: &str = "etcdserver: invalid auth token";
 const DENIED: &str = "etcdserver: permission denied";
 
 impl Cluster {
@@ -70,6 +75,35 @@ impl Cluster {
                 assert!(error.contains("already exists") || error == ANONYMOUS, "{error}");
             }
         }
+    }
+
+    /// Deletes the user `app`, whose token the member has accepted, after `fault`.
+    fn delete_app(
+        &mut self,
+        [leader, member]: [usize; 2],
+        fault: impl FnOnce(&mut Self),
+    ) -> String {
+        let (root, token) = (self.login(leader, "root"), self.login(leader, "app"));
+        self.call_as(member, &token, "kv/put", json!({ "key": base64("key") })).unwrap();
+        fault(self);
+        if let Err(error) =
+            self.call_as(leader, &root, "auth/user/delete", json!({ "name": "app" }))
+        {
+            assert!(error.contains("not found"), "{error}");
+        }
+        token
+    }
+
+    /// Returns the error of the first serializable read that a member answers.
+    fn local_read_error(&self, member: usize, token: &str) -> String {
+        let head = format!("POST /v3/kv/range HTTP/1.0\r\ntoken: {token}");
+        let (range, mut error) =
+            (json!({ "key": base64("key"), "serializable": true }), String::new());
+        wait("the member answers", || {
+            error = self.post(member, &head, &range).unwrap_err();
+            !error.is_empty()
+        });
+        error
     }
 
     fn assert_enabled(&self) {
@@ -140,11 +174,105 @@ async fn watch_ends_when_its_permission_is_revoked() {
 
     let root = cluster.login(0, "root");
     cluster.call_as(0, &root, "auth/role/delete", json!({ "role": "role" })).unwrap();
-    cluster.call_as(0, &root, "kv/put", json!({ "key": base64("key") })).unwrap();
-    assert_eq!(watch.next::<WatchResponse>().await, Err(Failure::Refused(DENIED.to_owned())));
+    let next = tokio::time::timeout(PATIENCE, watch.next::<WatchResponse>()).await.unwrap();
+    assert_eq!(next, Err(Failure::Refused(DENIED.to_owned())));
     let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
     let reason = watch.next::<WatchResponse>().await.unwrap().unwrap().cancel_reason;
     assert_eq!(reason, format!("rpc error: code = PermissionDenied desc = {DENIED}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_and_keep_alive_streams_end_when_their_user_is_deleted() {
+    let cluster = Cluster::start(ChainFire, 1, "");
+    let mut client = Client::connect(cluster.clients[0]).await.unwrap();
+    // More than the buffers of a stream hold.
+    for key in ["a", "b", "c", "d"] {
+        client.put(key, &"x".repeat(1 << 20)).await.unwrap();
+    }
+    cluster.enable("app");
+    let root = cluster.login(0, "root");
+    cluster.call_as(0, &root, "auth/user/grant", json!({ "user": "app", "role": "root" })).unwrap();
+    client.token = Some(cluster.login(0, "app"));
+    let renewal = LeaseKeepAliveRequest { id: 1 };
+    let mut renewals = client.stream("Lease/LeaseKeepAlive", &renewal).await.unwrap();
+    renewals.next::<()>().await.unwrap().unwrap();
+    let mut snapshot = client.stream("Maintenance/Snapshot", &()).await.unwrap();
+    let mut chunk = snapshot.next::<SnapshotResponse>().await;
+
+    cluster.call_as(0, &root, "auth/user/delete", json!({ "name": "app" })).unwrap();
+    while let Ok(Some(_)) = chunk {
+        chunk = snapshot.next().await;
+    }
+    assert_eq!(chunk, Err(Failure::Refused(INVALID.to_owned())));
+    renewals.wish(&renewal);
+    assert_eq!(renewals.next::<()>().await, Err(Failure::Refused(INVALID.to_owned())));
+}
+
+#[test]
+fn follower_whose_disk_hangs_refuses_a_deleted_user() {
+    let mut cluster = Cluster::prepare(ChainFire, 3, "");
+    let Some(mut disk) = HangingDisk::mount(&cluster.data(2)) else { return };
+    cluster.boot_all();
+    wait("member 0 leads", || {
+        let target = json!({ "targetID": 1 });
+        (0..3).any(|at| cluster.call(at, "maintenance/transfer-leadership", &target).is_ok())
+    });
+    cluster.enable("app");
+    let token = cluster.delete_app([0, 2], |_| disk.hang());
+    let error = cluster.local_read_error(2, &token);
+    assert!(error.contains("has not applied the latest change"), "{error}");
+    drop(disk);
+    wait("the member catches up", || cluster.local_read_error(2, &token) == INVALID);
+}
+
+#[test]
+fn restarted_members_refuse_a_deleted_user() {
+    let mut cluster = Cluster::start(ChainFire, 3, "");
+    let [leader, other, stale] = cluster.roles();
+    cluster.enable("app");
+    let token = cluster.delete_app([leader, stale], |cluster| cluster.kill(stale));
+    [leader, other].into_iter().for_each(|member| cluster.kill(member));
+    // The first has no quorum, and the second has missed the deletion.
+    for member in [leader, stale] {
+        cluster.boot(member);
+        cluster.local_read_error(member, &token);
+    }
+}
+
+#[test]
+fn destructive_request_leaves_one_line_with_its_user_and_client() {
+    let cluster = Cluster::start(ChainFire, 1, "");
+    cluster.enable("app");
+    let (root, all) =
+        (cluster.login(0, "root"), json!({ "key": base64("a"), "range_end": "AA==" }));
+    let requests = [
+        ("kv/deleterange", all.clone(), "DeleteRange from a"),
+        (
+            "kv/txn",
+            json!({ "success": [{ "request_delete_range": all }] }),
+            "Txn with DeleteRange from a",
+        ),
+        ("kv/compaction", json!({ "revision": 2 }), "Compact 2"),
+        ("cluster/member/remove", json!({ "ID": 255 }), "MemberRemove ff"),
+        (
+            "auth/user/changepw",
+            json!({ "name": "app", "password": PASSWORD }),
+            "UserChangePassword app",
+        ),
+        ("auth/user/delete", json!({ "name": "app" }), "UserDelete app"),
+        ("auth/disable", json!({}), "AuthDisable"),
+    ];
+    cluster.call_as(0, &root, "kv/deleterange", json!({ "key": base64("key") })).unwrap();
+    for (count, (path, request, command)) in (1..).zip(requests) {
+        let result =
+            cluster.post(0, &format!("POST /v3/{path} HTTP/1.0\r\ntoken: {root}"), &request);
+        let (log, outcome) = (cluster.log(0), result.err().unwrap_or("ok".to_owned()));
+        let lines = Vec::from_iter(log.lines().filter(|it| it.contains("\"root\" client=127.")));
+        assert_eq!(lines.len(), count, "{path}");
+        assert!(lines[count - 1].contains(&format!("command={command:?}")), "{path}");
+        assert!(lines[count - 1].ends_with(&format!("outcome={outcome:?}")), "{path}");
+        assert!([PASSWORD, &root, "$2b$"].iter().all(|secret| !log.contains(secret)));
+    }
 }
 
 #[test]
@@ -174,7 +302,7 @@ fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
     assert_eq!(restored.get_as(0, "", "key"), Err(ANONYMOUS.to_owned()));
     let token = restored.login(0, "app");
     sleep(Duration::from_millis(1100));
-    assert_eq!(restored.get_as(0, &token, "key"), Err("etcdserver: invalid auth token".to_owned()));
+    assert_eq!(restored.get_as(0, &token, "key"), Err(INVALID.to_owned()));
 }
 
 #[test]
