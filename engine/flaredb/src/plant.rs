@@ -158,6 +158,12 @@ pub(crate) enum UserPlant {
     ResentWithNewId,
     /// A change is acknowledged before the other nodes enforce it.
     PeersNotAwaited,
+    /// A node enforces no newer table while it writes its copy.
+    EnforcementAwaitsDisk,
+    /// The end of a write also counts for the changes since its start.
+    EarlierWriteCounted,
+    /// A node keeps the logins that it accepted while it was cut off.
+    CutOffLoginsKept,
 }
 
 macro_rules! impl_is_enabled {

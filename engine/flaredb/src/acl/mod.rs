@@ -40,8 +40,8 @@ pub(crate) enum Standing {
     Unknown,
     /// The users may have changed while it was down.
     Unconfirmed,
-    /// The copy has been current since the node started. A different number means that an earlier
-    /// confirmation was wrong.
+    /// The copy has been current since the node started. A different number means that it was
+    /// outdated meanwhile, so logins must be checked again.
     Confirmed(u32),
 }
 

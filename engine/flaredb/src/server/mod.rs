@@ -6,6 +6,7 @@ mod addresses;
 mod autopilot;
 pub(crate) mod connection;
 pub(crate) mod health;
+mod home;
 pub(crate) mod http;
 pub(crate) mod http_listener;
 mod idle;

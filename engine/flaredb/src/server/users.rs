@@ -4,12 +4,13 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use engine::{Client, GroupId, NodeId, Pending, RequestError};
 
+use super::home::HomeCreator;
 use super::periodic::Thread;
 use crate::acl::replication::{Cluster, Effects, Outcome, Replicator, Report, Stored};
 use crate::acl::{PasswordHash, Standing, Users};
@@ -65,6 +66,20 @@ impl UserFile {
         bytes.extend(self.checksum(&bytes));
         files::replace(&self.directory.join(FILE), 0o600, &bytes)
     }
+
+    /// Writes each state and reports the result. It has its own thread, because the disk may hang.
+    fn store_all(&self, states: Receiver<Stored>, server: &Server) {
+        let mut has_failed = false;
+        for stored in states {
+            let result = self.store(&stored);
+            if let (false, Err(error)) =
+                (std::mem::replace(&mut has_failed, result.is_err()), result)
+            {
+                tracing::warn!(%error, "failed to write the file {FILE}; retrying");
+            }
+            server.send_user_input(Input::Stored { is_durable: !has_failed });
+        }
+    }
 }
 
 /// Stops the thread when it is dropped.
@@ -102,9 +117,12 @@ impl Replication {
 
     pub(super) fn start(self, server: &Arc<Server>, client: &Client) -> io::Result<Thread<Stop>> {
         let Self { mut replicator, inputs, file, is_joining } = self;
+        let mut home_creator = HomeCreator::new(client.clone());
         let (stop, server, client) =
             (Stop(Arc::clone(server)), Arc::clone(server), client.forwarding());
-        let mut io = Io { server, client, file, is_joining, pending: None, has_failed: false };
+        let ((writes, states), notified) = (mpsc::channel(), Arc::clone(&server));
+        let _writer = Thread::spawn("users-file", (), move || file.store_all(states, &notified))?;
+        let mut io = Io { server, client, is_joining, pending: None, writes, _writer };
         Thread::spawn("users", stop, move || {
             let mut pause = Duration::ZERO;
             loop {
@@ -112,20 +130,24 @@ impl Replication {
                 let outcome =
                     io.pending.as_ref().map(|it| it.wait_timeout(Duration::from_millis(5)));
                 let first = inputs.recv_timeout(outcome.as_ref().map_or(pause, |_| Duration::ZERO));
+                let now_ms = io.client.view().uptime().as_millis() as u64;
                 for input in first.into_iter().chain(inputs.try_iter()) {
                     match input {
                         Input::Report(from, report) => replicator.receive(from, report),
                         Input::Proposal(proposal) => replicator.propose(proposal),
+                        Input::Stored { is_durable } => replicator.stored(is_durable, now_ms),
                         Input::Stop => return,
                     }
                 }
-                let (cluster, now_ms) =
-                    (io.cluster(), io.client.view().uptime().as_millis() as u64);
+                let cluster = io.cluster();
                 if let Some(outcome) = outcome.flatten() {
                     io.pending = None;
                     replicator.outcome(decode(outcome), &cluster, now_ms);
                 }
                 replicator.poll(&cluster, now_ms, &mut io);
+                if replicator.needs_home() {
+                    home_creator.poll();
+                }
                 pause = Duration::from_millis(replicator.pause_ms());
             }
         })
@@ -147,11 +169,11 @@ fn decode(outcome: engine::Outcome) -> Outcome {
 struct Io {
     server: Arc<Server>,
     client: Client,
-    file: UserFile,
     is_joining: bool,
     pending: Option<Pending>,
-    /// The last write of the file has failed.
-    has_failed: bool,
+    writes: Sender<Stored>,
+    /// Ends when `writes` is dropped, so it must follow that field.
+    _writer: Thread<()>,
 }
 
 impl Io {
@@ -177,14 +199,9 @@ impl Effects for Io {
         self.server.set_users(self.server.users().with_table(table, standing, self.is_joining));
     }
 
-    fn store(&mut self, stored: &Stored) -> bool {
-        let result = self.file.store(stored);
-        if let (false, Err(error)) =
-            (std::mem::replace(&mut self.has_failed, result.is_err()), result)
-        {
-            tracing::warn!(%error, "failed to write the file {FILE}; retrying");
-        }
-        !self.has_failed
+    fn store(&mut self, stored: &Stored) {
+        // The receiver outlives the sender.
+        let _ = self.writes.send(stored.clone());
     }
 
     fn send(&mut self, to: NodeId, report: &Report) {

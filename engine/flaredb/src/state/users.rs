@@ -22,6 +22,10 @@ pub(crate) const TAG: u8 = 5;
 pub(crate) enum Input {
     Report(NodeId, Report),
     Proposal(Arc<Proposal>),
+    /// A write of the node's copy has ended.
+    Stored {
+        is_durable: bool,
+    },
     Stop,
 }
 

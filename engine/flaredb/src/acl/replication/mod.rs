@@ -8,7 +8,9 @@
 //! - The first update is sent only once every node has stored [`Phase::Users`].
 //! - So a node that has stored [`Phase::NoUsers`] has missed no change, and needs no quorum.
 //! - Any other node is unconfirmed after a start, until it has proof that its copy is current.
+//! - A node enforces a table as soon as it has it, and stores it in the background.
 
+mod durability;
 #[cfg(test)]
 mod simulation;
 
@@ -18,19 +20,22 @@ use std::sync::{Arc, OnceLock};
 use engine::{ConnectionWaker, NodeId};
 use serde::{Deserialize, Serialize};
 
+use self::durability::Durability;
 use super::{Change, ChangeResult, PasswordHash, Standing};
 use crate::kv::users::{Table, Update, Version};
 use crate::plant::UserPlant;
 
 /// How long a change waits for the home group without progress, and then for the other nodes.
 const TIMEOUT_MS: u64 = 5000;
+/// How long the reply to a change waits for the disks of a minority.
+const SLOW_DISK_MS: u64 = 500;
 /// The interval of the reports that make up for lost ones.
 const REPORT_MS: u64 = 1000;
 /// The pause before the table is read again after a failure.
 const RETRY_MS: u64 = 50;
 
-const NO_HOME: &str = "no group can hold the users; if group 1 was removed, run `flaredb admin \
-                       group create 20000 --on NODES`";
+const NO_HOME: &str = "no group can hold the users; if group 1 was removed, start all nodes or \
+                       run `flaredb admin group create 20000 --on NODES`";
 
 /// What a node knows about the existence of users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +115,12 @@ pub(crate) struct Cluster {
     pub(crate) applied: Version,
 }
 
+impl Cluster {
+    fn has_majority(&self) -> bool {
+        2 * (self.connected.len() + 1) > self.peers.len() + 1
+    }
+}
+
 /// The outcome of a request to the home group.
 #[derive(Debug)]
 pub(crate) enum Outcome {
@@ -122,8 +133,8 @@ pub(crate) enum Outcome {
 
 pub(crate) trait Effects {
     fn enforce(&mut self, table: &Table, standing: Standing);
-    /// Returns whether the state is durable.
-    fn store(&mut self, stored: &Stored) -> bool;
+    /// Starts a write, whose result goes to [`Replicator::stored`]. Must not wait for the disk.
+    fn store(&mut self, stored: &Stored);
     fn send(&mut self, to: NodeId, report: &Report);
     /// Sends an update to the home group, or else a linearizable read of its table.
     fn request(&mut self, update: Option<&Update>);
@@ -152,8 +163,10 @@ pub(crate) struct Replicator {
     writer: (u64, u64),
     configured: Option<PasswordHash>,
     state: Stored,
-    is_stored: bool,
+    durability: Durability,
     is_confirmed: bool,
+    /// It has been cut off from the majority, and has not read the table since.
+    was_cut_off: bool,
     confirmations: u32,
     enforced: Option<(Version, Standing)>,
     /// The last report of each peer since a connection was last opened, without its table.
@@ -181,7 +194,8 @@ impl Replicator {
             configured,
             is_confirmed: state.phase == Phase::NoUsers || is_trusted,
             state,
-            is_stored: true,
+            durability: Durability::default(),
+            was_cut_off: false,
             confirmations: 0,
             enforced: None,
             reports: BTreeMap::new(),
@@ -218,6 +232,19 @@ impl Replicator {
         self.queued.push(proposal);
     }
 
+    /// Whether a change waits for the home group.
+    pub(crate) fn needs_home(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.committed.is_none())
+    }
+
+    /// Takes the result of [`Effects::store`].
+    pub(crate) fn stored(&mut self, is_durable: bool, now_ms: u64) {
+        self.durability.end_write(is_durable, now_ms);
+        if self.durability.is_stored() {
+            self.next_report_ms = 0;
+        }
+    }
+
     pub(crate) fn receive(&mut self, from: NodeId, mut report: Report) {
         if report.phase == Phase::Users {
             self.note_users(report.version);
@@ -235,6 +262,7 @@ impl Replicator {
         match (outcome, &mut self.batch) {
             (Outcome::Table(home), _) => {
                 self.adopt(home.clone());
+                self.was_cut_off = false;
                 // A group without a table may have lost it, or may be a new home.
                 self.is_confirmed |= home.version().is_set() || self.has_heard_majority(cluster);
                 if let Some(mut batch) = self.batch.take() {
@@ -258,15 +286,18 @@ impl Replicator {
             self.note_users(cluster.applied);
         }
         self.confirm_by_peers(cluster);
+        self.was_cut_off |= self.state.phase == Phase::Users && !cluster.has_majority();
+        let is_blocked =
+            self.durability.is_writing() && UserPlant::EnforcementAwaitsDisk.is_enabled();
         let (table, standing) = self.current();
-        if self.enforced != Some((table.version(), standing)) {
+        if self.enforced != Some((table.version(), standing)) && !is_blocked {
             effects.enforce(table, standing);
             self.enforced = Some((table.version(), standing));
         }
-        let is_report_due = now_ms >= self.next_report_ms;
-        if !self.is_stored && (is_report_due || !self.replies.is_empty()) {
-            self.is_stored = effects.store(&self.state);
+        if self.durability.begin_write(now_ms) {
+            effects.store(&self.state);
         }
+        let is_report_due = now_ms >= self.next_report_ms;
         if is_report_due {
             self.next_report_ms = now_ms + if self.is_confirmed { REPORT_MS } else { 2 * RETRY_MS };
         }
@@ -282,7 +313,8 @@ impl Replicator {
     }
 
     fn set_phase(&mut self, phase: Phase) {
-        (self.state.phase, self.is_stored, self.next_report_ms) = (phase, false, 0);
+        (self.state.phase, self.next_report_ms) = (phase, 0);
+        self.durability.mark_dirty();
     }
 
     /// Notes that the cluster has users, or is about to. Some node has this version.
@@ -299,7 +331,11 @@ impl Replicator {
     fn adopt(&mut self, table: Table) {
         if table.version() > self.version() {
             self.note_users(table.version());
-            (self.state.table, self.is_stored) = (table, false);
+            self.state.table = table;
+            self.durability.mark_dirty();
+            // The change may have been acknowledged before some of this node's logins.
+            self.confirmations +=
+                u32::from(self.was_cut_off && !UserPlant::CutOffLoginsKept.is_enabled());
         }
     }
 
@@ -332,7 +368,8 @@ impl Replicator {
             receivers.entry(*peer).or_default();
         }
         for (peer, is_behind) in receivers {
-            let (phase, is_stored, version) = (self.state.phase, self.is_stored, self.version());
+            let (phase, is_stored, version) =
+                (self.state.phase, self.durability.is_stored(), self.version());
             let table = is_behind.then(|| self.state.table.clone());
             let wants_reply = to_all || is_behind;
             effects.send(peer, &Report { phase, is_stored, version, wants_reply, table });
@@ -347,7 +384,8 @@ impl Replicator {
             self.next_read_ms = 0;
         }
         let is_stale = self.state.phase == Phase::Users
-            && (!self.is_confirmed || cluster.applied > self.version());
+            && (!self.is_confirmed || cluster.applied > self.version())
+            || self.was_cut_off && cluster.has_majority();
         let batch = self.batch.as_mut().filter(|batch| batch.committed.is_none());
         let wants_table = (is_stale || batch.is_some()) && now_ms >= self.next_read_ms;
         let update =
@@ -409,7 +447,7 @@ impl Replicator {
         find(&|peer| !cluster.connected.contains(peer)).map_or(Ok(()), Err)?;
         self.note_users(Version::default());
         let is_ready = |report: &Report| report.phase == Phase::Users && report.is_stored;
-        let own = (!self.is_stored).then_some(NodeId(self.writer.0));
+        let own = (!self.durability.is_stored()).then_some(NodeId(self.writer.0));
         own.or(find(&|peer| !self.reports.get(peer).is_some_and(is_ready))).map_or(Ok(()), Err)
     }
 
@@ -418,15 +456,23 @@ impl Replicator {
         self.next_report_ms = 0;
     }
 
-    /// Replies once the connected nodes enforce the batch, or its time is over.
+    /// Replies once the connected nodes enforce and have stored the batch, or its time is over.
     fn finish_batch(&mut self, cluster: &Cluster, now_ms: u64) {
-        let is_enforced = |version: Version| {
-            let reported = |peer| self.reports.get(peer).map(|it| it.version).unwrap_or_default();
-            cluster.connected.iter().all(|peer| reported(peer) >= version)
+        let is_spread = |version: Version, waited_ms: u64| {
+            let reports = cluster.connected.iter().filter_map(|peer| self.reports.get(peer));
+            let current = reports.filter(|report| report.version >= version);
+            let stored = current.clone().filter(|report| report.is_stored).count()
+                + usize::from(self.durability.is_stored());
+            let nodes = cluster.connected.len() + 1;
+            let needed = if waited_ms < SLOW_DISK_MS { nodes } else { nodes / 2 + 1 };
+            current.count() + 1 == nodes && stored >= needed
                 || UserPlant::PeersNotAwaited.is_enabled()
         };
-        let is_over =
-            |it: &mut Batch| now_ms >= it.deadline_ms || it.committed.is_some_and(is_enforced);
+        let is_over = |batch: &mut Batch| {
+            let waited_ms = (now_ms + TIMEOUT_MS).saturating_sub(batch.deadline_ms);
+            now_ms >= batch.deadline_ms
+                || batch.committed.is_some_and(|it| is_spread(it, waited_ms))
+        };
         let Some(batch) = self.batch.take_if(is_over) else { return };
         let cause = batch.obstacle;
         let error = match batch.may_be_applied {

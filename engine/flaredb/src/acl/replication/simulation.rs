@@ -1,5 +1,5 @@
 //! Runs replicators against a model of the home group, with lost and reordered messages, lost
-//! outcomes, late updates, full disks, restarts and wiped nodes.
+//! outcomes, late updates, full and hung disks, partitions, restarts and wiped nodes.
 
 use engine::{GroupId, plant_switch};
 
@@ -14,6 +14,12 @@ struct Io {
     enforced: Option<(Table, Standing)>,
     disk: Stored,
     is_full: bool,
+    is_hung: bool,
+    /// The write in flight.
+    write: Option<Stored>,
+    is_cut_off: bool,
+    /// The changes acknowledged while it was cut off, each with its standing at that time.
+    missed: Vec<(u64, Standing)>,
     outbox: Vec<(NodeId, Report)>,
     request: Option<Option<Update>>,
 }
@@ -23,11 +29,8 @@ impl Effects for Io {
         self.enforced = Some((table.clone(), standing));
     }
 
-    fn store(&mut self, stored: &Stored) -> bool {
-        if !self.is_full {
-            self.disk = stored.clone();
-        }
-        !self.is_full
+    fn store(&mut self, stored: &Stored) {
+        assert!(self.write.replace(stored.clone()).is_none());
     }
 
     fn send(&mut self, to: NodeId, report: &Report) {
@@ -78,6 +81,7 @@ impl World {
     fn cluster(&self, node: usize) -> Cluster {
         let peers = (0..NODES).filter(|peer| *peer != node);
         let up = peers.clone().filter(|peer| self.nodes[*peer].replicator.is_some());
+        let up = up.filter(|peer| [node, *peer].iter().all(|it| !self.nodes[*it].io.is_cut_off));
         let id = |peer| NodeId(peer as u64);
         let (peers, connected) = (peers.map(id).collect(), up.map(id).collect());
         // Only node 0 has a replica.
@@ -90,7 +94,15 @@ impl World {
         let (Node { replicator, io, required }, id) = (&mut self.nodes[node], NodeId(node as u64));
         *replicator = Some(Replicator::new((id, self.now_ms << 20), io.disk.clone(), None));
         (io.enforced, io.request, *required) = (None, None, self.acknowledged.clone());
+        (io.write, io.missed) = (None, Vec::new());
         self.connections += 1;
+    }
+
+    fn set_cut_off(&mut self, node: usize, is_cut_off: bool) {
+        if std::mem::replace(&mut self.nodes[node].io.is_cut_off, is_cut_off) != is_cut_off {
+            self.messages.retain(|(from, to, _)| *from != node && *to != node);
+            self.connections += u64::from(!is_cut_off);
+        }
     }
 
     fn inject_fault(&mut self, node: usize) {
@@ -106,6 +118,8 @@ impl World {
                 }
             }
             (4, _) => self.nodes[node].io.is_full = self.below(3) == 0,
+            (21..=22, _) => self.nodes[node].io.is_hung = self.below(3) == 0,
+            (fault @ 23..=27, _) => self.set_cut_off(node, fault == 23),
             (5..=20, true) => {
                 let id = self.now_ms;
                 let change =
@@ -146,11 +160,23 @@ impl World {
                 _ => self.messages.push((from, to, report)),
             }
         }
-        if let Some(request) = self.nodes[node].io.request.take() {
+        let (is_written, io) = (self.below(2) == 0, &mut self.nodes[node].io);
+        if let Some(stored) = io.write.take_if(|_| is_written && !io.is_hung) {
+            if !io.is_full {
+                io.disk = stored;
+            }
+            replicator.stored(!io.is_full, self.now_ms);
+        }
+        if let Some(request) = io.request.take_if(|_| !io.is_cut_off) {
             replicator.outcome(self.perform(request, is_faulty), &cluster, self.now_ms);
         }
         replicator.poll(&cluster, self.now_ms, &mut self.nodes[node].io);
         self.nodes[node].replicator = Some(replicator);
+        let Io { disk, outbox, .. } = &self.nodes[node].io;
+        let stored = (disk.phase, disk.table.version());
+        if outbox.iter().any(|(_, it)| it.is_stored && (it.phase, it.version) != stored) {
+            return Err("a node reports a state as stored that is not on its disk");
+        }
         let sent =
             self.nodes[node].io.outbox.drain(..).filter(|it| cluster.connected.contains(&it.0));
         self.messages.extend(sent.map(|(to, report)| (node, to.0 as usize, report)));
@@ -159,7 +185,11 @@ impl World {
 
     fn check(&mut self, node: usize) -> Result<(), &'static str> {
         let Node { io, required, .. } = &mut self.nodes[node];
-        if let Some((table, Standing::Confirmed(_))) = &io.enforced {
+        if let Some((table, standing @ Standing::Confirmed(_))) = &io.enforced {
+            if io.missed.iter().any(|(change, then)| count(table, *change) > 0 && then == standing)
+            {
+                return Err("a node keeps the logins from the time when it lacked a change");
+            }
             if required.drain(..).any(|change| count(table, change) == 0) {
                 return Err("a node serves without a change that preceded its start");
             }
@@ -178,10 +208,18 @@ impl World {
                     // A node that has restarted since its report is unconfirmed.
                     let is_serving =
                         |it: &&Node| matches!(it.io.enforced, Some((_, Standing::Confirmed(_))));
+                    let connected =
+                        self.cluster(origin).connected.into_iter().map(|it| it.0 as usize);
+                    let connected = connected.chain([origin]).map(|it| &self.nodes[it]);
                     if self.now_ms < since_ms + TIMEOUT_MS
-                        && self.nodes.iter().filter(is_serving).any(lacks)
+                        && connected.filter(is_serving).any(lacks)
                     {
                         return Err("a connected node does not enforce an acknowledged change");
+                    }
+                    for Node { io, .. } in
+                        self.nodes.iter_mut().filter(|it| it.io.is_cut_off && lacks(it))
+                    {
+                        io.missed.extend(io.enforced.as_ref().map(|it| (id, it.1)));
                     }
                     self.acknowledged.push(id);
                 }
@@ -202,7 +240,10 @@ fn run(seed: u64) -> Result<usize, &'static str> {
     (0..NODES).for_each(|node| world.start(node));
     (0..800).try_for_each(|_| world.step(true))?;
     for node in 0..NODES {
+        world.set_cut_off(node, false);
         world.nodes[node].io.is_full = false;
+        // One disk may hang for ever. Only the first change needs it.
+        world.nodes[node].io.is_hung = node as u64 == seed % 6 && world.home.version().is_set();
         if world.nodes[node].replicator.is_none() {
             world.start(node);
         }
@@ -236,6 +277,9 @@ fn planted_bugs_are_detected() {
         (UserPlant::FirstChangeUnannounced, "preceded its start"),
         (UserPlant::ResentWithNewId, "not applied once"),
         (UserPlant::PeersNotAwaited, "does not enforce"),
+        (UserPlant::EnforcementAwaitsDisk, "does not enforce"),
+        (UserPlant::EarlierWriteCounted, "not on its disk"),
+        (UserPlant::CutOffLoginsKept, "keeps the logins"),
     ] {
         plant_switch::set(Some(plant));
         let mut errors = SEEDS.filter_map(|seed| run(seed).err());
