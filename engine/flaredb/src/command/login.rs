@@ -76,7 +76,8 @@ impl Session {
     }
 
     /// Applies changed users, as if they had this standing. Returns `false` if the session's user
-    /// was deleted. As in Redis, it stays logged in if its user is disabled or loses its password.
+    /// was deleted, or if only outdated users accepted its password. Otherwise, as in Redis, it
+    /// stays logged in when its user is disabled or loses that password.
     pub(crate) fn follow(&mut self, users: &Users, standing: Standing) -> bool {
         let login = &self.login;
         let is_settled = login.standing == standing && matches!(standing, Standing::Confirmed(_));
@@ -90,6 +91,9 @@ impl Session {
             None if is_settled => users.authenticate(DEFAULT, None, is_local(self.addr)),
             _ => users.authenticate(&login.name, login.password, is_local(self.addr)),
         };
+        if user.is_none() && login.password.is_some() {
+            return false;
+        }
         let [old, new] = [&login.user, &user].map(|it| it.as_ref().map(|it| it.permissions()));
         self.transaction.iter_mut().for_each(|open| open.note_new_users(old != new));
         self.set_user(user, standing);

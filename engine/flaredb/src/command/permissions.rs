@@ -1,7 +1,7 @@
 //! Checks a command against a user's permissions. Every path of a command comes through here.
 
 use super::session::Session;
-use super::{Category, CommandError, Role, Spec, clients, find, hints};
+use super::{Category, CommandError, Role, Spec, absent, clients, find, hints};
 use crate::acl::log::Refusal;
 use crate::acl::{KeyAccess, Permissions, Reason, Selector, Standing};
 use crate::config::tuning::Tunable;
@@ -153,13 +153,17 @@ pub(crate) fn needs_confirmation(spec: &Spec, sub: Option<&Spec>, standing: Stan
     spec.keys != Keys::None
         || spec.has(READ | WRITE | PUBSUB)
         || spec.category == Category::Scripting
+        || spec.role == Role::Monitor
         || spec.name == "acl"
         || sub.is_some_and(|it| it.has(KEYSPACE) || standing == Standing::Unknown && moves_data(it))
 }
 
-/// Checks the names in a rule that starts with `+` or `-`.
+/// Checks the names in a rule that starts with `+` or `-`. Those that only Redis has are valid,
+/// and match no command.
 pub(super) fn check_rule(rule: &[u8]) -> Result<(), &'static str> {
-    if let Some(name) = rule[1..].strip_prefix(b"@") {
+    if absent::is_redis_name(&rule[1..]) {
+        return Ok(());
+    } else if let Some(name) = rule[1..].strip_prefix(b"@") {
         let is_known = category(name) != 0 || name.eq_ignore_ascii_case(b"all");
         return is_known.then_some(()).ok_or(UNKNOWN_NAME);
     }

@@ -2,7 +2,7 @@
 
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Role, Spec};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec, audit};
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
@@ -113,6 +113,9 @@ fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     let session = &mut *call.session;
     let executed = Call { args, spec, now, micros, view, session, out: &mut out }.invoke();
+    if matches!(executed, Ok(Action::Replied | Action::Close)) {
+        audit::log(call.session, spec, &args);
+    }
     let error = match executed {
         Ok(Action::Replied) => return out,
         Ok(Action::Close) => {

@@ -10,9 +10,9 @@ use engine::{ProtocolContext, Ticket};
 use super::transaction::is_script;
 use super::{Connection, State};
 use crate::acl::replication::Proposal;
-use crate::acl::{Change, Standing};
+use crate::acl::{Change, Standing, User, Users};
 use crate::command::permissions::{check, needs_confirmation};
-use crate::command::{CommandError, Role, Spec};
+use crate::command::{CommandError, Role, Spec, audit};
 use crate::resp::{Args, KeptArgs, Writer};
 use crate::server::render;
 use crate::slots::Route;
@@ -40,6 +40,8 @@ pub(super) struct Access {
     change: Option<(Ticket, Arc<Proposal>)>,
     /// The last blocking command.
     blocked: Option<(&'static Spec, KeptArgs)>,
+    /// The user that last sent MONITOR. The client may have logged in as another one since.
+    monitor: Option<Arc<User>>,
     /// When a command was last refused for lack of confirmed users.
     refused_ms: u64,
     /// The connection has lost a permission that it was using, and does nothing more.
@@ -53,6 +55,10 @@ impl Access {
 
     pub(super) fn note_blocked(&mut self, spec: &'static Spec, args: &Args<'_>) {
         self.blocked = Some((spec, args.keep()));
+    }
+
+    pub(super) fn note_monitor(&mut self, user: Option<&Arc<User>>) {
+        self.monitor = user.cloned();
     }
 }
 
@@ -78,7 +84,7 @@ impl Connection {
         if !exists && self.access.is_changing_users() && !self.is_subscribed() {
             // A user that deletes itself gets the reply.
             self.closing = true;
-        } else if !exists || !self.may_keep_waiting() {
+        } else if !exists || !self.may_keep_waiting() || !self.may_keep_monitoring(&users) {
             self.server.clients().remove(&self.session.id);
             // Closing alone would wait until the client has read the output.
             self.server.disconnect(self.session.id);
@@ -104,6 +110,15 @@ impl Connection {
         };
         blocked.is_none_or(|(spec, args)| check(permissions, spec, &args.args()).is_ok())
             && self.pubsub.subscriptions().all(is_allowed)
+    }
+
+    /// MONITOR shows all keys and channels, so any change of its user ends it.
+    fn may_keep_monitoring(&self, users: &Users) -> bool {
+        self.access.monitor.as_ref().filter(|_| self.pubsub.is_monitor()).is_none_or(|old| {
+            users
+                .get(old.name())
+                .is_some_and(|new| (new.id(), new.rules()) == (old.id(), old.rules()))
+        })
     }
 
     fn is_subscribed(&self) -> bool {
@@ -142,6 +157,13 @@ impl Connection {
         args: &Args<'_>,
         context: &mut ProtocolContext<'_>,
     ) -> Result<bool, CommandError> {
+        // A repair must work without a quorum, but a node that has one is about to be confirmed.
+        if self.session.standing() == Standing::Unconfirmed
+            && audit::is_destructive(spec, args)
+            && self.wait_for_version(context)
+        {
+            return Ok(false);
+        }
         let Some(user) = self.session.user() else {
             return spec.has(NO_AUTH).then_some(true).ok_or(CommandError::NO_AUTH);
         };

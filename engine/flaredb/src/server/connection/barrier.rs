@@ -8,6 +8,7 @@ use std::sync::Arc;
 use engine::ProtocolContext;
 
 use super::Connection;
+use crate::command::audit::Record;
 use crate::command::config::is_shared_change;
 use crate::command::scripts::{digest_of, notify_peers};
 use crate::command::session::Queued;
@@ -23,11 +24,21 @@ pub(super) struct Barrier {
     /// `None` while the node is starting: the messages are sent again until all peers get them.
     survey: Option<u64>,
     started_ms: u64,
+    /// Logged if the connection closes before the handler runs: the messages have had their effect.
+    records: Vec<Record>,
+}
+
+impl Barrier {
+    /// Ends the wait of a command that continues.
+    fn finish(mut self) {
+        self.records.clear();
+    }
 }
 
 impl Drop for Barrier {
     fn drop(&mut self) {
         self.survey.inspect(|id| self.server.pubsub().cancel_survey(*id));
+        self.records.iter().for_each(Record::log);
     }
 }
 
@@ -46,56 +57,62 @@ impl Connection {
         let now_ms = context.unix_ms();
         if self.barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
             let is_starting = self.server.awaits_first_connections(context.view(), now_ms);
-            let (is_sent, server) = (self.notify_peers(spec, args, context), &self.server);
-            self.barrier = is_sent.then(|| Barrier {
+            self.barrier.take().into_iter().for_each(Barrier::finish);
+            let (sent, server) = (self.notify_peers(spec, args, context), &self.server);
+            self.barrier = sent.map(|records| Barrier {
                 server: Arc::clone(server),
                 survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),
                 started_ms: now_ms,
+                records,
             });
         }
         let server = &self.server;
-        self.barrier.take_if(|barrier| {
+        let passed = self.barrier.take_if(|barrier| {
             let is_overdue = now_ms.abs_diff(barrier.started_ms) >= SURVEY_TIMEOUT_MS;
             barrier.survey.is_some_and(|id| server.pubsub().poll_survey(id, is_overdue).is_some())
                 || digest_of(spec, args).is_some_and(|sha| server.scripts().get(sha).is_some())
         });
+        passed.into_iter().for_each(Barrier::finish);
         if self.barrier.is_some() {
             context.wake_after(SURVEY_POLL_INTERVAL);
         }
         self.barrier.is_some()
     }
 
-    /// Sends the messages of a command. Returns whether it has any.
+    /// Sends the messages of a command. If it has any, returns the records of the destructive ones.
     fn notify_peers(
         &mut self,
         spec: &'static Spec,
         args: &Args<'_>,
         context: &ProtocolContext<'_>,
-    ) -> bool {
+    ) -> Option<Vec<Record>> {
         if spec.role == Role::Config {
             // The handler sends the message. Running it again after the wait changes nothing.
             let (now, micros, view) = (self.now, context.unix_micros(), context.view());
             let (args, session, out) = (*args, &mut self.session, &mut Vec::new());
-            return session.transaction.is_none()
+            let is_sent = session.transaction.is_none()
                 && is_shared_change(spec, &args)
                 && Call { args, spec, now, micros, view, session, out }.invoke().is_ok();
+            return is_sent.then(|| Vec::from_iter(Record::of(&self.session, spec, &args)));
         }
-        let notify = |spec: &Spec, args: &Args<'_>| {
-            notify_peers(&self.server, spec, args, context.unix_micros())
+        let mut sent = None;
+        let mut notify = |spec: &Spec, args: &Args<'_>| {
+            if notify_peers(&self.server, spec, args, context.unix_micros()) {
+                sent.get_or_insert_with(Vec::new).extend(Record::of(&self.session, spec, args));
+            }
         };
         // In a transaction, SCRIPT runs at EXEC, but EVALSHA looks its script up when it is queued.
         match &self.session.transaction {
             Some(open) if spec.role == Role::Exec && !open.failed => {
-                let mut is_sent = false;
                 for step in &open.steps {
                     if let Queued::Command(spec, args) = step {
-                        is_sent |= notify(spec, &args.args());
+                        notify(spec, &args.args());
                     }
                 }
-                is_sent
             }
-            Some(_) if spec.role != Role::Script => false,
+            Some(_) if spec.role != Role::Script => {}
             _ => notify(spec, args),
         }
+        sent
     }
 }

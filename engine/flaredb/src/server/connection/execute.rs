@@ -6,9 +6,10 @@ use super::Connection;
 use super::routing::RouteCheck;
 use super::timing::CommandTrace;
 use crate::command::session::Span;
-use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, Transform};
-use crate::kv::WATCH_VERSION;
-use crate::kv::later;
+use crate::command::{
+    self, Action, Call, Category, CommandError, Once, Role, Spec, Transform, audit,
+};
+use crate::kv::{WATCH_VERSION, later};
 use crate::resp::Args;
 use crate::server::job::FanOut;
 use crate::slots::{Route, SlotRange};
@@ -215,7 +216,7 @@ impl Connection {
         };
         match executed {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) => {
-                self.submit_keyed(op, spec.values(args.len()), path, context);
+                return self.submit_keyed(op, spec.values(args.len()), path, context);
             }
             Ok(Action::Slot(slot, op)) => {
                 self.select_at_commit(matches!(path, Path::Job));
@@ -254,8 +255,12 @@ impl Connection {
             }
             Err(error) => {
                 self.session.postponed_database = None;
-                self.refuse(&error, context);
+                return self.refuse(&error, context);
             }
+        }
+        // A command that has to wait is invoked again.
+        if !self.order.is_draining() {
+            audit::log(&self.session, spec, &args);
         }
     }
 

@@ -44,6 +44,10 @@ impl Subscriber {
         self.bytes > 0
     }
 
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.is_monitor
+    }
+
     /// Returns each subscribed name, and whether it is a pattern.
     pub(crate) fn names(&self) -> impl Iterator<Item = (&[u8], bool)> {
         let of =

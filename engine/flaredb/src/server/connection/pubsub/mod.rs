@@ -77,6 +77,10 @@ impl PubSub {
         self.active.is_some() || spec.category == Category::PubSub || spec.role == Role::Monitor
     }
 
+    pub(super) fn is_monitor(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.subscriber.is_monitor())
+    }
+
     /// Returns each subscribed name, and whether it is a pattern.
     pub(super) fn subscriptions(&self) -> impl Iterator<Item = (&[u8], bool)> {
         self.active.iter().flat_map(|active| active.subscriber.names())
@@ -184,6 +188,7 @@ impl Connection {
             Role::Monitor if is_once => return Err(CommandError::NOT_ONCE),
             Role::Monitor => {
                 subscriber.monitor(pubsub);
+                self.access.note_monitor(self.session.user());
                 self.reply_to(spec, context, |writer| writer.status("OK"));
             }
             Role::Exec => return self.prepare_exec(active, is_once, context),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{field, is_error, log_in, retry, set_user};
+use super::{field, is_error, log_in, retry, set_user, wait_until_stored};
 use crate::standalone::{TIMEOUT, call, connect, start, text};
 use crate::support::cluster::Cluster;
 use crate::support::node::{ask, wait_for};
@@ -78,6 +78,7 @@ fn users_survive_failover_restarts_and_a_wiped_node() {
     assert_eq!(retry(&mut admin, "SET k v"), text("OK"));
 
     // The old leader misses the change.
+    wait_until_stored(&cluster, leader, "admin");
     cluster.kill(leader);
     set_user(&mut admin, "default off");
     let users = list(&cluster, third);
@@ -119,6 +120,22 @@ fn users_survive_the_split_merge_and_destruction_of_their_group() {
     for node in 1..=3 {
         let names = ["admin", "default", "merged", "moved"].map(text);
         assert_eq!(retry(&mut connect(cluster.client(node)), "ACL USERS").list(), names);
+    }
+}
+
+#[test]
+fn the_first_users_need_no_group_1() {
+    let cluster = start("users-merged");
+    cluster.admin(1, "group merge 1 2").unwrap();
+    // All nodes try to create the new home group at once.
+    std::thread::scope(|scope| {
+        for node in 1..=3 {
+            let mut client = connect(cluster.client(node));
+            scope.spawn(move || set_user(&mut client, &format!("u{node}")));
+        }
+    });
+    for node in 1..=3 {
+        assert_eq!(call(&mut connect(cluster.client(node)), "ACL USERS").list().len(), 4);
     }
 }
 

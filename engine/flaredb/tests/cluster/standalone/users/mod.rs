@@ -1,6 +1,8 @@
 //! Users and their permissions, on both ports of real processes.
 
+mod audit;
 mod cluster;
+mod revocations;
 mod sessions;
 mod table;
 mod tools;
@@ -38,6 +40,14 @@ fn retry(client: &mut Connection, line: &str) -> Reply {
 
 fn set_user(admin: &mut Connection, rules: &str) {
     assert_eq!(retry(admin, &format!("ACL SETUSER {rules}")), text("OK"), "{rules}");
+}
+
+/// Waits until a node's file has a user. The reply to a change does not wait for one slow disk.
+fn wait_until_stored(cluster: &Cluster, node: usize, user: &str) {
+    wait_for("the user is stored", TIMEOUT, || {
+        let file = std::fs::read(cluster.data(node).join("USERS"));
+        file.is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(user))
+    });
 }
 
 /// Connects as a user whose password is its name followed by `-secret`.

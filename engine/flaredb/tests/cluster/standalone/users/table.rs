@@ -271,6 +271,25 @@ fn categories_and_decisions_equal_those_of_redis() {
         compared += 1;
     }
     assert!(compared > 230, "{compared}");
+    for (listing, prefix) in [("COMMAND LIST", ""), ("ACL CAT", "@")] {
+        let names = call(redis, listing);
+        let rules = names.list().iter().map(|it| format!(" +{prefix}{0} -{prefix}{0}", it.text()));
+        set_user(own, &format!("all{}", String::from_iter(rules)));
+    }
+}
+
+#[test]
+fn rules_may_name_what_only_redis_has() {
+    let cluster = start_single("users-absent");
+    let mut admin = connect(cluster.client(1));
+    let rules =
+        "+@all -debug -shutdown -client|pause -function|flush -@json -ft.search +debug|sleep";
+    set_user(&mut admin, &format!("u {rules} (+SAVE)"));
+    assert_eq!(super::field(&call(&mut admin, "ACL GETUSER u"), "commands"), Some(&text(rules)));
+    assert_eq!(call(&mut admin, "ACL DRYRUN u CLIENT ID"), text("OK"));
+    for typo in ["-flushal", "-client|kil", "-@dangerus", "-flare.admn", "+debug|a|b"] {
+        assert!(is_error(&call(&mut admin, &format!("ACL SETUSER u {typo}")), "Unknown"), "{typo}");
+    }
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     run("operator", &format!("admin node add {node} --peer {peer} --client {client}")).unwrap();
     let users = call(&mut backup, "ACL LIST");
     assert_eq!(retry(&mut log_in(client, "operator"), "ACL LIST"), users);
-    assert!(is_error(&call(&mut guest, "PING"), "NOAUTH"));
+    assert!(guest.is_closed_soon());
 
     // The users are in a backup and in a salvaged file, and Redis ignores them.
     let salvaged = folder.path().join("salvaged.rdb").display().to_string();

@@ -1,0 +1,50 @@
+//! The log lines of destructive commands.
+
+use super::{is_error, log_in, pipeline, set_user, start_single};
+use crate::standalone::{call, connect};
+
+#[test]
+fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
+    let mut cluster = start_single("users-audit");
+    set_user(&mut connect(cluster.client(1)), "u on >u-secret ~* &* +@all");
+    for addr in [cluster.client(1), cluster.standalone_addr(1)] {
+        let mut client = log_in(addr, "u");
+        let info = call(&mut client, "CLIENT INFO");
+        let own = info.text().split(' ').find_map(|it| it.strip_prefix("addr=")).unwrap();
+        let direct = [
+            "FLUSHALL",
+            "FLUSHDB ASYNC",
+            "SCRIPT FLUSH",
+            "CONFIG SET notify-keyspace-events Kg",
+            "CLIENT KILL ID 99999",
+            "ACL DELUSER a\nb",
+            "ACL LOG RESET",
+            "FLARE.ADMIN DESTROY 77",
+        ];
+        // The write makes a flush wait, and run its handler twice.
+        direct.iter().for_each(|line| drop(pipeline(&mut client, &["SET k v", line])));
+        call(&mut client, "ACL SETUSER v >v-secret");
+        call(&mut client, "FLARE.ONCE 1 1 1 FLUSHDB");
+        for end in ["EXEC", "DISCARD"] {
+            pipeline(&mut client, &["MULTI", "SCRIPT FLUSH SYNC", end]);
+        }
+        for refused in [
+            &["FLUSHALL NOW"][..],
+            &["CONFIG SET requirepass new-secret"],
+            &["FLARE.ONCE 1 2 2 FLUSHALL"],
+            &["MULTI", "FLUSHALL", "EXEC"],
+        ] {
+            assert!(is_error(pipeline(&mut client, refused).last().unwrap(), ""), "{refused:?}");
+        }
+        for line in direct {
+            let reply = call(&mut client, &format!("EVAL redis.call(unpack(ARGV)) 0 {line}"));
+            assert!(is_error(&reply, "not allowed"), "{line}: {reply:?}");
+        }
+
+        let (log, end) = (cluster.process(1).output(), format!(" user=\"u\" client={own} db=0"));
+        let logged = log.lines().filter_map(|it| it.split_once("command=")?.1.strip_suffix(&end));
+        let expected = direct.iter().chain(&["ACL SETUSER v", "FLUSHDB", "SCRIPT FLUSH SYNC"]);
+        assert_eq!(Vec::from_iter(logged), Vec::from_iter(expected.map(|it| format!("{it:?}"))));
+        assert!(!log.contains("-secret"));
+    }
+}

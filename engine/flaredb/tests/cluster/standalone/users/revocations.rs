@@ -1,0 +1,120 @@
+//! A revocation holds on nodes that were down, were cut off or cannot write to their disk.
+
+use test_support::hanging_disk::HangingDisk;
+
+use super::{is_error, log_in, pipeline, retry, set_user, start_single, wait_until_stored};
+use crate::standalone::{TIMEOUT, call, connect, start, text};
+use crate::support::chaos::nemesis::signal;
+use crate::support::cluster::Cluster;
+use crate::support::node::{ask, wait_for};
+use crate::support::resp::{Reply, command};
+
+fn with_all_rights(user: &str) -> String {
+    format!("{user} reset on >{user}-secret ~* &* +@all")
+}
+
+#[test]
+fn a_starting_node_closes_the_logins_whose_revocation_it_missed() {
+    let mut cluster = start("users-missed");
+    let mut admin = connect(cluster.client(1));
+    for user in ["deleted", "off", "rotated", "limited"] {
+        set_user(&mut admin, &with_all_rights(user));
+    }
+    wait_until_stored(&cluster, 3, "limited");
+    cluster.kill(3);
+    retry(&mut admin, "ACL DELUSER deleted").integer();
+    for rules in ["off off", "rotated resetpass >new", "limited -monitor resetkeys resetchannels"] {
+        set_user(&mut admin, rules);
+    }
+    (1..=2).for_each(|node| cluster.kill(node));
+    cluster.start_node(3);
+
+    let uses = ["MONITOR", "SUBSCRIBE c", "BLPOP q 0", "MULTI", "PING"];
+    let [mut limited, mut revoked @ ..] = ["limited", "deleted", "off", "rotated"].map(|user| {
+        uses.map(|line| {
+            let mut client = log_in(cluster.standalone_addr(3), user);
+            client.send(&command(&Vec::from_iter(line.split(' ')))).unwrap();
+            client
+        })
+    });
+    for (client, line) in limited.iter_mut().zip(&uses[..3]) {
+        let reply = client.receive().unwrap();
+        assert!(is_error(&reply, "not confirmed"), "{line}: {reply:?}");
+    }
+    cluster.start_node(1);
+    assert!(revoked.iter_mut().flatten().all(|client| client.is_closed_soon()));
+    for (client, line) in limited.iter_mut().zip(&uses[..3]) {
+        assert!(is_error(&retry(client, line), "NOPERM"), "{line}");
+    }
+}
+
+#[test]
+fn a_node_that_was_cut_off_checks_its_logins_again() {
+    let mut cluster = start("users-cut-off");
+    let [mut off, mut kept] = ["off", "kept"].map(|user| {
+        set_user(&mut connect(cluster.client(3)), &with_all_rights(user));
+        log_in(cluster.client(3), user)
+    });
+    (1..=2).for_each(|node| cluster.kill(node));
+    // The node has noticed that it is alone by the time this fails.
+    assert!(is_error(&call(&mut kept, "ACL DELUSER nobody"), "CLUSTERDOWN"));
+    signal(&mut cluster, 3, libc::SIGSTOP);
+    (1..=2).for_each(|node| cluster.start_node(node));
+    set_user(&mut log_in(cluster.client(1), "kept"), "off off");
+    signal(&mut cluster, 3, libc::SIGCONT);
+    assert!(off.is_closed_soon());
+    assert_eq!(call(&mut kept, "ACL WHOAMI"), text("kept"));
+}
+
+#[test]
+fn monitor_ends_with_any_revocation_even_if_its_output_is_unread() {
+    let cluster = start_single("users-monitor");
+    let (addr, mut admin) = (cluster.standalone_addr(1), connect(cluster.client(1)));
+    set_user(&mut admin, "other on >other-secret +monitor");
+    let mut kept = log_in(addr, "other");
+    assert_eq!(call(&mut kept, "MONITOR"), text("OK"));
+    for rule in ["-monitor", "off", "resetpass", "resetkeys", "resetchannels"] {
+        set_user(&mut admin, &with_all_rights("u"));
+        let [mut plain, mut switched] = [(); 2].map(|()| log_in(addr, "u"));
+        pipeline(&mut switched, &["MONITOR", "AUTH other other-secret"]);
+        assert_eq!(call(&mut plain, "MONITOR"), text("OK"));
+        set_user(&mut admin, &format!("u {rule}"));
+        assert!(plain.is_closed_soon() && switched.is_closed_soon(), "{rule}");
+    }
+    call(&mut admin, "ECHO last");
+    while !kept.receive().unwrap().text().contains("last") {}
+    drop(kept);
+
+    set_user(&mut admin, &with_all_rights("u"));
+    let mut unread = log_in(addr, "u");
+    assert_eq!(call(&mut unread, "MONITOR"), text("OK"));
+    // Each byte is shown as four, which fills the socket's buffers.
+    let line = format!("ECHO {}", "\x01".repeat(256 << 10));
+    (0..6).for_each(|_| drop(call(&mut admin, &line)));
+    set_user(&mut admin, "u -monitor");
+    wait_for("the socket is closed", TIMEOUT, || unread.send(b"\r\n").is_err());
+}
+
+#[test]
+fn a_follower_whose_disk_hangs_enforces_every_change() {
+    let mut cluster = Cluster::prepare("users-hung").with_standalone();
+    let Some(mut disk) = HangingDisk::mount(&cluster.data(3)) else { return };
+    cluster.start_all();
+    let mut admin = connect(cluster.client(1));
+    set_user(&mut admin, &with_all_rights("u"));
+    ask(cluster.client(3), &["FLARE.ADMIN", "DRAIN", "ON"]).unwrap();
+    wait_for("node 3 leads no group", TIMEOUT, || {
+        cluster.groups(3).unwrap().values().all(|group| matches!(group.leader, 1 | 2))
+    });
+    let mut client = log_in(cluster.standalone_addr(3), "u");
+
+    disk.hang();
+    set_user(&mut admin, "first on");
+    retry(&mut admin, "ACL DELUSER u").integer();
+    let mut local = connect(cluster.standalone_addr(3));
+    let reply = call(&mut local, "AUTH u u-secret");
+    assert!(is_error(&reply, "WRONGPASS"), "{reply:?}");
+    assert!(client.is_closed_soon());
+    retry(&mut local, "ACL DELUSER first").integer();
+    assert_eq!(call(&mut admin, "ACL GETUSER first"), Reply::Nil);
+}
