@@ -240,7 +240,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
         });
     }
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
-    if release::is_before_third(&old) {
+    if old != new {
         assert_old_node_is_refused(&mut cluster, &old);
     }
     let writes: usize = acknowledged.values().map(BTreeSet::len).sum();

@@ -226,7 +226,7 @@ fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
     client.raw(&mut host, &no_slow_ones);
     let mut history = Vec::new();
     let mut queued: Vec<String> = Vec::new();
-    let (mut open, mut watching) = (false, false);
+    let mut open = false;
     for _ in 0..commands {
         let words = command(&mut numbers, keys, redis.is_newer);
         // Redis 8 never answers an EXEC when an AUTH in it fails.
@@ -267,10 +267,8 @@ fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
         );
         match words[0].as_str() {
             "MULTI" => open = true,
-            "WATCH" => watching |= !open,
-            "UNWATCH" => watching &= open,
             "EXEC" | "DISCARD" | "RESET" => {
-                (open, watching) = (false, watching && !open);
+                open = false;
                 queued.clear();
             }
             _ if ours == b"+QUEUED\r\n" => queued.push(words[0].clone()),
