@@ -104,6 +104,8 @@ pub(crate) struct Watched {
     pub(crate) versions: BTreeMap<Vec<u8>, Vec<u8>>,
     /// What they take in an entry, in bytes, about.
     pub(crate) bytes: usize,
+    /// A WATCH was refused, and the client has sent the current input without knowing that.
+    pub(crate) is_refused: bool,
 }
 
 impl Watched {

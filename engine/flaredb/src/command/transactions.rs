@@ -37,8 +37,8 @@ fn multi(call: &mut Call<'_>) -> CommandResult {
     if call.session.transaction.is_some() {
         return Err(CommandError::NESTED);
     }
-    let span = call.session.watched.span;
-    call.session.transaction = Some(Transaction::new(span));
+    let Watched { span, is_refused, .. } = call.session.watched;
+    call.session.transaction.insert(Transaction::new(span)).failed = is_refused;
     call.status("OK")
 }
 

@@ -1,6 +1,6 @@
 //! EXEC aborts after any write to a watched key, and after nothing else.
 
-use engine::GroupId;
+use engine::{GroupId, RequestError};
 
 use crate::common::{Client, Host, OTHER};
 
@@ -105,5 +105,22 @@ fn watch_logs_one_entry_per_group_once_every_node_has_the_version() {
         run(&mut client, host, "FLUSHALL; WATCH a b c d e f k");
         assert_eq!(Vec::from_iter(host.logs.iter().map(Vec::len)), [1 + entries; 4]);
         assert_eq!(run(&mut client, host, "SET k 1; MULTI; SET k 2; EXEC"), "nil");
+    }
+}
+
+#[test]
+fn a_refused_watch_aborts_only_the_transaction_that_was_sent_with_it() {
+    const TRANSACTION: &[u8] = b"MULTI\r\nINCR a\r\nEXEC\r\n";
+    for connect in [Host::connect, Host::connect_standalone] {
+        for pipelined in [TRANSACTION, b""] {
+            let host = &mut host();
+            let mut client = connect(host);
+            client.feed(host, &[b"WATCH k\r\n", pipelined].concat());
+            let (.., ticket) = client.requests.pop_front().unwrap();
+            client.settle(host, ticket, Err(RequestError::NoLeader));
+            let replies = String::from_utf8(client.send(host, b"")).unwrap();
+            assert_eq!(replies.contains("-EXECABORT"), !pipelined.is_empty(), "{replies}");
+            assert!(client.send(host, TRANSACTION).ends_with(b"*1\r\n:1\r\n"));
+        }
     }
 }

@@ -170,6 +170,7 @@ impl Connection {
                     Role::Exec => self.end_transaction(),
                     _ => self.fail_transaction(),
                 }
+                self.session.watched.is_refused |= spec.role == Role::Watch;
                 self.refuse_and_fence(slot, &[group], error, context);
             }
             None if !here

@@ -180,6 +180,8 @@ impl Connection {
         let Some(pending) = self.watching.take_if(|pending| pending.ticket == ticket) else {
             return outcome;
         };
+        self.session.watched.is_refused |=
+            outcome.is_err() && matches!(pending.effect, Effect::Watch(_));
         let answer = outcome?;
         let keys = match pending.effect {
             Effect::Watch(keys) => keys,
