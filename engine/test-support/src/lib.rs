@@ -10,6 +10,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -28,6 +29,18 @@ pub fn skip(reason: impl Display) {
     assert!(!is_ci, "CI is set, so this check cannot be skipped: {reason}");
     // Unlike `eprintln!`, this is also shown for a test that passes.
     let _ = writeln!(io::stderr(), "skipped: {reason}");
+}
+
+/// Finds a program on `PATH`, or reports a [skipped](skip) check.
+#[must_use]
+#[track_caller]
+pub fn find(program: &str) -> Option<PathBuf> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let found = env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file());
+    if found.is_none() {
+        skip(format!("{program} is not on PATH"));
+    }
+    found
 }
 
 /// Returns whether the effective user is root.

@@ -21,8 +21,10 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Reruns the calling test inside new namespaces, where this call returns the site.
-    pub(crate) fn enter(program: &'static str) -> Option<Self> {
+    /// Reruns the calling test inside new namespaces, where this call returns the site. The test
+    /// is skipped without the program `client`.
+    pub(crate) fn enter(program: &'static str, client: &str) -> Option<Self> {
+        [client, "mount"].into_iter().try_for_each(|tool| test_support::find(tool).map(drop))?;
         if let Some(status) = Hosts::rerun() {
             assert!(status.success(), "{status}");
         }

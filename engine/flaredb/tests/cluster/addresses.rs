@@ -44,7 +44,7 @@ fn check(site: &Site, step: &str) {
 
 #[test]
 fn nodes_known_by_name_survive_new_addresses() {
-    let Some(mut site) = Site::enter(PROGRAM) else { return };
+    let Some(mut site) = Site::enter(PROGRAM, "redis-cli") else { return };
     let names = [1, 2, 3].map(|node| format!("node-{node}.test"));
     (1..=3).for_each(|node| start(&mut site, node, &names, None, ""));
     (1..=3).for_each(|node| redis(&site, node, "PING", |text| text.trim() == "PONG"));
@@ -76,7 +76,7 @@ fn nodes_known_by_name_survive_new_addresses() {
 
 #[test]
 fn changed_files_win_over_stored_addresses() {
-    let Some(mut site) = Site::enter(PROGRAM) else { return };
+    let Some(mut site) = Site::enter(PROGRAM, "redis-cli") else { return };
     let ips = |site: &Site| [1, 2, 3].map(|node| site.ip(node));
     let restart = |site: &mut Site, node: usize, count: usize| {
         let hosts = &ips(site)[..count];

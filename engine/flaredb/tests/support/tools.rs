@@ -8,6 +8,8 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+pub(crate) use test_support::find;
+
 /// The pinned versions of the Python libraries.
 pub(crate) const REDIS_PY: &str = "redis==8.2.1";
 pub(crate) const DJANGO: &str = "django==5.2.20";
@@ -15,18 +17,6 @@ pub(crate) const DJANGO: &str = "django==5.2.20";
 const IOREDIS: &str = "ioredis@6.2.0";
 pub(crate) const NODE_REDIS: &str = "redis@6.4.0";
 pub(crate) const KEYV: [&str; 2] = ["keyv@5.6.0", "@keyv/redis@5.1.6"];
-
-/// Finds a program on PATH, or reports a skipped check.
-pub(crate) fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path)
-        .map(|folder| folder.join(program))
-        .find(|candidate| candidate.is_file());
-    if found.is_none() {
-        test_support::skip(format!("{program} is not on PATH"));
-    }
-    found
-}
 
 /// Runs a command to its end with this input; panics if it takes longer than the patience.
 pub(crate) fn run(command: &mut Command, input: &str, patience: Duration) -> Output {

@@ -50,7 +50,7 @@ fn start(site: &mut Site, host: usize, ids: &[u64], hosts: &[String], client: Op
 
 #[test]
 fn members_known_by_name_survive_new_addresses() {
-    let Some(mut site) = Site::enter(PROGRAM) else { return };
+    let Some(mut site) = Site::enter(PROGRAM, "etcdctl") else { return };
     let names = [1, 2, 3].map(|host| format!("node-{host}.test"));
     (1..=2).for_each(|host| start(&mut site, host, &[1, 2], &names, None));
     for host in 1..=2 {
@@ -80,7 +80,7 @@ fn members_known_by_name_survive_new_addresses() {
 
 #[test]
 fn changed_files_win_over_stored_addresses() {
-    let Some(mut site) = Site::enter(PROGRAM) else { return };
+    let Some(mut site) = Site::enter(PROGRAM, "etcdctl") else { return };
     let ips = |site: &Site| [1, 2, 3].map(|host| site.ip(host));
     let restart = |site: &mut Site, host, ids: &[u64]| {
         let hosts = ips(site);

@@ -310,10 +310,27 @@ impl Cluster {
         command.arg("--command-timeout=60s").args(arguments.split(' ')).output().unwrap()
     }
 
-    /// Makes a ChainFire member take a snapshot.
-    pub(crate) fn snapshot(&self, member: usize) {
+    /// Makes a ChainFire member take a snapshot, and returns the backup.
+    pub(crate) fn snapshot(&self, member: usize) -> Vec<u8> {
         let (code, body) = self.http(member, "POST /v3/maintenance/snapshot HTTP/1.0", "{}");
-        assert!(code == 200 && !body.contains("error"), "{code} {body}");
+        assert_eq!(code, 200, "{body}");
+        let blob = |line: &str| {
+            let part: Value = serde_json::from_str(line).unwrap();
+            BASE64_STANDARD.decode(part["result"]["blob"].as_str().expect(line)).unwrap()
+        };
+        Vec::from_iter(body.lines().map(blob)).concat()
+    }
+
+    /// Starts one member from a backup.
+    pub(crate) fn restored(backup: &[u8]) -> Self {
+        let mut cluster = Self::prepare(Kind::ChainFire, 1, "");
+        cluster.name = "restored";
+        let file = cluster.dir.path().join("backup");
+        fs::write(&file, backup).unwrap();
+        let output = cluster.chainfire("restore", 0).arg("--from").arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        cluster.boot_all();
+        cluster
     }
 }
 

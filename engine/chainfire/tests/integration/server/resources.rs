@@ -43,13 +43,7 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
     assert_ne!(failure, Failure::Broken);
     cluster.wait_log(0, "WAL has no space");
 
-    let file = cluster.dir.path().join("backup");
-    let saved = cluster.etcdctl(0, &format!("snapshot save {}", file.display()));
-    assert!(saved.status.success(), "{}", String::from_utf8_lossy(&saved.stderr));
-    let mut restored = Cluster::prepare(ChainFire, 1, "");
-    restored.name = "restored";
-    assert!(restored.chainfire("restore", 0).arg("--from").arg(&file).status().unwrap().success());
-    restored.boot_all();
+    let restored = Cluster::restored(&cluster.snapshot(0));
     restored.assert_value(0, "kept", "value");
     restored.assert_value(0, "key", &value);
     // The export has ended, so the member can take another.

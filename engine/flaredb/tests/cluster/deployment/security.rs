@@ -104,7 +104,7 @@ fn a_peer_port_without_tls_is_reported_unless_it_is_local() {
                   until \"$0\" status --at 127.0.0.1:9700; do kill -0 $! || exit; sleep 0.2; done; \
                   kill $!; wait $!";
     if !Command::new("unshare")
-        .args(["--net", "ip", "link"])
+        .args(["--net", "ip", "link", "set", "lo", "up"])
         .output()
         .is_ok_and(|o| o.status.success())
     {
