@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use net::TlsError;
 use raft_core::GroupId;
+use server_common::address::{is_unresolved, wait_for_names};
 use server_common::{data_dir, files, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{Config, NodeEntry};
+use crate::config::{Config, ConfigError, NodeEntry};
 use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
 use crate::node::{Salvaged, StartError, check_data_directory};
@@ -117,7 +119,7 @@ struct DevOptions {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// A failure of `start` that a restart does not fix.
+/// A failure of `start` to read its settings.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Misconfigured(Failure);
@@ -134,7 +136,8 @@ pub fn run() -> ExitCode {
         Command::Generate(artifact) => Ok(artifact.print(Cli::command())?),
         Command::Dev(options) => runtime.block_on(dev(&options)),
         Command::Start(node) => runtime.block_on(async {
-            let options = ServerOptions::read(&node.config).map_err(|e| Misconfigured(e.into()))?;
+            let options = wait_for_names("chainfire", || ServerOptions::read(&node.config))
+                .map_err(|e| Misconfigured(e.into()))?;
             start(&node.read().map_err(Misconfigured)?, &options).await
         }),
         Command::Restore { node, from } => restore(node, &from),
@@ -149,10 +152,17 @@ pub fn run() -> ExitCode {
     }
 }
 
+/// Returns whether a restart cannot help. A host name or a file may appear later in a boot.
 fn is_misconfigured(error: &Failure) -> bool {
     use StartError::{ClientTls, Config, Foreign, Tls};
-    error.is::<Misconfigured>()
-        || matches!(error.downcast_ref(), Some(Config(_) | Tls(_) | ClientTls(_) | Foreign { .. }))
+    if let Some(Misconfigured(cause)) = error.downcast_ref() {
+        let is_unreadable = matches!(cause.downcast_ref(), Some(ConfigError::Read { .. }));
+        return !is_unreadable && !is_unresolved(cause);
+    }
+    match error.downcast_ref() {
+        Some(Tls(cause) | ClientTls(cause)) => !matches!(cause, TlsError::File { .. }),
+        other => matches!(other, Some(Config(_) | Foreign { .. })),
+    }
 }
 
 async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> {

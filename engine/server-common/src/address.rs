@@ -4,7 +4,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
@@ -19,6 +19,10 @@ const DEBIAN_HOST_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const EXPECTED: &str = "expected IP:port or host:port, such as 10.0.0.1:7000 or [::1]:7000";
 const NOT_RESOLVED: &str = "the host name does not resolve";
+const NOT_LOCAL: &str = "the host name does not resolve to an address of this host";
+/// How long a start waits for a name. It is bounded because systemd waits for the start.
+const NAME_TIMEOUT: Duration = Duration::from_secs(60);
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// An address as it is written in a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -273,8 +277,36 @@ fn host_ip() -> IpAddr {
 pub fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
     match text.parse()? {
         Address::Ip(addr) => Ok(addr),
-        name => (name.resolve().into_iter().find(is_local))
-            .ok_or("the host name does not resolve to an address of this host"),
+        name => name.resolve().into_iter().find(is_local).ok_or(NOT_LOCAL),
+    }
+}
+
+/// Returns whether [`parse_listen`] caused this error by finding no address for a name. Serde keeps
+/// only the text of an error.
+pub fn is_unresolved(error: &impl fmt::Display) -> bool {
+    error.to_string().contains(NOT_LOCAL)
+}
+
+/// Repeats `read` for up to a minute while a name to bind does not resolve, as early in a boot.
+/// Says so once on standard error, because the logger depends on the settings.
+///
+/// # Errors
+/// The last error of `read`.
+pub fn wait_for_names<T, E: fmt::Display>(
+    program: &str,
+    mut read: impl FnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    let (deadline, mut has_warned) = (Instant::now() + NAME_TIMEOUT, false);
+    loop {
+        match read() {
+            Err(error) if is_unresolved(&error) && Instant::now() < deadline => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    eprintln!("{program}: warning: retrying for up to {NAME_TIMEOUT:?}: {error}");
+                }
+                std::thread::sleep(NAME_RETRY_DELAY);
+            }
+            result => return result,
+        }
     }
 }
 

@@ -27,7 +27,13 @@ pub fn notify_ready() -> io::Result<()> {
 /// restart under the unit, and elsewhere 1, which scripts written for the releases expect.
 #[must_use]
 pub fn config_error_code() -> u8 {
-    if env::var_os(NOTIFY_SOCKET).is_some() { CONFIG_ERROR } else { 1 }
+    if is_managed() { CONFIG_ERROR } else { 1 }
+}
+
+/// Returns whether the process runs under the unit.
+#[must_use]
+pub fn is_managed() -> bool {
+    env::var_os(NOTIFY_SOCKET).is_some()
 }
 
 /// Returns a unit that runs `binary start --config config` as `user`. `name` is the server's

@@ -89,6 +89,16 @@ impl Site {
         fs::read_to_string(self.path(&format!("{host}.log"))).unwrap_or_default()
     }
 
+    /// Waits until the server of a host has printed `text`.
+    pub(crate) fn wait_log(&mut self, host: usize, text: &str) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.log(host).contains(text) {
+            let exit = self.servers[host - 1].as_mut().unwrap().try_wait().unwrap();
+            assert!(exit.is_none() && Instant::now() < deadline, "no `{text}`: {exit:?}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
     /// Runs a client until it succeeds with output that `accept` approves, and returns the output.
     pub(crate) fn until(&self, program: &str, line: &str, accept: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + TIMEOUT;

@@ -80,6 +80,7 @@ pub(crate) fn check_unit(program: &str, dir: &Path) {
         format!("ExecStart=\"{dir}/my 100%% bin/server\" start --config \"{dir}/a b/node.toml\"");
     assert!(text.lines().any(|line| line == start), "{text}");
     assert!(!text.contains("ProtectHome") && !text.contains("ProtectSystem=strict"), "{text}");
+    assert!(text.contains("\nStartLimitIntervalSec=0\n"), "{text}");
     fs::write(&unit, &text).unwrap();
     match Command::new("systemd-analyze").arg("verify").arg(&unit).output() {
         Ok(output) => {

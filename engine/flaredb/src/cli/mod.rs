@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use server_common::address::wait_for_names;
 use server_common::{data_dir, systemd};
 use signal_hook::consts::SIGPIPE;
 
@@ -216,10 +217,13 @@ pub fn run() -> ExitCode {
                 Err(error) => fail(1, &error),
             }
         }
-        Command::Start(options) => match options.config(&matches) {
-            Ok(config) if options.check => report_valid(&config, &config.describe()),
-            Ok(config) => start(config),
+        Command::Start(options) if options.check => match options.config(&matches) {
+            Ok(config) => report_valid(&config, &config.describe()),
             Err(error) => fail(2, &error),
+        },
+        Command::Start(options) => match wait_for_names("flaredb", || options.config(&matches)) {
+            Ok(config) => start(config),
+            Err(error) => fail(startup::config_exit_code(&error), &error),
         },
         Command::CheckConfig { config } => {
             match Sources::from_file(&config).and_then(Config::new) {

@@ -2,13 +2,13 @@
 
 use std::io::IsTerminal;
 
-use engine::StartError;
-use server_common::address::Address;
+use engine::{StartError, TlsError};
+use server_common::address::{Address, is_unresolved};
 use server_common::log::LogFilter;
 use server_common::{data_dir, files, systemd};
 use tracing_subscriber::EnvFilter;
 
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::server::http_listener::connections_max;
 
 /// Open files of a node beside those of its cores: standard streams, listeners, TLS files.
@@ -45,9 +45,17 @@ pub(super) fn print_warnings(config: &Config) {
     }
 }
 
+/// Returns the exit code of a start without valid settings. A name or the file may appear later.
+pub(super) fn config_exit_code(error: &ConfigError) -> u8 {
+    let is_unreadable = matches!(error, ConfigError::Read { .. });
+    if is_unresolved(error) || is_unreadable && systemd::is_managed() { 1 } else { 2 }
+}
+
 /// Returns the exit code of a failed start. systemd retries unless the settings are at fault.
 pub(super) fn exit_code(error: &StartError) -> u8 {
     match error {
+        // Another service may not have written it yet.
+        StartError::Tls(TlsError::File { .. }) => 1,
         StartError::Config(_)
         | StartError::Foreign { .. }
         | StartError::Shards { .. }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, value_parser};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
-use server_common::address::{NodeAddresses, parse_listen};
+use server_common::address::{Address, NodeAddresses, parse_listen};
 use server_common::values::{self as scalar, parse_bool, parse_number, parse_size};
 use toml::de::{Error, ValueDeserializer};
 
@@ -101,13 +101,17 @@ pub(super) const fn switch() -> Syntax<bool> {
     boolean().with_text(parse_bool, ("", |arg| arg.value_name(None).action(ArgAction::SetTrue)))
 }
 
-/// An address to bind.
+/// An address to bind. Clap checks only its syntax, so that the lookup of a name can be retried.
 pub(super) const fn address() -> Syntax<SocketAddr> {
     let toml = |from: ValueDeserializer<'_>| {
         parse_listen(&String::deserialize(from)?).map_err(Error::custom)
     };
-    Syntax { toml, ..table(SocketAddr::to_string) }
-        .with_text(parse_listen, ("ADDR", |arg| arg.value_parser(parse_listen)))
+    Syntax { toml, ..table(SocketAddr::to_string) }.with_text(
+        parse_listen,
+        ("ADDR", |arg| {
+            arg.value_parser(|text: &str| text.parse::<Address>().map(|_| text.to_owned()))
+        }),
+    )
 }
 
 pub(super) const fn text(name: &'static str) -> Syntax<String> {

@@ -102,3 +102,16 @@ fn changed_files_win_over_stored_addresses() {
         check(&site, &format!("node {node} moved"));
     }
 }
+
+#[test]
+fn a_start_waits_for_the_names_that_it_binds() {
+    let Some(mut site) = Site::enter(PROGRAM, PROGRAM) else { return };
+    let names = "http = 'node-1.test:9700'\nstandalone = 'node-1.test:6379'\n\
+                 listen_peer = 'node-1.test:7100'\nlisten_client = 'node-1.test:7000'";
+    let hosts = [site.ip(1)];
+    start(&mut site, 1, &hosts, None, names);
+    site.wait_log(1, "does not resolve to an address of this host");
+    site.publish_names();
+    site.wait_log(1, "is up");
+    site.until(PROGRAM, "status --at node-1.test:9700", |text| !text.is_empty());
+}

@@ -102,3 +102,13 @@ fn changed_files_win_over_stored_addresses() {
         check(&site, &ips(&site), &format!("member {host} moved"));
     }
 }
+
+#[test]
+fn a_start_waits_for_the_names_that_it_binds() {
+    let Some(mut site) = Site::enter(PROGRAM, PROGRAM) else { return };
+    let names = "listen_peer = 'node-1.test:2380'\nlisten_client = 'node-1.test:2379'";
+    site.start(1, &format!("node = 1\n{names}\n{}", nodes(&[1], &[site.ip(1)], None)));
+    site.wait_log(1, "does not resolve to an address of this host");
+    site.publish_names();
+    site.wait_log(1, "is up");
+}

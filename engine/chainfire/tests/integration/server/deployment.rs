@@ -216,8 +216,13 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
     TcpStream::connect(site.client).unwrap();
     assert!(!site.log().contains("does not require TLS"));
 
-    for settings in ["unknown = 1", "data = 'data'\nclient_tls = { cert = 'no', key = 'no' }"] {
+    for (settings, code) in [
+        ("unknown = 1", 78),
+        ("data = 'data'\nclient_tls = { cert = '/dev/null', key = '/dev/null' }", 78),
+        // A missing file may appear later.
+        ("data = 'data'\nclient_tls = { cert = 'no', key = 'no' }", 1),
+    ] {
         site.spawn(managed(), settings);
-        assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(78), "{settings}");
+        assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(code), "{settings}");
     }
 }

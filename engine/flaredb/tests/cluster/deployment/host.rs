@@ -175,7 +175,14 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
 
     shows(&run(flaredb().args(["generate", "systemd"])).1, "RestartPreventExitStatus=2 78");
     assert_eq!(run(&mut managed("unknown = 1")).0, 2);
-    for settings in ["groups = 2", "cluster = 'other'", "http_tls = { cert = 'no', key = 'no' }"] {
+    // A missing file may appear later.
+    assert_eq!(run(&mut managed("http_tls = { cert = 'no', key = 'no' }")).0, 1);
+    assert_eq!(run(&mut managed("tls = { cert = 'no', key = 'no', ca = 'no' }")).0, 1);
+    let mut unconfigured = managed("");
+    fs::remove_file(site.path("node.toml")).unwrap();
+    assert_eq!(run(&mut unconfigured).0, 1);
+    let invalid = "http_tls = { cert = '/dev/null', key = '/dev/null' }";
+    for settings in ["groups = 2", "cluster = 'other'", invalid] {
         assert_eq!(run(&mut managed(settings)).0, 78, "{settings}");
         assert_eq!(run(site.command(flaredb(), settings).env_remove("NOTIFY_SOCKET")).0, 1);
     }
