@@ -32,10 +32,19 @@ struct UserFile {
     seed: u64,
 }
 
-/// Returns the latest users in the data directories of a cluster's stopped nodes.
-pub(crate) fn salvage<'a>(directories: impl Iterator<Item = &'a Path>, cluster_id: u128) -> Users {
+/// Returns the latest users in the data directories of a cluster's stopped nodes, or in the
+/// `replayed` tables of its home groups.
+pub(crate) fn salvage<'a>(
+    directories: impl Iterator<Item = &'a Path>,
+    cluster_id: u128,
+    replayed: Vec<Table>,
+) -> Users {
     let stored = directories.filter_map(|directory| UserFile::new(directory, cluster_id).load());
-    let table = stored.map(Stored::into_table).max_by_key(Table::version).unwrap_or_default();
+    let table = stored
+        .map(Stored::into_table)
+        .chain(replayed)
+        .max_by_key(Table::version)
+        .unwrap_or_default();
     Users::new(None).with_table(&table, Standing::Unconfirmed, false)
 }
 

@@ -1,5 +1,6 @@
 //! Runs nodes as operators deploy them, and moves data in and out.
 
+mod backup_users;
 mod backups;
 mod certificates;
 mod data;

@@ -3,18 +3,19 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId};
 
-use super::format::{Header, Saved};
+use super::format::Saved;
 use super::save::SlotWriter;
-use super::{BackupError, Progress, failed, owners, write_atomically};
+use super::user_source::UserSource;
+use super::{BackupError, BackupOptions, Progress, failed, owners, write_atomically};
 use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::Kv;
+use crate::rdb::FieldTtl;
 use crate::slots::{SlotMap, SlotRange, SlotSet, SlotTable};
 
 /// How long attempts at a cut go on between two progress lines.
@@ -30,27 +31,34 @@ fn outdated_node(cluster: &mut Cluster) -> Option<NodeId> {
     })
 }
 
-/// Writes a consistent backup to `path`, and returns its key counts, or a node that does not
+/// Writes a consistent backup, and returns its key counts, or a node that does not
 /// support cuts. Starts again if a cut cannot be read, as when one of its groups has been merged
 /// away since.
 pub(super) fn save(
     cluster: &mut Cluster,
-    path: &Path,
-    timeout: Duration,
+    options: &BackupOptions,
     (initial, cluster_id): (SlotMap, u128),
-    header: &Header,
 ) -> Result<Result<Saved, NodeId>, BackupError> {
     if let Some(node) = outdated_node(cluster) {
         return Ok(Err(node));
     }
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
     let (mut first_failure, mut progress) = (None, Progress::new());
-    let mut take = Cut::take as fn(&mut _, _) -> _;
-    let mut writer = CutWriter::new(initial, cluster_id).with_progress();
+    let (path, timeout, mut is_partial) = (&options.file, options.connect.timeout, false);
+    let mut writer =
+        CutWriter::new(initial, cluster_id, options.format.field_ttl()).with_progress();
     loop {
-        let why = match take(&mut gateway, ATTEMPTS_FOR.min(timeout)) {
+        let mut users = UserSource::of_cluster(gateway.cluster, options.skip_users)?;
+        let cut = if is_partial {
+            Cut::take_available(&mut gateway, ATTEMPTS_FOR.min(timeout))
+        } else {
+            users.expect_all_groups();
+            Cut::take(&mut gateway, ATTEMPTS_FOR.min(timeout))
+        };
+        let why = match cut {
             Ok(cut) => {
-                match write_atomically(path, |out| writer.write(&cut, &mut gateway, header, out)) {
+                is_partial = false;
+                match write_atomically(path, |out| writer.write(&cut, &mut gateway, users, out)) {
                     // Standard output cannot be rewound.
                     Err(BackupError::Ask(why)) if path.as_os_str() != "-" => why.to_string(),
                     result => return result.map(Ok),
@@ -61,9 +69,7 @@ pub(super) fn save(
                 if let CutError::NoLeader(group) = error {
                     let table = SlotTable::new(initial);
                     owners::refresh(gateway.cluster, &table);
-                    if table.slots_of(group).is_empty() {
-                        take = Cut::take_available;
-                    }
+                    is_partial |= table.slots_of(group).is_empty();
                 }
                 format!("no consistent cut: {error}")
             }
@@ -100,14 +106,15 @@ impl<F: FnMut()> Write for Renewing<'_, F> {
 pub(super) struct CutWriter {
     initial: SlotMap,
     cluster_id: u128,
+    field_ttl: FieldTtl,
     shows_progress: bool,
     /// The groups that could not be read. A busy group may not keep its state for long.
     read_first: BTreeSet<GroupId>,
 }
 
 impl CutWriter {
-    pub(super) fn new(initial: SlotMap, cluster_id: u128) -> Self {
-        Self { initial, cluster_id, shows_progress: false, read_first: BTreeSet::new() }
+    pub(super) fn new(initial: SlotMap, cluster_id: u128, field_ttl: FieldTtl) -> Self {
+        Self { initial, cluster_id, field_ttl, shows_progress: false, read_first: BTreeSet::new() }
     }
 
     fn with_progress(self) -> Self {
@@ -118,20 +125,20 @@ impl CutWriter {
         &mut self,
         cut: &Cut,
         transport: &mut impl CutTransport,
-        header: &Header,
+        mut users: UserSource,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
         let Self { initial, cluster_id, .. } = *self;
         let reader = RefCell::new(CutReader::new(cut, transport));
         let mut out = Renewing(out, || reader.borrow_mut().renew());
-        let mut file = SlotWriter::new(&mut out, header)?;
+        let mut file = SlotWriter::new(&mut out, self.field_ttl)?;
         file.show_progress(self.shows_progress);
         let mut missing = SlotSet::from(SlotRange::ALL);
         let mut groups = Vec::from_iter(cut.groups());
         groups.sort_by_key(|at| !self.read_first.contains(&at.group));
         for at in groups {
             let machine = || Kv::for_group(at.group, initial, cluster_id);
-            let kv = reader.borrow_mut().read(at, machine).map_err(|error| {
+            let mut kv = reader.borrow_mut().read(at, machine).map_err(|error| {
                 self.read_first.insert(at.group);
                 failed(error.to_string())
             })?;
@@ -143,12 +150,13 @@ impl CutWriter {
                     at.group
                 )));
             }
+            users.add_group(at.group, &mut kv);
             file.write(&kv, &slots)?;
             missing = missing.difference(&slots);
         }
         if !missing.is_empty() {
             return Err(failed(format!("no reachable group owns slots {missing}")));
         }
-        Ok(file.finish()?)
+        Ok(file.finish(&users.users()?)?)
     }
 }

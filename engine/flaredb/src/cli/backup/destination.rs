@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::format::FormatOptions;
-use super::users::UserList;
 use super::{BackupError, BackupOptions, ConnectOptions};
 use super::{dialer_for_all, discover, keys_of, value_bytes_max, write_backup};
 use crate::cli::dial::Dialer;
@@ -53,8 +52,8 @@ impl Destination {
     /// Writes a backup of the keys to `path`.
     pub(crate) fn save(&self, path: &Path) -> Result<(), BackupError> {
         let (file, format, connect) = (path.to_owned(), FormatOptions::REDIS, self.reachable());
-        let options = BackupOptions { file, per_group: false, format, connect };
-        write_backup(&options, |_, _| Ok(UserList::default())).map(drop)
+        let options = BackupOptions { file, per_group: false, skip_users: true, format, connect };
+        write_backup(&options).map(drop)
     }
 
     fn reachable(&self) -> ConnectOptions {

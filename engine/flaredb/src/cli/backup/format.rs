@@ -2,7 +2,6 @@
 
 use clap::{Args, ValueEnum};
 
-use super::users::UserList;
 use crate::rdb::FieldTtl;
 
 /// Output options shared by `backup` and `salvage`.
@@ -23,12 +22,6 @@ enum Encoding {
     Drop,
 }
 
-/// What is known of a file before its keys.
-pub(super) struct Header {
-    pub(super) field_ttl: FieldTtl,
-    pub(super) users: UserList,
-}
-
 /// The counts of a finished file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Saved {
@@ -41,13 +34,12 @@ pub(super) struct Saved {
 impl FormatOptions {
     pub(super) const REDIS: Self = Self { field_ttl: Encoding::Redis };
 
-    pub(super) fn header(self, users: UserList) -> Header {
-        let field_ttl = match self.field_ttl {
+    pub(super) fn field_ttl(self) -> FieldTtl {
+        match self.field_ttl {
             Encoding::Redis => FieldTtl::Redis,
             Encoding::Valkey => FieldTtl::Valkey,
             Encoding::Drop => FieldTtl::Drop,
-        };
-        Header { field_ttl, users }
+        }
     }
 
     /// Says which servers load the file.

@@ -16,6 +16,7 @@ mod salvage;
 mod save;
 pub(super) mod schedule;
 mod selection;
+mod user_source;
 mod users;
 mod validate;
 
@@ -47,7 +48,6 @@ use format::{FormatOptions, Saved};
 use input::Input;
 use owners::Owned;
 use restore::Loader;
-use users::UserList;
 
 /// Rate-limited progress output.
 pub(crate) struct Progress {
@@ -92,6 +92,9 @@ pub struct BackupOptions {
     /// Save each group at its own point in time, without pausing writes
     #[arg(long)]
     per_group: bool,
+    /// Do not save the users
+    #[arg(long)]
+    skip_users: bool,
     #[command(flatten)]
     format: FormatOptions,
     #[command(flatten)]
@@ -263,22 +266,17 @@ fn discover(
 /// # Errors
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
-    let saved = write_backup(options, UserList::fetch)?;
+    let saved = write_backup(options)?;
     eprintln!("saved {} keys to {}", saved.keys, options.file.display());
     eprintln!("{}", options.format.compatibility(saved));
     Ok(())
 }
 
-fn write_backup(
-    options: &BackupOptions,
-    users: fn(&mut Cluster, Duration) -> Result<UserList, BackupError>,
-) -> Result<Saved, BackupError> {
+fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
     let (mut cluster, initial, _) = connect(&options.connect)?;
     let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
-    let (path, timeout) = (&options.file, options.connect.timeout);
-    let header = options.format.header(users(&mut cluster, timeout)?);
-    let take_cut = || cut::save(&mut cluster, path, timeout, (initial, cluster_id), &header);
+    let take_cut = || cut::save(&mut cluster, options, (initial, cluster_id));
     let at_cut = (!options.per_group).then(take_cut).transpose()?;
     if let Some(Err(node)) = at_cut {
         eprintln!("node {node} runs an older version, so each group is saved at its own time");
@@ -287,7 +285,7 @@ fn write_backup(
         Some(Ok(saved)) => Ok(saved),
         _ => {
             let mut source = save::Source::new(cluster, cluster_id, initial);
-            write_atomically(path, |out| source.save(timeout, &header, out))
+            write_atomically(&options.file, |out| source.save(options, out))
         }
     }
 }

@@ -8,11 +8,13 @@ use std::path::PathBuf;
 use clap::Args;
 use engine::{GroupId, OfflineError, OfflineNode, Replayed};
 
-use super::format::{FormatOptions, Header, Saved};
+use super::format::{FormatOptions, Saved};
 use super::save::SlotWriter;
 use super::selection::{Condition, Found, Selection};
+use super::user_source::table_of;
 use super::users::UserList;
 use super::{BackupError, Progress, write_atomically};
+use crate::kv::users::Table;
 use crate::kv::{COMMAND_VERSION, Kv};
 use crate::server::users;
 use crate::slots::{SlotMap, SlotSet, SlotTable};
@@ -52,18 +54,27 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let groups =
         options.groups.or(recorded).filter(|groups| *groups > 0).ok_or(BackupError::Unsaid)?;
     let mut directories = Directories { nodes, initial: SlotMap::new(groups as usize) };
-    let found = directories.survey();
+    let (found, tables) = directories.survey();
     let selection = Selection::of(&found);
     let cluster_id = directories.nodes.first().map_or(0, OfflineNode::cluster);
-    let users = users::salvage(directories.nodes.iter().map(OfflineNode::path), cluster_id);
-    let header = options.format.header(UserList::of(&users));
-    let saved = write_atomically(&options.file, |out| directories.write(&selection, &header, out))?;
+    let users = users::salvage(directories.nodes.iter().map(OfflineNode::path), cluster_id, tables);
+    let users = UserList::of(&users);
+    let saved = write_atomically(&options.file, |out| {
+        directories.write(&selection, options.format, &users, out)
+    })?;
     eprintln!(
         "salvaged {} keys to {}; recent writes may be missing from groups that had a majority \
          of their replicas on other nodes",
         saved.keys,
         options.file.display()
     );
+    if users.len() > 0 {
+        eprintln!(
+            "salvaged {} users; if these nodes were cut off or down, that may include deleted users \
+             and old passwords, so check ACL LIST after the restore",
+            users.len()
+        );
+    }
     eprintln!("{}", options.format.compatibility(saved));
     directories.check_complete(&found, &selection)
 }
@@ -88,16 +99,18 @@ impl Directories {
         ascending.into_iter().map(|group| (group.number(), group)).collect()
     }
 
-    /// Replays every group to learn its slots. The states are dropped, and replayed again by
-    /// `write`, so that only one is in memory at a time.
-    fn survey(&mut self) -> Vec<Found> {
+    /// Replays every group to learn its slots and users. The states are dropped, and replayed again
+    /// by `write`, so that only one is in memory at a time.
+    fn survey(&mut self) -> (Vec<Found>, Vec<Table>) {
+        let mut tables = Vec::new();
         let (destroyed, mut found, mut progress) = (self.destroyed(), Vec::new(), Progress::new());
         for (number, group) in self.groups() {
             progress.print(|| format!("examining group {number}"));
             let replayed = self.newest(group);
             let error = replayed.as_ref().map_or_else(Some, |replayed| replayed.error.as_ref());
             error.iter().for_each(|error| eprintln!("group {number}: {error}"));
-            let Ok(Replayed { machine, error, .. }) = replayed else { continue };
+            let Ok(Replayed { mut machine, error, .. }) = replayed else { continue };
+            tables.extend(table_of(group, &mut machine));
             let condition = match error {
                 _ if destroyed.get(&number) >= Some(&group) => Condition::Destroyed,
                 Some(_) => Condition::Truncated,
@@ -105,16 +118,17 @@ impl Directories {
             };
             found.push(Found::new(group, &machine.ownership(), condition));
         }
-        found
+        (found, tables)
     }
 
     fn write(
         &mut self,
         selection: &Selection,
-        header: &Header,
+        format: FormatOptions,
+        users: &UserList,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
-        let mut file = SlotWriter::new(out, header)?;
+        let mut file = SlotWriter::new(out, format.field_ttl())?;
         for (group, slots) in selection.sources() {
             file.write(&self.newest(*group)?.machine, slots)?;
         }
@@ -124,7 +138,7 @@ impl Directories {
                  lost with a replica may be incomplete"
             );
         }
-        Ok(file.finish()?)
+        Ok(file.finish(users)?)
     }
 
     /// Replays the most advanced replica of a group. If that one is untrusted or cannot be read to

@@ -13,15 +13,18 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use engine::{AdminStep, CutReader, GroupId, Index, NodeId, SNAPSHOT_PART_BYTES, StateMachine};
 use wal::snapshot::FileReader;
 
-use super::format::{Header, Saved};
+use super::format::Saved;
 use super::owners::{self, Owned};
-use super::{BackupError, Progress};
+use super::user_source::UserSource;
+use super::users::UserList;
+use super::{BackupError, BackupOptions, Progress};
 use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{Cluster, decode};
 use crate::cli::admin::safe_to_stop::full_disks;
 use crate::kv::{CutTransactions, Kv};
-use crate::rdb::{USERS_FIELD, Writer};
+use crate::rdb::{FieldTtl, USERS_FIELD, Writer};
+use crate::register::may_be_home;
 use crate::resp::reply::Reply;
 use crate::slots::{SLOTS, SlotMap, SlotRange, SlotSet, SlotTable};
 
@@ -41,12 +44,9 @@ pub(super) struct SlotWriter<'o> {
 }
 
 impl<'o> SlotWriter<'o> {
-    pub(super) fn new(out: &'o mut dyn Write, header: &Header) -> io::Result<Self> {
+    pub(super) fn new(out: &'o mut dyn Write, field_ttl: FieldTtl) -> io::Result<Self> {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut writer = Writer::with_field_ttl(out, now.as_secs(), header.field_ttl)?;
-        if header.users.len() > 0 {
-            writer.auxiliary(USERS_FIELD, &header.users.encode())?;
-        }
+        let writer = Writer::with_field_ttl(out, now.as_secs(), field_ttl)?;
         let transactions = CutTransactions::default();
         Ok(Self {
             writer,
@@ -88,10 +88,13 @@ impl<'o> SlotWriter<'o> {
         self.transactions.in_progress()
     }
 
-    /// Completes the committed transactions, and ends the file.
-    pub(super) fn finish(mut self) -> io::Result<Saved> {
+    /// Completes the committed transactions, and ends the file with the users.
+    pub(super) fn finish(mut self, users: &UserList) -> io::Result<Saved> {
         let completed = std::mem::take(&mut self.transactions).finish();
         self.write_unlocked(&completed, &SlotSet::all())?;
+        if users.len() > 0 {
+            self.writer.auxiliary(USERS_FIELD, &users.encode())?;
+        }
         let hashes_with_field_ttls = self.writer.hashes_with_field_ttls();
         let oldest_redis = self.writer.oldest_redis();
         self.writer.finish()?;
@@ -116,14 +119,15 @@ impl Source {
     }
 
     /// Writes all keys to `out`. Retries across leader changes, node failures and handoffs
-    /// until no slot was saved for `timeout`.
+    /// until no slot was saved for the timeout.
     pub(super) fn save(
         &mut self,
-        timeout: Duration,
-        header: &Header,
+        options: &BackupOptions,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
-        let mut file = SlotWriter::new(out, header)?;
+        let timeout = options.connect.timeout;
+        let users = self.users(options)?;
+        let mut file = SlotWriter::new(out, options.format.field_ttl())?;
         let (mut until, mut progress) = (Instant::now() + timeout, Progress::new());
         loop {
             let mut failures = BTreeMap::new();
@@ -140,7 +144,7 @@ impl Source {
                     Err(why) => drop(failures.insert(group.number(), why.to_string())),
                 }
                 if file.unwritten.is_empty() {
-                    return Ok(file.finish()?);
+                    return Ok(file.finish(&users)?);
                 }
             }
             let (group, why) = self.obstacle(&file.unwritten, failures);
@@ -150,6 +154,46 @@ impl Source {
             progress.print(|| format!("retrying group {group}: {why}"));
             thread::sleep(RETRY_DELAY);
         }
+    }
+
+    /// Returns the acknowledged users. Reads the home group unless the nodes' copies suffice.
+    fn users(&mut self, options: &BackupOptions) -> Result<UserList, BackupError> {
+        let (until, mut progress) = (Instant::now() + options.connect.timeout, Progress::new());
+        loop {
+            let mut source = UserSource::of_cluster(&mut self.cluster, options.skip_users)?;
+            if let Ok(users) = source.users() {
+                return Ok(users);
+            }
+            self.is_disk_full = !full_disks(&mut self.cluster).is_empty();
+            for (group, seen) in self.cluster.look().into_iter().filter(|it| may_be_home(it.0)) {
+                match self.download_current(group, &seen, until) {
+                    Ok(mut kv) => source.add_group(group, &mut kv),
+                    Err(why) => progress.print(|| format!("retrying group {group}: {why}")),
+                }
+            }
+            match source.users() {
+                Err(why) if Instant::now() < until => progress.print(|| format!("retrying: {why}")),
+                result => return result,
+            }
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Loads a state with every acknowledged write of a group that may have no slots.
+    fn download_current(
+        &mut self,
+        group: GroupId,
+        seen: &Seen,
+        until: Instant,
+    ) -> Result<Kv, Box<dyn Error>> {
+        let (leader, before) = seen.leader().ok_or("no reachable leader")?;
+        Owned::read(&mut self.cluster, leader, group, self.initial)?;
+        // In a later term, the node may have forwarded that read.
+        let after = self.cluster.ask(leader, &["STATUS", &group.0.to_string()])?;
+        if decode(&AdminStep::status(), after)?.term != before.term {
+            return Err("its leader has changed".into());
+        }
+        self.download(leader, group, until)
     }
 
     /// Returns the presumed owner of the first unwritten slot, and why it could not be read.

@@ -14,10 +14,10 @@ use engine::{Client, Cut, CutError, CutTransport, GroupId, Outcome, RequestError
 
 use super::cut::{ATTEMPTS_FOR, CutWriter};
 use super::directory::Directory;
-use super::format::FormatOptions;
-use super::users::UserList;
+use super::user_source::UserSource;
 use super::write_atomically;
 use crate::config::Config;
+use crate::rdb::FieldTtl;
 use crate::server::node::Node;
 use crate::server::periodic::{Periodic, Thread};
 use crate::slots::SlotMap;
@@ -50,7 +50,7 @@ pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>
         directory: Directory::new(path, &config.cluster, config.node),
         interval: values.backup_interval,
         keep: values.backup_keep,
-        writer: CutWriter::new(SlotMap::new(config.groups), config.cluster_id()),
+        writer: CutWriter::new(SlotMap::new(config.groups), config.cluster_id(), FieldTtl::Redis),
         link: Link { client: client.forwarding(), stopped },
         server,
     };
@@ -133,19 +133,22 @@ impl Schedule {
         let path = self.directory.file(time);
         let failed = |error| format!("cannot write {}: {error}", path.display());
         self.directory.prepare().map_err(failed)?;
-        let users = Some(self.server.users()).filter(|users| users.is_confirmed());
-        let users = users.ok_or("this node has not confirmed the cluster's users yet")?;
-        let header = FormatOptions::REDIS.header(UserList::of(&users));
+        let mut is_partial = false;
         let cut = match Cut::take(&mut self.link, ATTEMPTS_FOR) {
             Err(CutError::NoLeader(group))
                 if self.server.slot_table().slots_of(group).is_empty() =>
             {
+                is_partial = true;
                 Cut::take_available(&mut self.link, ATTEMPTS_FOR)
             }
             result => result,
         };
         let cut = cut.map_err(|error| format!("no consistent cut: {error}"))?;
-        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, &header, out);
+        let mut users = UserSource::of_node(&self.server.users());
+        if !is_partial {
+            users.expect_all_groups();
+        }
+        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, users, out);
         let saved = write_atomically(&path, write)?;
         tracing::info!(keys = saved.keys, file = %path.display(), "scheduled backup finished");
         if let Err(error) = self.directory.prune(time, self.keep) {

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use super::{BackupError, failed, is_retryable};
 use crate::acl::{DEFAULT, Users};
-use crate::cli::admin::remote::{AskError, Cluster, Remote};
+use crate::cli::admin::remote::{AskError, Remote};
 use crate::cli::dial::Dialer;
 use crate::resp::reply::Reply;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Lines like `user NAME RULES`, without that of an unchanged default user.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct UserList(Vec<Vec<u8>>);
 
 impl UserList {
@@ -27,7 +27,7 @@ impl UserList {
         Self::new(users.lines())
     }
 
-    fn of_reply(reply: &Reply) -> Self {
+    pub(super) fn of_reply(reply: &Reply) -> Self {
         let lines = if let Reply::Array(lines) = reply { &lines[..] } else { &[] };
         Self::new(lines.iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec))
     }
@@ -50,21 +50,6 @@ impl UserList {
             let mut words = line.split(|byte| *byte == b' ').skip(1);
             (words.next().unwrap_or_default(), words.collect())
         })
-    }
-
-    /// Asks the nodes in turn until one has confirmed its users.
-    pub(super) fn fetch(cluster: &mut Cluster, timeout: Duration) -> Result<Self, BackupError> {
-        let mut nodes = cluster.nodes().into_iter().cycle();
-        let result = retry(timeout, || {
-            let node = nodes.next().ok_or(AskError::Refused("no node is known".into()))?;
-            cluster.command(node, &[b"ACL", b"LIST"])
-        });
-        match result {
-            Ok(reply) => Ok(Self::of_reply(&reply)),
-            // A cluster with a node of an earlier version has no users.
-            Err(AskError::Refused(text)) if text.contains("unknown command") => Ok(Self::default()),
-            Err(error) => Err(failed(format!("backup failed: cannot read the users: {error}"))),
-        }
     }
 
     /// Creates the users through the node at `at`. Existing ones are kept unless they are to be
