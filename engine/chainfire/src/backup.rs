@@ -57,6 +57,18 @@ pub(crate) fn save(
     stream(file.metadata()?.len(), |out| io::copy(&mut file, out).map(drop), cluster, part)
 }
 
+/// Turns a snapshot file into a backup, by appending the last chunk.
+pub(crate) fn seal(file: &mut File, cluster: u64) -> io::Result<()> {
+    file.rewind()?;
+    let mut last = Vec::new();
+    let keep = |part, _| {
+        last = part;
+        true
+    };
+    stream(0, |out| io::copy(file, out).map(drop), cluster, keep)?;
+    file.write_all(&last)
+}
+
 /// Like [`save`], for a snapshot that `write` produces. The remaining bytes are estimated from
 /// `length_min`, and are zero only for the last chunk.
 pub(crate) fn stream(
@@ -118,7 +130,9 @@ mod tests {
             })
             .unwrap();
             assert_eq!((all.len() as u64 % BLOCK_BYTES, last), (DIGEST_BYTES, Some(0)));
-            std::fs::write(&saved, &all).unwrap();
+            std::fs::write(&saved, &content).unwrap();
+            seal(&mut File::options().read(true).write(true).open(&saved).unwrap(), 7).unwrap();
+            assert!(std::fs::read(&saved).unwrap() == all, "{length} bytes");
             for (path, cluster) in [(&plain, None), (&saved, Some(7))] {
                 let (mut snapshot, of) = open(path).unwrap();
                 let mut found = Vec::new();

@@ -1,16 +1,18 @@
 //! The `chainfire` command line: `dev`, `start`, `restore` and `salvage`.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::fs::{DirBuilder, File};
+use std::io::BufWriter;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::UNIX_EPOCH;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use net::TlsError;
 use raft_core::GroupId;
 use server_common::address::{is_unresolved, wait_for_names};
-use server_common::{data_dir, files, systemd};
+use server_common::{atomic_file, data_dir, files, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, ConfigError, NodeEntry};
@@ -68,7 +70,7 @@ Examples:
   chainfire salvage salvaged.db /var/lib/chainfire
   chainfire restore --config new.toml --from salvaged.db   (on each node of the new cluster)")]
     Salvage {
-        /// Backup file to write; replaced if it exists
+        /// Backup file to write; only a complete salvage replaces an existing one
         file: PathBuf,
         /// Data directories of all surviving nodes, which must be stopped
         #[arg(required = true, value_name = "DIR")]
@@ -208,42 +210,23 @@ fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Res
 }
 
 fn salvage(file: &Path, dirs: &[PathBuf]) -> Result<(), Failure> {
-    let beside = |ending: &str| {
-        let mut name = file.as_os_str().to_owned();
-        name.push(ending);
-        PathBuf::from(name)
+    let write = |out: &mut File| -> Result<Salvaged, Failure> {
+        let mut snapshot = BufWriter::new(out);
+        let saved = crate::node::salvage(dirs, GroupId(1), Machine::default, &mut snapshot)?;
+        let out = snapshot.into_inner().map_err(|error| error.into_error())?;
+        if saved.error.is_some() && file.metadata().is_ok_and(|file| file.len() > 0) {
+            return Err("the file exists and the salvage is incomplete; choose a new name".into());
+        }
+        backup::seal(out, saved.cluster as u64)?;
+        Ok(saved)
     };
-    let (snapshot, partial) = (beside(".snapshot"), beside(".partial"));
-    let saved = write_salvaged_backup(dirs, &snapshot, &partial);
-    // Replace an existing backup only once the new one is complete.
-    let named = saved.and_then(|saved| Ok((std::fs::rename(&partial, file)?, saved)));
-    for path in [snapshot, partial] {
-        // On success the partial file has already been renamed.
-        let _ = std::fs::remove_file(path);
-    }
-    let ((), Salvaged { last, error, .. }) = named.map_err(|error| {
+    let saved = atomic_file::replace_with(file, 0o600, |_, error| error.into(), write);
+    let Salvaged { last, error, .. } = saved.map_err(|error| {
         let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
         format!("cannot salvage {} into {}: {error}", dirs.join(", "), file.display())
     })?;
     println!("wrote {} with the state up to log index {}", file.display(), last.index);
     error.map_or(Ok(()), |error| Err(format!("later entries were not recovered: {error}").into()))
-}
-
-fn write_salvaged_backup(
-    dirs: &[PathBuf],
-    snapshot: &Path,
-    to: &Path,
-) -> Result<Salvaged, Failure> {
-    let out = BufWriter::new(File::create(snapshot)?);
-    let saved = crate::node::salvage(dirs, GroupId(1), Machine::default, out)?;
-    let (mut file, mut written) = (File::create(to)?, Ok(()));
-    backup::save(snapshot, saved.cluster as u64, |part, _| {
-        written = file.write_all(&part);
-        written.is_ok()
-    })?;
-    written?;
-    file.sync_all()?;
-    Ok(saved)
 }
 
 async fn dev(options: &DevOptions) -> Result<(), Failure> {
@@ -321,9 +304,14 @@ impl DevDir {
         // Prefer `/var/tmp`: `/tmp` may be a tmpfs, where the WAL is not durable.
         let disk = Path::new("/var/tmp");
         let root = if disk.is_dir() { disk.to_owned() } else { std::env::temp_dir() };
-        let new = || root.join(format!("chainfire-dev-{}", std::process::id()));
+        // A temporary directory must be new, and process IDs repeat.
+        let nanos = UNIX_EPOCH.elapsed()?.subsec_nanos();
+        let new = || root.join(format!("chainfire-dev-{}-{nanos}", std::process::id()));
         let path = asked.map_or_else(new, Path::to_owned);
-        std::fs::create_dir_all(&path)
+        DirBuilder::new()
+            .recursive(asked.is_some())
+            .mode(0o700)
+            .create(&path)
             .map_err(|error| format!("cannot create data directory {}: {error}", path.display()))?;
         Ok(Self { path, temporary: asked.is_none() })
     }

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod atomic_file;
 pub mod cgroup;
 pub mod cluster_name;
 pub mod connections;

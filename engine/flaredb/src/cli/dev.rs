@@ -1,6 +1,7 @@
 //! `flaredb dev`: runs a local cluster in one process, on loopback.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -121,8 +122,11 @@ impl DataDir {
             Path::to_owned,
         );
         // A temporary folder must be new: it is removed at the end.
-        let made =
-            if temporary { std::fs::create_dir(&path) } else { std::fs::create_dir_all(&path) };
+        let made = if temporary {
+            std::fs::DirBuilder::new().mode(0o700).create(&path)
+        } else {
+            std::fs::create_dir_all(&path)
+        };
         made.map_err(|error| DevError::Folder { path: path.clone(), error })?;
         Ok(Self { path, temporary })
     }

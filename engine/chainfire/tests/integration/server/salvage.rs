@@ -1,5 +1,6 @@
 //! Salvages surviving data directories and restores a new cluster from them.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use crate::support::client::Client;
@@ -35,10 +36,14 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
         std::fs::remove_dir_all(copy.join("snapshots")).unwrap();
         copy
     });
+    let others = [file.clone(), file.with_extension("snapshot")];
+    others.iter().for_each(|path| std::fs::write(path, "earlier").unwrap());
     let (well, said) = salvage(&[&file, &useless[0]]);
     assert!(!well, "{said}");
+    others.iter().for_each(|path| assert_eq!(std::fs::read(path).unwrap(), b"earlier"));
     let (well, said) = salvage(&[&file, &folders[0], &folders[1], &useless[0], &useless[1]]);
     assert!(well, "{said}");
+    assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
 
     let found = Processes::restored(&file);
     let client = Client::connect(found.clients[found.leader().await]).await.unwrap();

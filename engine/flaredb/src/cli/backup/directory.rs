@@ -1,10 +1,12 @@
 //! The files of one node's scheduled backups, named `CLUSTER-nodeID-TIME.rdb`.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
+
+use crate::rdb::Reader;
 
 /// A directory that other nodes, other clusters and other files may share.
 pub(super) struct Directory {
@@ -46,10 +48,19 @@ impl Directory {
         self.backups(now).ok()?.pop()
     }
 
-    /// Deletes all but the newest `keep` of the backups up to `now`.
-    pub(super) fn prune(&self, now: u64, keep: usize) -> io::Result<()> {
-        let mut old = self.backups(now)?.into_iter().rev().skip(keep);
-        old.try_for_each(|time| fs::remove_file(self.file(time)))
+    /// Deletes all but the newest `keep` of the backups up to `now`. If the newest `is_empty`, as
+    /// after the loss of a data directory, the last one with keys stays too.
+    pub(super) fn prune(&self, now: u64, keep: usize, is_empty: bool) -> io::Result<()> {
+        let times = self.backups(now)?;
+        let spared = times.iter().rfind(|time| is_empty && self.has_keys(**time));
+        let mut old = times.iter().rev().skip(keep).filter(|time| Some(*time) != spared);
+        old.try_for_each(|time| fs::remove_file(self.file(*time)))
+    }
+
+    /// A file that cannot be read may have keys.
+    fn has_keys(&self, time: u64) -> bool {
+        let reader = File::open(self.file(time)).ok().and_then(|file| Reader::new(file).ok());
+        reader.is_none_or(|mut reader| reader.next().is_some())
     }
 
     fn times(&self, suffix: &str) -> io::Result<Vec<u64>> {
@@ -80,7 +91,7 @@ mod tests {
         let deleted = [own.file(10), own.file(40).with_extension("rdb.partial")];
         kept.iter().chain(&deleted).for_each(|path| fs::write(path, "").unwrap());
         own.prepare().unwrap();
-        own.prune(50, 2).unwrap();
+        own.prune(50, 2, false).unwrap();
         assert_eq!(own.backups(50).unwrap(), [20, 30]);
         assert!(kept.iter().all(|path| path.exists()) && !deleted.iter().any(|path| path.exists()));
     }

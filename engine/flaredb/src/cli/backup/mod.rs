@@ -27,8 +27,11 @@ pub(crate) use validate::{Contents, Filter};
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -48,6 +51,9 @@ use format::{FormatOptions, Saved};
 use input::Input;
 use owners::Owned;
 use restore::Loader;
+
+/// A backup has all data and the password hashes.
+const FILE_MODE: u32 = 0o600;
 
 /// Rate-limited progress output.
 pub(crate) struct Progress {
@@ -297,11 +303,16 @@ fn write_atomically(
 ) -> Result<Saved, BackupError> {
     if path.as_os_str() == "-" {
         let mut out = io::stdout().lock();
+        let redirected = File::from(out.as_fd().try_clone_to_owned()?);
+        if redirected.metadata()?.is_file() {
+            // The shell of another user may have created it.
+            let _ = redirected.set_permissions(Permissions::from_mode(FILE_MODE));
+        }
         let saved = write(&mut out)?;
         out.flush()?;
         return Ok(saved);
     }
-    files::replace_with(path, 0o666, |path, error| at_path(path)(error), |file| write(file))
+    files::replace_with(path, FILE_MODE, |path, error| at_path(path)(error), |file| write(file))
 }
 
 /// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.

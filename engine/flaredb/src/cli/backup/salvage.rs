@@ -13,7 +13,7 @@ use super::save::SlotWriter;
 use super::selection::{Condition, Found, Selection};
 use super::user_source::table_of;
 use super::users::UserList;
-use super::{BackupError, Progress, write_atomically};
+use super::{BackupError, Progress, failed, write_atomically};
 use crate::kv::users::Table;
 use crate::kv::{COMMAND_VERSION, Kv};
 use crate::server::users;
@@ -56,6 +56,13 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let mut directories = Directories { nodes, initial: SlotMap::new(groups as usize) };
     let (found, tables) = directories.survey();
     let selection = Selection::of(&found);
+    let completeness = directories.check_complete(&found, &selection);
+    if completeness.is_err() && options.file.metadata().is_ok_and(|file| file.len() > 0) {
+        return Err(failed(format!(
+            "the salvage is incomplete, so it does not replace {}; choose a new file name",
+            options.file.display()
+        )));
+    }
     let cluster_id = directories.nodes.first().map_or(0, OfflineNode::cluster);
     let users = users::salvage(directories.nodes.iter().map(OfflineNode::path), cluster_id, tables);
     let users = UserList::of(&users);
@@ -76,7 +83,7 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
         );
     }
     eprintln!("{}", options.format.compatibility(saved));
-    directories.check_complete(&found, &selection)
+    completeness
 }
 
 /// The data directories of one cluster.

@@ -151,7 +151,7 @@ impl Schedule {
         let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, users, out);
         let saved = write_atomically(&path, write)?;
         tracing::info!(keys = saved.keys, file = %path.display(), "scheduled backup finished");
-        if let Err(error) = self.directory.prune(time, self.keep) {
+        if let Err(error) = self.directory.prune(time, self.keep, saved.keys == 0) {
             tracing::warn!(%error, "failed to delete an old backup");
         }
         Ok(())

@@ -1,5 +1,7 @@
-//! Scheduled backups.
+//! Scheduled backups, and the files that backups create and delete.
 
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixDatagram;
 use std::time::{Instant, UNIX_EPOCH};
 
 use test_support::ports;
@@ -86,4 +88,64 @@ fn failures_are_reported_and_a_restart_keeps_the_schedule() {
     assert_eq!(info_number(site.client, "rdb_last_save_time"), time);
     assert_eq!(backups(&site.path("backups")).len(), 1);
     shows(&format!("{:?}", site.call("BGSAVE")), "run `flaredb backup` or set backup_dir");
+}
+
+#[test]
+fn only_the_owner_can_read_a_backup() {
+    let site = Site::new();
+    let mut node = site.start(flaredb(), &format!("backup_dir = {:?}", site.path("backups")));
+    let mode = |path: &Path| format!("{:o}", path.metadata().unwrap().mode() & 0o777);
+    let check = |line: &str| {
+        let file = fs::File::create(site.path("file")).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+        fs::copy(site.path("file"), site.path("file.partial")).unwrap();
+        let (code, output) = run(flaredb_in(site.dir.path()).args(line.split(' ')).stdout(file));
+        assert_eq!((code, &*mode(&site.path("file"))), (0, "600"), "{line}: {output}");
+    };
+    for target in ["file", "file --per-group", "-"] {
+        check(&format!("backup --at {} {target}", site.client));
+    }
+    await_backup_after(site.client, 0);
+    assert_eq!(mode(&backups(&site.path("backups"))[0]), "600");
+    node.terminate(TIMEOUT);
+    check("salvage file data");
+}
+
+#[test]
+fn nothing_incomplete_replaces_a_file() {
+    let (site, sockets) = (Site::new(), tempfile::tempdir().unwrap());
+    let mut node = site.start(flaredb(), "");
+    let (file, at) = (site.path("file"), site.client.to_string());
+    let back_up = |path: &Path| run(flaredb().args(["backup", "--at", &at]).arg(path)).1;
+    let first_writer = |out: &mut fs::File| {
+        shows(&back_up(&file), "another process is writing this file");
+        out.write_all(b"complete")
+    };
+    server_common::atomic_file::replace_with(&file, 0o600, |_, error| error, first_writer).unwrap();
+    let _socket = UnixDatagram::bind(sockets.path().join("special")).unwrap();
+    shows(&back_up(&sockets.path().join("special")), "not a regular file");
+
+    node.terminate(TIMEOUT);
+    let salvage = ["salvage", "file", "data", "--groups", "2"];
+    shows(&run(flaredb_in(site.dir.path()).args(salvage)).1, "choose a new file name");
+    assert_eq!(fs::read(&file).unwrap(), b"complete");
+}
+
+#[test]
+fn backups_of_an_emptied_cluster_do_not_displace_the_last_one_with_keys() {
+    let site = Site::new();
+    fs::create_dir(site.path("backups")).unwrap();
+    let [older, last, empty] = [(1, true), (2, true), (3, false)].map(|(day, has_key)| {
+        let path = site.path(&format!("backups/site-node1-2020-01-0{day}T00-00-00Z.rdb"));
+        let mut writer = flaredb::rdb::Writer::new(fs::File::create(&path).unwrap(), 0).unwrap();
+        if has_key {
+            writer.string(b"key", b"value", None).unwrap();
+        }
+        writer.finish().unwrap();
+        path
+    });
+    let settings = format!("backup_dir = {:?}\nbackup_keep = 1", site.path("backups"));
+    let _node = site.start(flaredb(), &settings);
+    wait_for("old backups are deleted", TIMEOUT, || !older.exists() && !empty.exists());
+    assert!(last.exists());
 }
