@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use crate::slots::crc16;
 
 const MARKER: [u8; 5] = *b"\xffdb\xfe\0";
-const PREFIX_BYTES: usize = 10;
+pub(crate) const PREFIX_BYTES: usize = 10;
 
 /// The number of a database, or [`Database::ALL`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -43,8 +43,12 @@ use crate::slots::{SLOTS, placement};
 
 /// Room for a key and an entry's header beside the largest value.
 pub(crate) const ENTRY_ROOM_BYTES: usize = 1 << 20;
-/// The longest value that can be allowed: an entry of the log has at most 4 MiB.
-const VALUE_BYTES_MAX: usize = (4 << 20) - ENTRY_ROOM_BYTES;
+/// The largest log entry.
+pub(crate) const ENTRY_BYTES_MAX: usize = 4 << 20;
+/// The longest string that a command computes whatever `value_bytes_max` is: a dense HyperLogLog.
+pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
+/// The longest value that can be allowed.
+const VALUE_BYTES_MAX: usize = ENTRY_BYTES_MAX - ENTRY_ROOM_BYTES;
 
 /// One entry of the `nodes` list.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{ConsumerGroup, Field, Object, Stream, Strings, Value};
 
-/// The most elements in one command, which bounds the time that it takes to apply.
-const ELEMENTS_MAX: usize = 512;
+/// A shorter element counts as this long, which bounds the time that a command takes to apply.
+const ELEMENT_BYTES: usize = 128;
 /// A command takes no further element once it has this many bytes.
 const BYTES_MAX: usize = 64 << 10;
 
@@ -16,17 +16,27 @@ impl Object {
     pub(crate) fn for_each_command<E>(
         &self,
         key: &[u8],
+        emit: impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.for_each_command_within(BYTES_MAX, key, emit)
+    }
+
+    /// Like [`Self::for_each_command`], with `bytes_max` for the elements of one command.
+    pub(crate) fn for_each_command_within<E>(
+        &self,
+        bytes_max: usize,
+        key: &[u8],
         mut emit: impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
-            Self::Basic(Value::Hash(fields)) => add_fields(key, fields, &mut emit),
+            Self::Basic(Value::Hash(fields)) => add_fields(key, fields, bytes_max, &mut emit),
             Self::Basic(_) => Ok(()),
-            Self::List(elements) => add_elements("rpush", key, elements, &[], &mut emit),
-            Self::Set(members) => add_elements("sadd", key, members, &[], &mut emit),
+            Self::List(elements) => add_elements("rpush", key, elements, &[], bytes_max, &mut emit),
+            Self::Set(members) => add_elements("sadd", key, members, &[], bytes_max, &mut emit),
             Self::SortedSet(members, scores) => {
-                add_elements("zadd", key, members, scores, &mut emit)
+                add_elements("zadd", key, members, scores, bytes_max, &mut emit)
             }
-            Self::Stream(stream) => add_entries(key, stream, &mut emit),
+            Self::Stream(stream) => add_entries(key, stream, bytes_max, &mut emit),
         }
     }
 }
@@ -34,9 +44,10 @@ impl Object {
 fn add_fields<E>(
     key: &[u8],
     fields: &[Field],
+    bytes_max: usize,
     emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
-    for part in parts(fields, |field| field.name.len() + field.value.len()) {
+    for part in parts(fields, |field| field.name.len() + field.value.len(), bytes_max) {
         let pairs = part.iter().flat_map(|field| [&field.name[..], &field.value]);
         emit("hset", &Vec::from_iter([key].into_iter().chain(pairs)))?;
     }
@@ -45,7 +56,7 @@ fn add_fields<E>(
         field.deadline.iter().for_each(|at| expiring.entry(*at).or_default().push(&field.name));
     }
     for (at, names) in expiring {
-        for names in parts(&names, |name| name.len()) {
+        for names in parts(&names, |name| name.len(), bytes_max) {
             let (at, count) = (at.to_string(), names.len().to_string());
             let head = [key, at.as_bytes(), b"FIELDS", count.as_bytes()];
             emit("hpexpireat", &[&head, names].concat())?;
@@ -55,9 +66,13 @@ fn add_fields<E>(
 }
 
 /// Divides `rest` into the shares of consecutive commands.
-fn parts<T>(mut rest: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+fn parts<T>(
+    mut rest: &[T],
+    size: impl Fn(&T) -> usize,
+    bytes_max: usize,
+) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
-        let count = share(rest.iter().map(&size));
+        let count = share(rest.iter().map(&size), bytes_max);
         let part;
         (part, rest) = rest.split_at_checked(count)?;
         Some(part)
@@ -65,13 +80,13 @@ fn parts<T>(mut rest: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = 
 }
 
 /// Returns how many elements of these sizes the next command takes: at least one.
-fn share(sizes: impl Iterator<Item = usize>) -> usize {
+fn share(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fits = |size: &usize| {
-        bytes += size;
-        bytes <= BYTES_MAX
+        bytes += ELEMENT_BYTES.max(*size);
+        bytes <= bytes_max
     };
-    sizes.take(ELEMENTS_MAX).take_while(fits).count().max(1)
+    sizes.take_while(fits).count().max(1)
 }
 
 /// `scores` is empty, or has the score that precedes each element.
@@ -80,11 +95,12 @@ fn add_elements<E>(
     key: &[u8],
     elements: &Strings,
     scores: &[f64],
+    bytes_max: usize,
     emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut start = 0;
     while start < elements.len() {
-        let end = start + share(elements.range(start..elements.len()).map(<[u8]>::len));
+        let end = start + share(elements.range(start..elements.len()).map(<[u8]>::len), bytes_max);
         // This format is the shortest that parses to the same number.
         let texts = scores.get(start..end).unwrap_or_default().iter().map(|s| format!("{s:?}"));
         let texts: Vec<String> = texts.collect();
@@ -102,6 +118,7 @@ fn add_elements<E>(
 fn add_entries<E>(
     key: &[u8],
     stream: &Stream,
+    bytes_max: usize,
     emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
     if stream.entries().len() == 0 {
@@ -115,15 +132,26 @@ fn add_entries<E>(
     }
     let metadata = stream.metadata();
     let (last, deleted) = (metadata.last_id.to_string(), metadata.max_deleted_id.to_string());
-    let added = metadata.entries_added.to_string();
-    let [last, added, deleted] = [&last, &added, &deleted].map(String::as_bytes);
-    emit("xsetid", &[key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])?;
-    stream.groups().iter().try_for_each(|group| add_group(key, group, emit))
+    let set_metadata = |added: u64, emit: &mut dyn FnMut(&'static str, &[&[u8]]) -> _| {
+        let added = added.to_string();
+        let [last, added, deleted] = [&last, &added, &deleted].map(String::as_bytes);
+        emit("xsetid", &[key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
+    };
+    // XGROUP caps the entries read at the entries added, which XSETID may have lowered since.
+    let read = stream.groups().iter().filter_map(|group| group.entries_read);
+    let added = read.fold(metadata.entries_added, u64::max);
+    set_metadata(added, emit)?;
+    stream.groups().iter().try_for_each(|group| add_group(key, group, bytes_max, emit))?;
+    if added > metadata.entries_added {
+        set_metadata(metadata.entries_added, emit)?;
+    }
+    Ok(())
 }
 
 fn add_group<E>(
     key: &[u8],
     ConsumerGroup { name, last_id, entries_read, consumers }: &ConsumerGroup,
+    bytes_max: usize,
     emit: &mut impl FnMut(&'static str, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
     let optional = |number: Option<u64>| number.map_or("-1".to_owned(), |it| it.to_string());
@@ -132,7 +160,8 @@ fn add_group<E>(
     for consumer in consumers {
         let times = [consumer.seen_ms.to_string(), optional(consumer.active_ms)];
         let none = consumer.pending.is_empty().then_some(&[][..]);
-        for part in consumer.pending.chunks(ELEMENTS_MAX).chain(none) {
+        let room = bytes_max.saturating_sub(name.len() + consumer.name.len());
+        for part in parts(&consumer.pending, |_| ELEMENT_BYTES, room).chain(none) {
             let texts = part.iter().flat_map(|it| {
                 [it.id.to_string(), it.delivered_ms.to_string(), it.deliveries.to_string()]
             });

@@ -1,15 +1,56 @@
-//! Groups the commands that restore a collection into log entries of bounded size.
+//! Groups the commands that restore a key into log entries of bounded size.
 
 use std::time::{Duration, Instant};
 
+use crate::kv::hash;
+use crate::rdb::{Object, ObjectEntry, Value};
 use crate::resp::reply::put_command;
+use crate::slots::slot_of;
 
 /// Limits of a chunk with several commands, which bound the time that it takes to apply.
-const BYTES_MAX: usize = 256 << 10;
+pub(super) const BYTES_MAX: usize = 256 << 10;
 const WORDS_MAX: usize = 1100;
+/// With its framing, such a chunk fits in the log entries of the smallest `segment_bytes`.
+pub(super) const SMALL_BYTES_MAX: usize = 8 << 10;
+/// So does this part of a string. It exceeds a HyperLogLog, which APPEND might refuse to build.
+const STRING_PART_BYTES: usize = 15 << 10;
+/// The start of a key that its temporary name keeps, for its database and for ACL patterns.
+const KEPT_KEY_BYTES: usize = 42;
 
 /// Groups drop a session after an hour without use, so one is used for much less than that.
 const SESSION_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// Returns the name under which a key of several chunks is built. It is short, has the key's slot,
+/// and is the same in every run, so that a repeated restore removes what an interrupted one left.
+pub(super) fn temporary_name(key: &[u8]) -> Vec<u8> {
+    let (slot, mut name) = (slot_of(key), key[..key.len().min(KEPT_KEY_BYTES)].to_vec());
+    name.extend(format!(":restoring:{:016x}:", hash(0, key)).bytes());
+    let salted = |salt: u64| [&name, format!("{salt:x}").as_bytes()].concat();
+    let found = (0..u64::MAX).map(salted).find(|name| slot_of(name) == slot);
+    found.unwrap_or_else(|| unreachable!("the salts reach every slot"))
+}
+
+/// Calls `add` with each command that replaces `key` with the value and the TTL of `entry`, for
+/// chunks of `bytes_max`.
+pub(super) fn for_each_command<E>(
+    entry: &ObjectEntry,
+    key: &[u8],
+    bytes_max: usize,
+    mut add: impl FnMut(&[&[u8]]) -> Result<(), E>,
+) -> Result<(), E> {
+    if let Object::Basic(Value::String(value)) = &entry.object {
+        let mut parts = value.chunks(STRING_PART_BYTES);
+        add(&[b"SET", key, parts.next().unwrap_or_default()])?;
+        parts.try_for_each(|part| add(&[b"APPEND", key, part]))?;
+    } else {
+        add(&[b"DEL", key])?;
+        entry.object.for_each_command_within(bytes_max / 4, key, |name, args| {
+            add(&[&[name.as_bytes()], args].concat())
+        })?;
+    }
+    // The TTL comes last: if the key expired earlier, later chunks would create it again.
+    entry.deadline.map_or(Ok(()), |at| add(&[b"PEXPIREAT", key, at.to_string().as_bytes()]))
+}
 
 /// A `FLARE.SESSION` with at most one unacknowledged write. It is left to expire: once it is
 /// closed, a delayed copy of a chunk would be applied again.
@@ -38,10 +79,19 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
+    /// Returns the chunk that restores a whole key, if one suffices.
+    pub(super) fn whole(entry: &ObjectEntry) -> Option<Self> {
+        let mut chunk = Self::default();
+        let add = |words: &[&[u8]]| {
+            chunk.has_room_for(words, BYTES_MAX).then(|| chunk.add(words)).ok_or(())
+        };
+        for_each_command(entry, &entry.key, BYTES_MAX, add).ok().map(|()| chunk)
+    }
+
     /// An empty chunk has room for any command.
-    pub(super) fn has_room_for(&self, words: &[&[u8]]) -> bool {
+    pub(super) fn has_room_for(&self, words: &[&[u8]], bytes_max: usize) -> bool {
         self.commands.is_empty()
-            || self.words + words.len() <= WORDS_MAX && self.bytes + size(words) <= BYTES_MAX
+            || self.words + words.len() <= WORDS_MAX && self.bytes + size(words) <= bytes_max
     }
 
     pub(super) fn add(&mut self, words: &[&[u8]]) {

@@ -43,6 +43,7 @@ use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
 use crate::cli::dial::{DialOptions, Dialer, STORED_KEYS};
 use crate::cli::load::duration;
+use crate::database::Database;
 use crate::files;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
@@ -226,7 +227,9 @@ struct RestoreStats {
 
 impl RestoreStats {
     fn refuse(&mut self, key: &[u8], why: &str) {
-        let first = || (0, key.escape_ascii().to_string(), why.to_owned());
+        let (database, name) = (Database::split(key).0.number(), validate::name_of(key));
+        eprintln!("cannot restore key `{name}` in database {database}: {why}");
+        let first = || (0, name, why.to_owned());
         self.refused.get_or_insert_with(first).0 += 1;
     }
 }
@@ -325,7 +328,12 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let filter = Filter::new(options.database, value_bytes_max(&options.connect)?);
     let dialer = dialer_for_all(&options.connect)?;
     let filter = filter.with_databases(dialer.databases());
-    let contents = Contents::read(&mut input, filter)
+    let name = |key: &str| {
+        if options.skip_unsupported {
+            eprintln!("{} key {key}", if options.dry_run { "would drop" } else { "dropping" });
+        }
+    };
+    let contents = Contents::read_naming(&mut input, filter, name)
         .inspect_err(|_| eprintln!("validation failed; no keys were written"))?;
     report_skipped(&contents, options)?;
     let (mut cluster, slots, dialer) = discover(&options.connect, dialer)?;
@@ -339,7 +347,11 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let users = Some(contents.users()).filter(|users| users.len() > 0 && !options.skip_users);
     if options.dry_run {
         users.inspect(|users| eprintln!("dry run: the file has {} users", users.len()));
-        eprintln!("dry run: would restore {} keys; no keys were written", contents.keys());
+        eprintln!(
+            "dry run: would restore {} keys{}; no keys were written",
+            contents.keys(),
+            contents.dropped()
+        );
         return Ok(());
     }
     let records = cluster.records().values().filter(|record| !record.removed);
@@ -347,11 +359,12 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let nodes = std::iter::once(options.connect.at).chain(others).collect();
     let loader = Loader::new(dialer.clone(), cluster, slots, nodes, timeout, options.replace);
     let restored = loader.load(input.rewind().map_err(at_path(&options.file))?, filter)?;
-    eprintln!("restored {} keys", restored.keys);
     // Last, because they may lock this tool out.
-    if let Some(users) = users {
-        users.restore((options.connect.at, dialer), options.replace, timeout)?;
-    }
+    let result = users.map_or(Ok(()), |users| {
+        users.restore((options.connect.at, dialer), options.replace, timeout)
+    });
+    eprintln!("restored {} keys{}", restored.keys, contents.dropped());
+    result?;
     restored
         .refused
         .map_or(Ok(()), |(count, key, why)| Err(BackupError::Partial { count, key, why }))

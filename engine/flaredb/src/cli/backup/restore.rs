@@ -1,8 +1,9 @@
 //! Restores an RDB file by writing its keys as a client, in pipelined batches.
 //!
 //! The command sequence of each key is idempotent, so it is resent after a node failure, leader
-//! change or handoff until it succeeds. A collection that is too large for one log entry is written
-//! in chunks instead, each under `FLARE.ONCE` and after the previous one has been acknowledged.
+//! change or handoff until it succeeds. A key that is too large for one log entry is built under a
+//! temporary name instead, in chunks: each under `FLARE.ONCE` and after the previous one has been
+//! acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -13,17 +14,19 @@ use std::time::{Duration, Instant};
 
 use engine::GroupId;
 
-use super::chunk::{Chunk, Session};
+use super::chunk::{self, Chunk, Session};
 use super::validate::Filter;
 use super::{BackupError, Progress, RestoreStats, owners};
 use crate::cli::admin::remote::Cluster;
 use crate::cli::dial::{Dialed, Dialer};
-use crate::rdb::{Object, Reader, Value};
+use crate::rdb::{Object, ObjectEntry, Reader, Value};
 use crate::resp::reply::{Reply, put_command};
 use crate::slots::{SlotMap, SlotTable, slot_of};
 
 /// Keys are gathered until their commands take so much, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
+/// A longer key is not repeated in each command of a large hash.
+const REPEATED_KEY_BYTES_MAX: usize = 1024;
 /// Before keys are sent again that were not taken.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -72,12 +75,9 @@ impl KeyCommands {
         unit
     }
 
-    /// What the key held before goes only if it is replaced.
-    fn hash(key: &[u8], hash: &Object, deadline: Option<&[u8]>, replace: bool) -> Self {
+    /// The key must not exist.
+    fn hash(key: &[u8], hash: &Object, deadline: Option<&[u8]>) -> Self {
         let mut unit = Self::new(key);
-        if replace {
-            unit.add(&[b"DEL", key]);
-        }
         let Ok(()) = hash.for_each_command(key, |name, args| {
             unit.add(&[&[name.as_bytes()], args].concat());
             Ok::<_, Infallible>(())
@@ -151,14 +151,20 @@ impl Loader {
                 Object::Basic(Value::String(value)) => {
                     Some(KeyCommands::string(key, value, deadline))
                 }
-                hash @ Object::Basic(Value::Hash(_)) => {
-                    Some(KeyCommands::hash(key, hash, deadline, self.replace))
+                hash @ Object::Basic(Value::Hash(_))
+                    if !self.replace && key.len() <= REPEATED_KEY_BYTES_MAX =>
+                {
+                    Some(KeyCommands::hash(key, hash, deadline))
                 }
-                Object::Basic(Value::Other(_)) => None,
-                collection => self.collection(key, collection, deadline, &mut progress)?,
+                _ => Chunk::whole(&entry).map(|chunk| KeyCommands::chunk(key, chunk, None)),
             };
-            bytes += unit.as_ref().map_or(0, |unit| unit.commands.len());
-            batch.extend(unit);
+            match unit {
+                Some(unit) => {
+                    bytes += unit.commands.len();
+                    batch.push((unit, entry));
+                }
+                None => self.write_large(&entry, chunk::BYTES_MAX)?,
+            }
             if bytes >= BATCH_BYTES {
                 self.write_batch(std::mem::take(&mut batch))?;
                 bytes = 0;
@@ -169,49 +175,56 @@ impl Loader {
         Ok(self.restored)
     }
 
-    /// Returns the commands of a collection that fits in one chunk. Writes a larger one at once.
-    fn collection(
-        &mut self,
-        key: &[u8],
-        object: &Object,
-        deadline: Option<&[u8]>,
-        progress: &mut Progress,
-    ) -> Result<Option<KeyCommands>, BackupError> {
+    /// Builds a key in chunks of `bytes_max`, and counts it. Its old value stays until the end.
+    fn write_large(&mut self, entry: &ObjectEntry, bytes_max: usize) -> Result<(), BackupError> {
         // A session must not expire between two attempts at a chunk, so it is renewed only here.
         self.session.take_if(|session| session.is_old());
-        let delete: [&[u8]; 2] = [b"DEL", key];
-        let (mut chunk, mut written) = (Chunk::default(), 0);
-        let mut add = |words: &[&[u8]]| -> Result<(), Stop> {
-            if !chunk.has_room_for(words) {
-                self.write_chunk(key, std::mem::take(&mut chunk))?;
+        let name = chunk::temporary_name(&entry.key);
+        let (mut chunk, mut written, mut progress) = (Chunk::default(), 0, Progress::new());
+        let add = |words: &[&[u8]]| -> Result<(), Stop> {
+            if !chunk.has_room_for(words, bytes_max) {
+                self.write_chunk(&name, std::mem::take(&mut chunk))?;
                 written += 1;
                 progress.print(|| format!("restored {written} chunks of a large key so far"));
             }
             chunk.add(words);
             Ok(())
         };
-        // The TTL comes last: if the key expired earlier, later chunks would create it again.
-        let added = add(&delete)
-            .and_then(|()| {
-                object.for_each_command(key, |name, args| add(&[&[name.as_bytes()], args].concat()))
-            })
-            .and_then(|()| deadline.map_or(Ok(()), |at| add(&[b"PEXPIREAT", key, at])));
-        if added.is_ok() && written == 0 {
-            return Ok(Some(KeyCommands::chunk(key, chunk, None)));
-        }
-        match added.and_then(|()| self.write_chunk(key, chunk)) {
+        // In the last chunk, it would also run after a command that has failed.
+        let mut rename = Chunk::default();
+        rename.add(&[b"RENAME", &name, &entry.key]);
+        let result = chunk::for_each_command(entry, &name, bytes_max, add)
+            .and_then(|()| self.write_chunk(&name, chunk))
+            .and_then(|()| match self.write_chunk(&name, rename) {
+                // It has expired meanwhile.
+                Err(Stop::Rejected(why)) if why == "ERR no such key" && expires(entry) => Ok(()),
+                result => result,
+            });
+        match result {
             Ok(()) => self.restored.keys += 1,
             Err(Stop::Failed(error)) => return Err(error),
             Err(Stop::Rejected(why)) => {
-                self.restored.refuse(key, &why);
-                if written > 0 {
-                    let mut incomplete = KeyCommands::new(key);
-                    incomplete.add(&delete);
-                    self.write(vec![incomplete])?;
-                }
+                let mut incomplete = KeyCommands::new(&name);
+                incomplete.add(&[b"DEL", &name]);
+                self.write(vec![incomplete])?;
+                self.retry_or_refuse(entry, &why, bytes_max)?;
             }
         }
-        Ok(None)
+        Ok(())
+    }
+
+    /// Tries small chunks after a command that was too large. The nodes do not tell their limit.
+    fn retry_or_refuse(
+        &mut self,
+        entry: &ObjectEntry,
+        why: &str,
+        bytes_max: usize,
+    ) -> Result<(), BackupError> {
+        if why.starts_with("ERR command exceeds") && bytes_max > chunk::SMALL_BYTES_MAX {
+            return self.write_large(entry, chunk::SMALL_BYTES_MAX);
+        }
+        self.restored.refuse(&entry.key, why);
+        Ok(())
     }
 
     /// Applies a chunk exactly once.
@@ -243,11 +256,15 @@ impl Loader {
     }
 
     /// Writes whole keys, and counts them.
-    fn write_batch(&mut self, units: Vec<KeyCommands>) -> Result<(), BackupError> {
-        let count = units.len();
-        let rejected = self.write(units)?;
-        self.restored.keys += (count - rejected.len()) as u64;
-        rejected.iter().for_each(|(key, why)| self.restored.refuse(key, why));
+    fn write_batch(&mut self, batch: Vec<(KeyCommands, ObjectEntry)>) -> Result<(), BackupError> {
+        let (units, entries): (_, Vec<_>) = batch.into_iter().unzip();
+        let rejected = BTreeMap::from_iter(self.write(units)?);
+        for entry in entries {
+            match rejected.get(&entry.key) {
+                Some(why) => self.retry_or_refuse(&entry, why, chunk::BYTES_MAX)?,
+                None => self.restored.keys += 1,
+            }
+        }
         Ok(())
     }
 
@@ -347,6 +364,13 @@ impl Loader {
     }
 }
 
+/// Returns whether the key, or each of its fields, has a TTL.
+fn expires(entry: &ObjectEntry) -> bool {
+    entry.deadline.is_some()
+        || matches!(&entry.object, Object::Basic(Value::Hash(fields))
+            if fields.iter().all(|field| field.deadline.is_some()))
+}
+
 /// Returns whether the same request may succeed after this error reply.
 pub(crate) fn is_retryable(error: &[u8]) -> bool {
     RETRYABLE.iter().any(|prefix| error.starts_with(prefix))
@@ -382,7 +406,7 @@ mod tests {
         };
         let fields: Vec<_> = (0..10).map(|n| field(n, 20_000)).collect();
         let hash = |fields| Object::Basic(Value::Hash(fields));
-        let unit = KeyCommands::hash(b"key", &hash(fields.clone()), Some(b"9"), true);
+        let unit = KeyCommands::hash(b"key", &hash(fields.clone()), Some(b"9"));
         let (mut rest, mut words) = (&unit.commands[..], Vec::new());
         while let Some((Reply::Array(command), length)) = Reply::parse(rest).unwrap() {
             rest = &rest[length..];
@@ -393,11 +417,7 @@ mod tests {
         assert_eq!(sets.clone().count(), 4);
         assert_eq!(sets.map(|c| (c.len() - 2) / 2).sum::<usize>(), fields.len());
         let long = hash(vec![field(1, 200_000)]);
-        assert_eq!(
-            KeyCommands::hash(b"key", &long, None, false).count,
-            1,
-            "a field is not divided"
-        );
+        assert_eq!(KeyCommands::hash(b"key", &long, None).count, 1, "a field is not divided");
     }
 
     #[test]

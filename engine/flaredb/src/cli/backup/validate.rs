@@ -7,12 +7,14 @@ use std::time::UNIX_EPOCH;
 
 use super::Progress;
 use super::users::UserList;
-use crate::config::ENTRY_ROOM_BYTES;
+use crate::config::{COMPUTED_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_ROOM_BYTES};
 use crate::database::Database;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
 
 /// The most bytes of a key that a report shows.
-const KEY_BYTES_SHOWN: usize = 64;
+const KEY_BYTES_SHOWN: usize = 1024;
+/// The latest expiry time that HPEXPIREAT takes, in the year 4199. RESTORE takes later ones.
+const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
 
 /// Why a key, or a part of it, is not restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +28,21 @@ pub(super) enum Skip {
     Database(u64),
 }
 
+impl Skip {
+    /// Says what happens to the key, unless nothing is lost that the user asked for.
+    fn loss(self, filter: &Filter) -> Option<String> {
+        Some(match self {
+            Self::Expired => return None,
+            Self::Database(_) if filter.database.is_some() => return None,
+            Self::Database(_) => "its database is out of range".to_owned(),
+            Self::Type(kind) => format!("its type is {kind}"),
+            Self::TooLarge => "it exceeds value_bytes_max".to_owned(),
+            Self::StreamEntry => "an entry exceeds the log entry limit".to_owned(),
+            Self::StreamState(state) => format!("only its {state}"),
+        })
+    }
+}
+
 /// Selects the keys to restore. Both passes use one filter, so they agree on what has expired.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Filter {
@@ -35,17 +52,19 @@ pub(crate) struct Filter {
     databases: Option<u64>,
     value_bytes_max: usize,
     now_ms: u128,
+    /// A restore builds large keys under a short name. An import does not, so less fits.
+    is_restore: bool,
 }
 
 impl Filter {
     pub(super) fn new(database: Option<u64>, value_bytes_max: usize) -> Self {
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
-        Self { database, databases: None, value_bytes_max, now_ms }
+        Self { database, databases: None, value_bytes_max, now_ms, is_restore: true }
     }
 
     /// Returns a filter that treats nothing as expired.
     pub(crate) fn without_expiry(database: Option<u64>, value_bytes_max: usize) -> Self {
-        Self { database, databases: None, value_bytes_max, now_ms: 0 }
+        Self { database, databases: None, value_bytes_max, now_ms: 0, is_restore: false }
     }
 
     pub(crate) fn with_databases(self, databases: Option<u64>) -> Self {
@@ -94,6 +113,9 @@ impl Filter {
             |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) < self.now_ms);
         if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
             fields.retain(|field| !expired(field.deadline));
+            for field in fields.iter_mut().filter(|_| self.is_restore) {
+                field.deadline = field.deadline.map(|at| at.min(FIELD_DEADLINE_MAX));
+            }
         }
         match &entry.object {
             _ if expired(entry.deadline) => Some(Skip::Expired),
@@ -103,21 +125,52 @@ impl Filter {
             Object::Stream(stream) if self.has_oversized_entry(&entry.key, stream) => {
                 Some(Skip::StreamEntry)
             }
-            object => {
-                let longest = object.longest().max(entry.key.len());
-                (longest > self.value_bytes_max).then_some(Skip::TooLarge)
-            }
+            object => (!self.fits(&entry.key, object)).then_some(Skip::TooLarge),
         }
+    }
+
+    /// Returns whether clients could have stored these strings with the nodes' `value_bytes_max`.
+    fn fits(&self, key: &[u8], object: &Object) -> bool {
+        let max = self.value_bytes_max;
+        if !self.is_restore || self.databases.is_none() {
+            return object.longest().max(key.len()) <= max;
+        }
+        let fits = |value: &[u8]| value.len() <= max || is_computed(value);
+        Database::split(key).1.len() <= max
+            && match object {
+                Object::Basic(Value::String(value)) => fits(value),
+                Object::Basic(Value::Hash(fields)) => {
+                    fields.iter().all(|field| field.name.len() <= max && fits(&field.value))
+                }
+                _ => object.longest() <= max,
+            }
     }
 
     /// Returns whether an entry does not fit in a log entry, although each of its strings might.
     fn has_oversized_entry(&self, key: &[u8], stream: &Stream) -> bool {
-        let bytes_max = self.value_bytes_max.saturating_add(ENTRY_ROOM_BYTES);
+        let bytes_max = match self.is_restore {
+            true => ENTRY_BYTES_MAX,
+            false => {
+                self.value_bytes_max.saturating_add(ENTRY_ROOM_BYTES).saturating_sub(key.len())
+            }
+        };
         stream.entries().any(|(_, fields)| {
             let bytes = fields.map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
-            key.len() + bytes > bytes_max
+            bytes > bytes_max
         })
     }
+}
+
+/// Returns whether PFADD or INCRBYFLOAT may have made this value. They ignore `value_bytes_max`.
+fn is_computed(value: &[u8]) -> bool {
+    value.len() <= COMPUTED_BYTES_MAX
+        && (value.starts_with(b"HYLL") || value.iter().all(|byte| b"-.0123456789".contains(byte)))
+}
+
+/// Returns the printable name of a stored key.
+pub(super) fn name_of(key: &[u8]) -> String {
+    let (_, name) = Database::split(key);
+    name[..name.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string()
 }
 
 /// The contents of a valid file.
@@ -133,6 +186,15 @@ pub(crate) struct Contents {
 impl Contents {
     /// Reads the whole file and verifies its checksum.
     pub(crate) fn read(input: impl Read, filter: Filter) -> Result<Self, RdbError> {
+        Self::read_naming(input, filter, |_| ())
+    }
+
+    /// Like [`Contents::read`], and calls `report` for each key that would lose data.
+    pub(super) fn read_naming(
+        input: impl Read,
+        filter: Filter,
+        report: impl Fn(&str),
+    ) -> Result<Self, RdbError> {
         let (mut reader, mut progress) = (Reader::new(input)?, Progress::new());
         let (mut keys, mut skipped) = (0, BTreeMap::new());
         for (count, entry) in reader.objects().enumerate() {
@@ -143,10 +205,10 @@ impl Contents {
                 skip = skip.or(stream.omitted().map(Skip::StreamState));
             }
             if let Some(skip) = skip {
-                let (_, name) = Database::split(&entry.key);
-                let first =
-                    || (0, name[..name.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string());
-                skipped.entry(skip).or_insert_with(first).0 += 1;
+                skipped.entry(skip).or_insert_with(|| (0, name_of(&entry.key))).0 += 1;
+                if let Some(loss) = skip.loss(&filter) {
+                    report(&format!("`{}` in database {}: {loss}", name_of(&entry.key), entry.db));
+                }
             }
             progress.print(|| format!("validated {count} keys so far"));
         }
@@ -184,12 +246,21 @@ impl Contents {
         lines
     }
 
-    fn is_harmless(&self, skip: Skip) -> bool {
-        match skip {
-            Skip::Expired => true,
-            Skip::Database(_) => self.filter.database.is_some(),
-            Skip::Type(_) | Skip::TooLarge | Skip::StreamEntry | Skip::StreamState(_) => false,
+    /// Counts the dropped keys, as the end of a sentence. It is empty if there are none.
+    pub(super) fn dropped(&self) -> String {
+        let (mut whole, mut partly) = (0, 0);
+        for (skip, (count, _)) in self.skipped.iter().filter(|it| !self.is_harmless(*it.0)) {
+            *(if let Skip::StreamState(_) = skip { &mut partly } else { &mut whole }) += count;
         }
+        match (whole, partly) {
+            (0, 0) => String::new(),
+            (_, 0) => format!(", dropping {whole} unsupported keys"),
+            _ => format!(", dropping {whole} unsupported keys and records of {partly} streams"),
+        }
+    }
+
+    fn is_harmless(&self, skip: Skip) -> bool {
+        skip.loss(&self.filter).is_none()
     }
 
     fn describe_keys(&self, wanted: impl Fn(Skip) -> bool) -> Vec<String> {

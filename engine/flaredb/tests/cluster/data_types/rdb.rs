@@ -368,7 +368,10 @@ fn large_collections_are_restored_exactly_once_despite_failures() {
     let (at, faults) = start_relay(node, Fault::Lose);
     let victim = thread::scope(|scope| {
         let restore = scope.spawn(|| flaredb(&["restore", "--at", &at, &file]));
-        let exists = || ask(node, &["EXISTS", "set"]).is_ok_and(|reply| reply == Reply::Integer(1));
+        let exists = || {
+            ask(node, &["KEYS", "set*"])
+                .is_ok_and(|reply| matches!(reply, Reply::List(keys) if !keys.is_empty()))
+        };
         wait_for("the set is being restored", 10 * TIMEOUT, || exists() || restore.is_finished());
         let leads = |node: &usize| ask(cluster.client(*node), &["EXISTS", "stream"]).unwrap();
         let victim = (1..=3).find(|node| matches!(leads(node), Reply::Integer(_))).unwrap_or(1);

@@ -45,13 +45,43 @@ fn restore_writes_nothing_unless_unsupported_data_may_be_skipped() {
     let (code, output) = restore(&site, "-", MIXED, &["--skip-unsupported"]);
     shows(&output, "skipping function libraries: library");
     assert_eq!((code, site.call("DBSIZE")), (0, Reply::Integer(22)));
-    shows(&output, "restored 23 keys");
+    let last = "restored 23 keys, dropping 2 unsupported keys and records of 1 streams\n";
+    assert!(output.ends_with(last), "{output}");
     shows(&output, "skipping the XNACK");
     assert_eq!(site.call("XPENDING stream readers").list()[..2], [Reply::Integer(1), text("1-3")]);
     assert_eq!(site.call("XLEN stream"), Reply::Integer(3));
     assert_eq!(site.call("GET text"), text("hello"));
     let (code, output) = restore(&site, "-", MIXED, &["--dry-run", "--skip-unsupported"]);
     assert!(code == 1 && output.contains("--replace"), "{output}");
+}
+
+#[test]
+fn restore_names_and_counts_the_keys_that_it_drops() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "value_bytes_max = 1024");
+    let mut writer = flaredb::rdb::Writer::new(Vec::new(), 0).unwrap();
+    for n in 0..39 {
+        writer.string(format!("key-{n}").as_bytes(), &vec![b'v'; 1024 + n], None).unwrap();
+    }
+    let (_, output) = restore(&site, "-", &writer.finish().unwrap(), &["--skip-unsupported"]);
+    (1..39).for_each(|n| shows(&output, &format!("dropping key `key-{n}` in database 0")));
+    assert!(output.ends_with("restored 1 keys, dropping 38 unsupported keys\n"), "{output}");
+}
+
+#[test]
+fn restore_keeps_a_key_whose_replacement_is_rejected() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    let mut writer = flaredb::rdb::Writer::new(Vec::new(), 0).unwrap();
+    writer.hash(b"hash", 1, [("field", "new")], None).unwrap();
+    writer.list(b"list", 1, ["new".repeat(100_000)], None).unwrap();
+    for line in ["SET hash old", "SET list old", "CONFIG SET maxmemory 1"] {
+        assert_eq!(site.call(line), text("OK"));
+    }
+    wait_for("the memory is full", TIMEOUT, || site.call("SET hash old") != text("OK"));
+    let (_, output) = restore(&site, "-", &writer.finish().unwrap(), &["--replace"]);
+    assert_eq!(["GET hash", "GET list"].map(|line| site.call(line)), ["old"; 2].map(text));
+    shows(&output, "2 keys were not restored");
 }
 
 #[test]
