@@ -160,7 +160,9 @@ fn add_group<E>(
     for consumer in consumers {
         let times = [consumer.seen_ms.to_string(), optional(consumer.active_ms)];
         let none = consumer.pending.is_empty().then_some(&[][..]);
-        let room = bytes_max.saturating_sub(name.len() + consumer.name.len());
+        // Each command repeats the names, so they count only if small commands were asked for.
+        let names = if bytes_max < BYTES_MAX { name.len() + consumer.name.len() } else { 0 };
+        let room = bytes_max.saturating_sub(names);
         for part in parts(&consumer.pending, |_| ELEMENT_BYTES, room).chain(none) {
             let texts = part.iter().flat_map(|it| {
                 [it.id.to_string(), it.delivered_ms.to_string(), it.deliveries.to_string()]

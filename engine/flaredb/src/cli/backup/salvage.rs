@@ -77,8 +77,8 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     );
     if users.len() > 0 {
         eprintln!(
-            "salvaged {} users; if these nodes were cut off or down, that may include deleted users \
-             and old passwords, so check ACL LIST after the restore",
+            "salvaged {} users; if these nodes were cut off or down, that may include deleted \
+             users and old passwords, so check ACL LIST after the restore",
             users.len()
         );
     }
