@@ -118,6 +118,12 @@ async fn an_empty_data_path_and_equal_ports_are_refused() {
 
 #[tokio::test]
 async fn data_on_tmpfs_gets_a_warning_at_level_warning() {
+    let free = Command::new("stat").args(["-f", "--printf=%a %S", "/dev/shm"]).output().unwrap();
+    let free = String::from_utf8(free.stdout).unwrap();
+    // A container has 64 MiB by default.
+    if free.split(' ').map(|number| number.parse::<u64>().unwrap()).product::<u64>() < 140 << 20 {
+        return test_support::skip("/dev/shm has no room for two WAL segments");
+    }
     let (memory, mut site) = (tempfile::tempdir_in("/dev/shm").unwrap(), Site::new());
     let mut command = Command::new(PROGRAM);
     command.env("CHAINFIRE_SERVICE_HOST", "127.0.0.1");
