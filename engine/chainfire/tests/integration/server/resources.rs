@@ -65,3 +65,26 @@ fn the_quota_is_logged_before_and_when_it_is_exceeded() {
     cluster.call(0, "kv/compaction", &compaction).unwrap();
     wait("puts are accepted again", || cluster.try_put(0, "c", "1").is_ok());
 }
+
+#[test]
+fn the_largest_key_value_and_lease_survive_a_backup() {
+    let cluster = Cluster::start(ChainFire, 1, "");
+    let lease = json!({ "ID": i64::MAX.to_string(), "TTL": "9000000000" });
+    cluster.call(0, "lease/grant", &lease).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let connect = |to: &Cluster| runtime.block_on(Client::connect(to.clients[0])).unwrap();
+    let client = connect(&cluster);
+    let pairs = [(1, 0), (0, 1)].map(|(in_key, in_value)| {
+        let pair = |bytes: usize| ("k".repeat(1 + in_key * bytes), "v".repeat(in_value * bytes));
+        let put =
+            |(key, value): &(String, String)| runtime.block_on(client.put(key, value)).is_ok();
+        assert!(!put(&pair(2 << 20)));
+        (1..64).step_by(4).map(|less| pair((2 << 20) - less)).find(put).unwrap()
+    });
+    let restored = Cluster::restored(&cluster.snapshot(0));
+    for (key, value) in pairs {
+        assert!(runtime.block_on(connect(&restored).get(&key)).unwrap().unwrap().value == value);
+    }
+    let found = restored.call(0, "lease/timetolive", &json!({ "ID": lease["ID"] })).unwrap();
+    assert_eq!(found["grantedTTL"], lease["TTL"]);
+}
