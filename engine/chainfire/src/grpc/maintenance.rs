@@ -187,6 +187,13 @@ pub(super) async fn snapshot(
     _: Streaming<SnapshotRequest>,
     responses: Sender<Result<SnapshotResponse, Status>>,
 ) {
+    // A member that is cut off may still have deleted users. Without users it serves, as in etcd.
+    let has_users = context.read_if_possible(|machine| !machine.store.auth().users().is_empty());
+    if has_users.await.unwrap_or(true) && context.node.read(|_| ()).await.is_err() {
+        let text = "etcdserver: snapshot failed: without a quorum, this member's users may be out \
+                    of date; use another member, or `chainfire salvage`";
+        return drop(responses.send(Err(Status::unavailable(text))).await);
+    }
     let file = context.node.snapshot().await;
     let export = if file.is_none() { context.node.export_snapshot().await } else { None };
     let (parts, runtime) = (responses.clone(), tokio::runtime::Handle::current());

@@ -105,7 +105,11 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));
     }
-    Ok(Action::Keyed(if id.command().writes() { Op::Write(data) } else { Op::Read(data) }))
+    Ok(Action::Keyed(if id.command().writes() {
+        Op::Write(call.restorable(data)?)
+    } else {
+        Op::Read(data)
+    }))
 }
 
 fn sort(call: &mut Call<'_>) -> CommandResult {

@@ -2,15 +2,17 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use engine::NodeView;
 
 use super::session::Session;
 use super::{Call, CommandError, CommandResult, Role, Spec};
 use crate::config::tuning::Tunable;
-use crate::database::Database;
+use crate::config::{COMPUTED_BYTES_MAX, ENTRY_BYTES_MAX, RESTORE_ROOM_BYTES};
+use crate::database::{Database, PREFIX_BYTES};
 use crate::kv::{DATABASES_VERSION, Write};
-use crate::resp::KeptArgs;
 use crate::resp::number::parse_i64;
+use crate::resp::{KeptArgs, Limits};
 use crate::spec::{ADMIN, FAST, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, PUBSUB, STALE, WRITE};
 
 pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
@@ -29,7 +31,33 @@ pub(super) const COMMANDS: &[Spec] = &[Meta::new("move", 3, Keys::FIRST, WRITE |
     .docs("key database", "Moves a key to another database, unless it exists there.")
     .run(move_key)];
 
+impl Limits {
+    /// Adds room for the prefix of a key, and for what a restore adds to a client's command.
+    #[cold]
+    pub(crate) fn for_stored_keys(&self) -> Self {
+        Self {
+            bulk_bytes_max: self
+                .bulk_bytes_max
+                .saturating_add(PREFIX_BYTES)
+                .max(COMPUTED_BYTES_MAX),
+            arguments_max: self.arguments_max + RESTORE_ROOM_BYTES,
+            command_bytes_max: self.command_bytes_max.saturating_add(RESTORE_ROOM_BYTES),
+        }
+    }
+}
+
 impl Call<'_> {
+    /// Refuses a write of elements that is too close to the largest log entry to be restored.
+    pub(super) fn restorable(&self, entry: Bytes) -> Result<Bytes, CommandError> {
+        let reserved = ENTRY_BYTES_MAX - RESTORE_ROOM_BYTES + 1..=ENTRY_BYTES_MAX;
+        if reserved.contains(&entry.len()) && !self.session.has_stored_keys() {
+            return Err(CommandError::of(
+                "ERR command exceeds the maximum log entry size; split it into smaller commands",
+            ));
+        }
+        Ok(entry)
+    }
+
     /// Runs the handler with the keys in their stored form.
     #[inline(never)]
     pub(super) fn invoke_in_database(&mut self) -> CommandResult {

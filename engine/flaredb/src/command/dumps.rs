@@ -103,7 +103,7 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
     let absent = [key, &ABSENT];
     let watched = if replace { &absent[..0] } else { &absent };
     let entry = transaction(now, watched.iter().copied(), steps.iter().map(Vec::as_slice));
-    Ok(Action::Transform(Op::Write(entry), Transform::Restored))
+    Ok(Action::Transform(Op::Write(call.restorable(entry)?), Transform::Restored))
 }
 
 /// Appends the steps that create a list, set, sorted set or stream.

@@ -266,5 +266,6 @@ fn hsetex(call: &mut Call<'_>) -> CommandResult {
     let Options { life, present, fields, .. } = options(call, 2, FieldCommand::Set)?;
     let (key, pairs) = (call.args.at(1), call.args.from(fields.start).take(fields.len()));
     let life = life.unwrap_or(Life::Forever);
-    call.write_encoded(call.ordered(hash_set_for(call.now, key, pairs, life, present)))
+    let entry = call.ordered(hash_set_for(call.now, key, pairs, life, present));
+    call.write_encoded(call.restorable(entry)?)
 }

@@ -80,7 +80,8 @@ fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
     if call.args.len() % 2 == 1 {
         return Err(CommandError::arity(call.spec.name));
     }
-    call.write_encoded(call.ordered(hash_set(call.now, call.args.at(1), call.args.from(2), how)))
+    let entry = call.ordered(hash_set(call.now, call.args.at(1), call.args.from(2), how));
+    call.write_encoded(call.restorable(entry)?)
 }
 
 fn ask_field(call: &mut Call<'_>, ask: FieldAsk) -> CommandResult {

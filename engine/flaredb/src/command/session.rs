@@ -260,6 +260,11 @@ impl Session {
         self.transaction.as_ref().and_then(|open| open.database).unwrap_or(self.database)
     }
 
+    /// Whether the client has sent FLARE.STOREDKEYS, as a restore does.
+    pub(crate) fn has_stored_keys(&self) -> bool {
+        self.database == Database::ALL
+    }
+
     pub(crate) fn select(&mut self, database: Database) {
         if std::mem::replace(&mut self.database, database) != database && self.id != SCRIPT_ID {
             self.note(|entry| entry.database = database);

@@ -45,6 +45,8 @@ use crate::slots::{SLOTS, placement};
 pub(crate) const ENTRY_ROOM_BYTES: usize = 1 << 20;
 /// The largest log entry.
 pub(crate) const ENTRY_BYTES_MAX: usize = 4 << 20;
+/// What a restore may add to the write of one element: a session, a temporary key and a stream ID.
+pub(crate) const RESTORE_ROOM_BYTES: usize = 256;
 /// The longest string that a command computes whatever `value_bytes_max` is: a dense HyperLogLog.
 pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
 /// The longest value that can be allowed.

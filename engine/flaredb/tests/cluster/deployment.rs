@@ -7,6 +7,7 @@ mod data;
 mod host;
 #[path = "../../../tests/support/restrictions.rs"]
 mod restrictions;
+mod round_trip;
 mod security;
 mod settings;
 

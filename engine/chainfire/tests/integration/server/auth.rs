@@ -306,6 +306,18 @@ fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
 }
 
 #[test]
+fn a_member_without_a_quorum_does_not_back_up_its_users() {
+    let mut cluster = Cluster::start(ChainFire, 2, "");
+    cluster.enable("app");
+    let head =
+        format!("POST /v3/maintenance/snapshot HTTP/1.0\r\ntoken: {}", cluster.login(0, "root"));
+    wait("a backup", || cluster.http(0, &head, "{}").1.contains("blob"));
+    cluster.kill(1);
+    let (_, body) = cluster.http(0, &head, "{}");
+    assert!(body.contains("without a quorum") && !body.contains("blob"), "{body}");
+}
+
+#[test]
 fn first_user_needs_every_member_to_support_authentication() {
     let mut cluster = Cluster::prepare(ChainFire, 3, "");
     (0..2).for_each(|member| cluster.boot(member));

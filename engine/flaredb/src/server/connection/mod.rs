@@ -293,8 +293,12 @@ impl Connection {
         self.closing = true;
     }
 
-    fn limits(&self) -> &Limits {
-        if self.session.is_authenticated() { self.server.limits() } else { &Limits::STRANGER }
+    fn limits(&self) -> Limits {
+        match self.session.is_authenticated() {
+            true if self.session.has_stored_keys() => self.server.limits().for_stored_keys(),
+            true => *self.server.limits(),
+            false => Limits::STRANGER,
+        }
     }
 
     /// Whether no more commands may be taken for now.
@@ -377,7 +381,7 @@ impl Protocol for Connection {
             if self.discard.is_some() {
                 break;
             }
-            let limits = *self.limits();
+            let limits = self.limits();
             match parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
                     self.execute(parser.args(&input[taken..]), context);
