@@ -43,7 +43,7 @@ pub(super) fn recover<M: StateMachine>(
     let opened = if is_missing && incarnations.has_run() && !identity.log_lost {
         Err(StartError::MissingWal { path })
     } else {
-        open(config, identity, make)
+        open(config, identity, incarnations, make)
     };
     let error = match opened {
         Err(error) if is_damage(&error) => error,
@@ -69,12 +69,13 @@ pub(super) fn recover<M: StateMachine>(
         "the log is corrupt and was quarantined; this node rebuilds it from its peers and does \
          not vote meanwhile"
     );
-    open(config, identity, make)
+    open(config, identity, incarnations, make)
 }
 
 fn open<M: StateMachine>(
     config: &NodeConfig,
     identity: &Identity,
+    incarnations: &Incarnations,
     make: &dyn Fn() -> M,
 ) -> Result<Recovered<M>, StartError> {
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
@@ -83,10 +84,15 @@ fn open<M: StateMachine>(
         segment_bytes: config.segment_bytes,
         ..WalConfig::new(config.data.join("wal"))
     };
-    let (mut log, _) = Log::open(wal, config.group)?;
+    let (mut log, recovered) = Log::open(wal, config.group)?;
     log.wal().grow_segments_on_demand();
     let dir = SnapshotDir::open(config.data.join("snapshots"), config.group).map_err(failed)?;
     let found = dir.newest(make).map_err(failed)?;
+    // Only a restore marks a directory as caught up before its first run.
+    let is_restored = !identity.new && !incarnations.has_run() && recovered.groups.is_empty();
+    if is_restored && found.is_none() {
+        return Err(StartError::NoSnapshot { first: Index(0), path: dir.path().to_owned() });
+    }
     let (meta, machine) = found.unwrap_or_else(|| (SnapshotMeta::default(), make()));
     let newest = SnapshotTable::default();
     newest.insert(config.group, meta);

@@ -157,7 +157,9 @@ impl SnapshotDir {
         file.sync_all()?;
         fs::rename(temp_path, self.file(last))?;
         File::open(&self.path)?.sync_all()?;
-        for old in self.files()?.into_iter().skip(FILES_KEPT) {
+        // Newer files do not count: they may be unreadable.
+        let committed = self.file(last);
+        for old in self.files()?.into_iter().filter(|path| *path <= committed).skip(FILES_KEPT) {
             fs::remove_file(old)?;
         }
         Ok(())
@@ -476,3 +478,20 @@ impl SnapshotSchedule {
 
 /// Interval at which a snapshot in progress checks the writer's queue for room.
 pub(crate) const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newer_files_do_not_displace_a_new_snapshot() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = SnapshotDir::at(temp.path().to_owned(), GroupId(1));
+        let last = |index| LogId::new(raft_core::Term(1), Index(index));
+        for index in [8, 9, 1, 2, 3] {
+            let path = dir.temp_path("test");
+            dir.commit(&path, &File::create(&path).unwrap(), last(index)).unwrap();
+        }
+        assert_eq!(dir.files().unwrap(), [9, 8, 3, 2].map(|index| dir.file(last(index))));
+    }
+}

@@ -1,4 +1,5 @@
-//! `RaftNode` and the engine name each other's data directories and leave them unchanged.
+//! `RaftNode` and the engine name each other's data directories and leave them unchanged. An
+//! incomplete directory is refused.
 
 #[path = "../../../tests/support/listing.rs"]
 mod listing;
@@ -72,6 +73,29 @@ async fn raft_node_names_an_engine_directory() {
     let salvaged = chainfire::salvage(&[config.data], GroupId(1), List::default, io::sink());
     assert_names(owner, &salvaged.unwrap_err());
     assert!(Listing::of(root.path()) == before, "the directory was modified");
+}
+
+#[tokio::test]
+async fn a_restored_directory_does_not_start_without_its_snapshot() {
+    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let [source, target] =
+        ["source", "target"].map(|it| config(1, &members(1), &root.path().join(it)));
+    let node = start(source.clone()).await;
+    node.propose("item").await.unwrap();
+    node.shutdown().await;
+    let mut snapshot = Vec::new();
+    chainfire::salvage(&[source.data], source.group, List::default, &mut snapshot).unwrap();
+    chainfire::bootstrap_from_snapshot(&target, &snapshot[..], |_| Ok(())).unwrap();
+
+    let (snapshots, aside) = (target.data.join("snapshots"), root.path().join("aside"));
+    std::fs::rename(&snapshots, &aside).unwrap();
+    // The first attempt creates a WAL.
+    for _ in 0..2 {
+        let error = RaftNode::start(target.clone(), List::default).await.unwrap_err();
+        assert!(matches!(error, StartError::NoSnapshot { .. }), "{error}");
+    }
+    std::fs::rename(&aside, &snapshots).unwrap();
+    start(target).await.shutdown().await;
 }
 
 #[cfg(feature = "server")]
