@@ -47,6 +47,10 @@ pub enum Plant {
     OldSessionWriteRuns,
     /// A client whose session was evicted repeats an uncertain write in a new one.
     WriteRepeatedInNewSession,
+    /// A start destroys an on-disk state that has no checkpoint.
+    DestroyWithoutReplacement,
+    /// A restored on-disk state gets a checkpoint while its applied index is zero.
+    CheckpointWithoutIndex,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -23,7 +23,8 @@ pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send
 /// so return errors for local faults, and reply to invalid input instead.
 pub trait DiskStateMachine: 'static {
     /// Returns the index that [`DiskStateMachine::apply`] has stored last, or zero if there is
-    /// none. After a restore, it may be zero or the value in the snapshot.
+    /// none. After a restore, it may be zero or the value in the snapshot. Prefer that value: while
+    /// it is zero, the engine keeps the snapshot file, and restores it again at each start.
     fn applied_index(&self) -> Index;
 
     /// Applies entries until [`ApplyBatch::next_entry`] returns `None`.

@@ -12,7 +12,24 @@ pub(crate) struct ShardChangeError {
     pub(crate) cause: String,
 }
 
+/// The cause in [`StartError::Folder`] if a part of the data directory is missing or out of date.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct IncompleteDirectory(String);
+
+impl StartError {
+    pub(crate) fn incomplete_directory(data: &Path, cause: String) -> Self {
+        let error = io::Error::new(io::ErrorKind::InvalidData, IncompleteDirectory(cause));
+        Self::Folder { path: data.to_owned(), error }
+    }
+}
+
 fn directory_remedy(error: &io::Error) -> String {
+    if error.get_ref().is_some_and(|cause| cause.is::<IncompleteDirectory>()) {
+        let remedy = "nothing was deleted: restore it, or move the data directory aside and \
+                      proceed as for a lost disk";
+        return remedy.to_owned();
+    }
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(ShardChangeError { from, .. }) => {
             format!("no data was changed: remove the cause, or start with {from} cores")

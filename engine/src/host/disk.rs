@@ -58,7 +58,15 @@ impl DiskStartup {
     ) -> Result<Option<SnapshotMeta>, bool> {
         let meta = |index: &Index| Some(self.snapshots.read(group, *index).ok()?.meta().clone());
         let dir = self.workers.dir().of_group(group);
-        match self.opened.get_mut(&group).ok_or(false)? {
+        let opened = self.opened.get_mut(&group).ok_or(false)?;
+        if opened.as_ref().is_ok_and(|state| !state.has_checkpoint()) {
+            tracing::warn!(
+                %group, dir = %dir.display(),
+                "state machine has no checkpoint; its state is kept unused until the log or a \
+                 snapshot can replace it. If this directory was moved, stop the node and put it back"
+            );
+        }
+        match opened {
             Ok(state) => state.match_log(log, || files.iter().find_map(meta)).map_err(|cause| {
                 tracing::error!(
                     %group, cause,

@@ -12,7 +12,7 @@ use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::io::identity::Identity;
 use crate::io::log::ShardLog;
-use crate::io::{incarnations, quarantine};
+use crate::io::{incarnations, layout, quarantine};
 use crate::shard::CATALOGUE;
 use crate::shard::bare::Incarnations;
 
@@ -47,7 +47,12 @@ impl NodeRepair {
         let has_met_peers = history.has_met_peers();
         let incarnations = incarnations::begin_run(config, identity.incarnation, history)?;
         let incarnations = Arc::new(incarnations);
-        Ok(Self { is_automatic, incarnations, has_met_peers, accepts_rollback, identity })
+        let repair = Self { is_automatic, incarnations, has_met_peers, accepts_rollback, identity };
+        // A lost shard must not create its groups again, and serve them empty.
+        if previous.is_some() && !config.join && repair.is_first_start(config)? {
+            layout::check_shards_exist(config)?;
+        }
+        Ok(repair)
     }
 
     /// Whether a shard without a catalogue is new, and creates the configured groups.

@@ -170,6 +170,15 @@ impl Drop for StartLock {
     }
 }
 
+/// Fails if the directory has data but no identity. Call it before anything is written: a new
+/// identity would overwrite the spare file, and hide an interrupted change of the shard count.
+pub(crate) fn check_not_lost(data: &Path) -> Result<(), StartError> {
+    if matches!(data.join(FILE).try_exists(), Ok(false)) && layout::has_any_wal(data) {
+        return Err(StartError::incomplete_directory(data, format!("the file {FILE} is missing")));
+    }
+    Ok(())
+}
+
 /// Stores [`Identity::bootstrap_shards`] if the directory lacks it. Call it before [`open`].
 pub(crate) fn record_bootstrap(config: &EngineConfig) -> Result<(), StartError> {
     let shards = match of(&config.data) {

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Instant, SystemTime};
 
 use raft_core::{Entry, GroupId, HardState, Index, LogId};
-use wal::WalConfig;
 use wal::blocking::Driver;
 use wal::record::BLOCK_BYTES;
 use wal::segment::SEGMENT_BYTES_MAX;
+use wal::{OpenError, WalConfig};
 
 use super::identity::Record;
 use super::sync;
@@ -20,6 +20,8 @@ use crate::shard::layout::{Layout, LayoutError, ShardFiles, StoredLog, change_sh
 
 /// The directory that holds the new shard directories during a change.
 const STAGING: &str = "cores.new";
+/// An empty file that exists once every shard has had a WAL.
+const STARTED: &str = "STARTED";
 const WAL: &str = "wal";
 const SNAPSHOTS: &str = "snapshots";
 /// The bytes of entries that are read at once, and that wait in a new WAL before it is synced.
@@ -35,10 +37,69 @@ pub(crate) fn shard_dir(data: &Path, layout: Layout, shard: usize) -> PathBuf {
     if layout.staged && staged.exists() { staged } else { data.join(name(shard)) }
 }
 
+/// Whether the directory of a shard contains a WAL. An unreadable one counts.
+fn has_wal(dir: &Path) -> bool {
+    !matches!(wal::require_existing(&dir.join(WAL)), Err(OpenError::MissingSegment { .. }))
+}
+
+/// Whether a data directory has a staged shard, or a WAL of any shard.
+pub(super) fn has_any_wal(data: &Path) -> bool {
+    data.join(STAGING).exists()
+        || shards_in(data).into_iter().flatten().any(|shard| has_wal(&data.join(name(shard))))
+}
+
+/// Returns the shards that have a directory.
+fn shards_in(data: &Path) -> io::Result<Vec<usize>> {
+    let shard = |path: &PathBuf| path.file_name()?.to_str()?.strip_prefix("core-")?.parse().ok();
+    Ok(list(data)?.iter().filter_map(shard).collect())
+}
+
+/// Records that every shard has opened its WAL.
+pub(crate) fn mark_started(data: &Path) {
+    let path = data.join(STARTED);
+    if !path.exists() {
+        // A node must start on a full disk. The next start retries.
+        if let Err(error) = sync(data).and_then(|()| fs::write(path, "")).and_then(|()| sync(data))
+        {
+            tracing::warn!(%error, "failed to write {STARTED}; a lost core may go undetected");
+        }
+    }
+}
+
+/// Fails if a shard that has started before has lost its whole directory.
+pub(crate) fn check_shards_exist(config: &EngineConfig) -> Result<(), StartError> {
+    let data = &config.data;
+    let is_lost = |dir: &Path| !has_wal(dir) && !dir.join(SNAPSHOTS).exists();
+    match (0..config.shards).map(name).find(|name| is_lost(&data.join(name))) {
+        Some(name) if data.join(STARTED).exists() => {
+            Err(StartError::incomplete_directory(data, format!("{name} is missing or empty")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the reason that a change to `shards` would delete a WAL of which there is no copy.
+fn find_missing_copy(data: &Path, found: Layout, shards: usize) -> Option<String> {
+    if !found.staged {
+        let extra = name(found.shards);
+        return (found.shards != shards && has_wal(&data.join(&extra)))
+            .then(|| format!("NODE is out of date, because it does not count {extra}"));
+    }
+    // The shards leave the staging directory in order, and that outlasts the change.
+    let staged = (0..found.shards).map(|shard| data.join(STAGING).join(name(shard)));
+    let mut waiting = staged.skip_while(|dir| !dir.exists());
+    let is_complete = data.join(STAGING).exists()
+        && waiting.all(|dir| has_wal(&dir) && dir.join(SNAPSHOTS).exists());
+    (!is_complete).then(|| format!("{STAGING} of an interrupted change of cores is incomplete"))
+}
+
 /// Brings the data directory to the configured shard count. `record` is its `NODE` file.
 pub(super) fn change(config: &EngineConfig, record: Record) -> Result<(), StartError> {
     let (found, expected, started) = (record.layout, config.shards, Instant::now());
     let (from, path) = (found.shards, config.data.clone());
+    if let Some(cause) = find_missing_copy(&path, found, expected) {
+        return Err(StartError::incomplete_directory(&path, cause));
+    }
     if from != expected {
         tracing::info!(from, to = expected, "changing the number of cores: rewriting the WALs");
     }
@@ -238,11 +299,8 @@ impl ShardFiles for Directories<'_> {
     }
 
     fn remove_from(&mut self, first: usize) -> io::Result<()> {
-        for path in list(&self.config.data)? {
-            let file = path.file_name().and_then(|file| file.to_str());
-            let shard = file.and_then(|file| file.strip_prefix("core-")?.parse().ok());
-            shard.filter(|shard| *shard >= first).map_or(Ok(()), |shard| self.remove(shard))?;
-        }
+        let shards = shards_in(&self.config.data)?.into_iter();
+        shards.filter(|shard| *shard >= first).try_for_each(|shard| self.remove(shard))?;
         sync(&self.config.data)
     }
 

@@ -209,6 +209,7 @@ impl EngineBuilder {
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;
         let _lock = identity::StartLock::acquire(&config.data);
+        identity::check_not_lost(&config.data)?;
         if placed_by_shards {
             identity::record_bootstrap(&config)?;
         }

@@ -19,6 +19,7 @@ use crate::host::open::{Application, ShardInit, open_shard, own_hello};
 use crate::host::repair::NodeRepair;
 use crate::host::tasks::{self, TaskError, TaskHandle};
 use crate::io::identity::Identity;
+use crate::io::layout;
 use crate::io::runtime::{self, EventLoop, ShardThread};
 use crate::io::versions::KnownVersions;
 use crate::telemetry::blocking;
@@ -225,6 +226,7 @@ impl Engine {
         for _ in 0..self.threads.len() {
             reports.recv().map_err(|_| StartError::Thread("it exited early".into()))??;
         }
+        layout::mark_started(&config.data);
         let (own, view) = (own_hello(0, &config, identity), Arc::clone(&self.view));
         let watchdog = watchdog::start(&config, &own, tls, view, self.mesh.clone());
         self._watchdog = Some(watchdog.map_err(|error| StartError::Thread(error.to_string()))?);

@@ -2,6 +2,7 @@
 
 mod clients;
 mod faults;
+mod last_copy;
 mod on_disk;
 mod placement;
 mod processes;

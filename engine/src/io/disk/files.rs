@@ -60,6 +60,29 @@ impl<S> Files<S> {
     pub(super) fn new(store: Arc<S>, shared: Arc<StateDir>, group: GroupId) -> Self {
         Self { dir: shared.of_group(group), store, shared, group }
     }
+
+    fn read_snapshot(
+        &self,
+        index: Index,
+        mut visit: impl FnMut(&[u8]) -> MachineResult,
+    ) -> MachineResult {
+        let snapshots = &self.shared.snapshots;
+        // Without the file, the next start asks the leader for another.
+        let quarantine = |error: &FileError| {
+            if matches!(error, FileError::Damaged(_)) {
+                let _ = snapshots.quarantine(self.group, index);
+            }
+        };
+        let mut file = snapshots.read(self.group, index).inspect_err(quarantine)?;
+        let mut chunk = Vec::new();
+        while file.next(&mut chunk).inspect_err(quarantine)? {
+            if self.shared.is_closing.load(Ordering::Relaxed) {
+                return Err("the node is shutting down".into());
+            }
+            visit(&chunk)?;
+        }
+        Ok(())
+    }
 }
 
 /// Converts a missing file to `None`.
@@ -110,21 +133,14 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
     }
 
     fn restore(&self, index: Index, machine: &mut S::Machine) -> MachineResult {
-        let snapshots = &self.shared.snapshots;
-        // Without the file, the next start asks the leader for another.
-        let quarantine = |error: &FileError| {
-            if matches!(error, FileError::Damaged(_)) {
-                let _ = snapshots.quarantine(self.group, index);
-            }
-        };
-        let mut file = snapshots.read(self.group, index).inspect_err(quarantine)?;
-        let mut chunk = Vec::new();
-        while file.next(&mut chunk).inspect_err(quarantine)? {
-            if self.shared.is_closing.load(Ordering::Relaxed) {
-                return Err("the node is shutting down".into());
-            }
-            machine.restore(&chunk)?;
-        }
-        Ok(())
+        self.read_snapshot(index, |chunk| machine.restore(chunk))
+    }
+
+    fn verify_snapshot(&self, index: Index) -> MachineResult {
+        self.read_snapshot(index, |_| Ok(()))
+    }
+
+    fn has_directory(&self) -> bool {
+        self.dir.try_exists().unwrap_or(true)
     }
 }

@@ -280,7 +280,8 @@ impl<S: Storage> Shard<S> {
 
     /// Deletes the snapshot files that the state includes, except that of the export.
     pub(super) fn delete_obsolete_files(&mut self, group: GroupId, io: &mut impl Effects) {
-        let disk = self.disk.replicas.get_mut(&group).filter(|disk| !disk.is_restoring);
+        let disk = self.disk.replicas.get_mut(&group);
+        let disk = disk.filter(|disk| !disk.is_restoring && !disk.lacks_checkpoint);
         let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else { return };
         let exported = disk.export.as_ref().map(|export| export.meta.last.index);
         disk.files.retain(|&index| {

@@ -36,6 +36,8 @@ struct DiskReplica {
     /// The size of the entries that are queued or being applied.
     unapplied_bytes: usize,
     is_restoring: bool,
+    /// A restart would restore the state again, so its snapshot files and its log must stay.
+    lacks_checkpoint: bool,
     export: Option<Box<Export>>,
     /// After a failed export, none begins until then.
     export_retry_at: Tick,
@@ -78,6 +80,10 @@ impl DiskMachines {
         self.replicas.get(&group).is_some_and(|replica| replica.is_restoring)
     }
 
+    pub(super) fn lacks_checkpoint(&self, group: GroupId) -> bool {
+        self.replicas.get(&group).is_some_and(|replica| replica.lacks_checkpoint)
+    }
+
     /// Whether some entries that count as applied have not reached the state yet.
     pub(super) fn is_applying(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|it| it.unapplied_bytes > 0 || it.is_restoring)
@@ -96,10 +102,10 @@ impl DiskMachines {
         (!self.watched.is_empty()).then_some(self.next_check)
     }
 
-    /// Queues the creation of an empty state, if the state machines are on disk.
-    pub(super) fn create(&mut self, group: GroupId) {
+    /// Queues a [`Job::Create`], if the state machines are on disk.
+    pub(super) fn create(&mut self, group: GroupId, log_end: Option<Index>) {
         if self.is_enabled {
-            self.enqueue(group).jobs.push_back(Job::Create);
+            self.enqueue(group).jobs.push_back(Job::Create { log_end });
         }
     }
 
@@ -195,10 +201,10 @@ impl<S: Storage> Shard<S> {
 
     /// Processes the result of a task.
     pub(crate) fn finish_disk_task(&mut self, report: DiskReport, io: &mut impl Effects) {
-        let DiskReport { rest: DiskTask { group, mut jobs }, outputs, summary, is_destroyed } =
-            report;
+        let DiskReport { rest, outputs, summary, is_destroyed, has_checkpoint } = report;
+        let DiskTask { group, mut jobs } = rest;
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        disk.stalls_at = None;
+        (disk.stalls_at, disk.lacks_checkpoint) = (None, !has_checkpoint);
         self.disk.ready.insert(group);
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.stopped) else {
             if let Some(Output::Failed(cause)) = outputs.last() {
@@ -261,8 +267,8 @@ impl<S: Storage> Shard<S> {
             self.delete_obsolete_files(group, io);
             self.check_stall(group, io);
             let replica = &self.disk.replicas[&group];
-            if replica.stalls_at.is_some() || replica.export.is_some() || !replica.files.is_empty()
-            {
+            let may_delete = !replica.files.is_empty() && !replica.lacks_checkpoint;
+            if replica.stalls_at.is_some() || replica.export.is_some() || may_delete {
                 self.disk.watched.insert(group);
             }
         }

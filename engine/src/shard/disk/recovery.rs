@@ -12,14 +12,32 @@ pub struct DiskRecovery {
     /// The checkpoint, or the snapshot file to restore.
     snapshot: SnapshotMeta,
     applied: Index,
-    summary: Box<Summary>,
+    /// `None` without a checkpoint. The state is then not open, and must be replaced.
+    summary: Option<Box<Summary>>,
     must_restore: bool,
 }
 
 impl DiskRecovery {
     pub(super) fn new(checkpoint: SnapshotMeta, applied: Index, summary: Box<Summary>) -> Self {
         let applied = applied.max(checkpoint.last.index);
-        Self { snapshot: checkpoint, applied, summary, must_restore: false }
+        Self { snapshot: checkpoint, applied, summary: Some(summary), must_restore: false }
+    }
+
+    pub(super) fn without_checkpoint(applied: Index) -> Self {
+        Self { snapshot: SnapshotMeta::default(), applied, summary: None, must_restore: false }
+    }
+
+    pub(crate) fn has_checkpoint(&self) -> bool {
+        self.summary.is_some()
+    }
+
+    /// Fails if the state is ahead of a log that ends at `end`.
+    pub(super) fn check_log_end(&self, end: Index) -> Result<(), String> {
+        let applied = self.applied;
+        if applied > end {
+            return Err(format!("it has applied index {applied}, but its log ends at {end}"));
+        }
+        Ok(())
     }
 
     /// Returns the snapshot that the replica's storage must report, if any. `newest_file` is called
@@ -33,10 +51,7 @@ impl DiskRecovery {
         log: &impl Storage,
         newest_file: impl FnOnce() -> Option<SnapshotMeta>,
     ) -> Result<Option<SnapshotMeta>, String> {
-        let (applied, end) = (self.applied, log.last_index());
-        if applied > end {
-            return Err(format!("it has applied index {applied}, but its log ends at {end}"));
-        }
+        self.check_log_end(log.last_index())?;
         if self.snapshot.last.index.next() < log.first_index() {
             if let Some(file) = newest_file() {
                 (self.snapshot, self.must_restore) = (file, true);
@@ -61,7 +76,12 @@ impl<S: Storage> Shard<S> {
         if recovery.must_restore {
             return self.disk.restore(group, recovery.snapshot);
         }
-        replica.machine = recovery.summary;
+        let Some(summary) = recovery.summary else {
+            // The replica runs without a snapshot, so its log begins at the first entry.
+            let end = self.raft.replica(group).map_or(Index(0), |it| it.storage().last_index());
+            return self.disk.create(group, Some(end));
+        };
+        replica.machine = summary;
         let term = self.raft.replica(group).and_then(|core| core.term_at(recovery.applied));
         if let Some(term) = term.filter(|_| !Plant::AppliedIndexIgnored.is_enabled()) {
             replica.applied = LogId::new(term, recovery.applied);

@@ -1,7 +1,8 @@
 //! Runs the jobs of one on-disk state machine, on a thread that may block.
 //!
 //! A state is valid only while it has a checkpoint. That is written last by a creation or restore,
-//! and deleted first by a destruction.
+//! and deleted first by a destruction. A state without one may still be the last copy, so it is
+//! kept until the log or a verified snapshot file can replace it. See decision 0161.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -41,6 +42,17 @@ pub trait ReplicaFiles {
 
     /// Passes each chunk of the snapshot file at `index` to [`DiskStateMachine::restore`].
     fn restore(&self, index: Index, machine: &mut Self::Machine) -> MachineResult;
+
+    /// Checks that the whole snapshot file at `index` is readable.
+    fn verify_snapshot(&self, index: Index) -> MachineResult {
+        let _ = index;
+        Ok(())
+    }
+
+    /// Returns false if the directory certainly does not exist.
+    fn has_directory(&self) -> bool {
+        true
+    }
 }
 
 /// Owns the on-disk state machine of one replica.
@@ -50,12 +62,16 @@ pub struct DiskRunner<F: ReplicaFiles> {
     /// `None` until it is opened, and after a failure.
     machine: Option<F::Machine>,
     files: F,
+    has_checkpoint: bool,
+    /// The checkpoint to write once the applied index is above zero. Until then, a restart cannot
+    /// tell the state from a lost one.
+    pending_checkpoint: Option<SnapshotMeta>,
 }
 
 impl<F: ReplicaFiles> DiskRunner<F> {
     /// Creates a runner. It opens nothing yet.
     pub fn new(files: F) -> Self {
-        Self { export: None, machine: None, files }
+        Self { export: None, machine: None, files, has_checkpoint: false, pending_checkpoint: None }
     }
 
     /// Returns the state machine, for inspection.
@@ -68,29 +84,58 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     /// # Errors
     /// The reason that the replica cannot start.
     pub fn open(&mut self, has_log: bool) -> Result<DiskRecovery, String> {
-        self.attempt(|runner| {
-            let checkpoint = match runner.files.read_checkpoint()? {
-                Some(bytes) => {
-                    let invalid = "its checkpoint file is corrupt or from a newer version";
-                    let checkpoint = Checkpoint::decode(&bytes).ok_or(invalid)?;
-                    runner.machine = Some(runner.files.open()?);
-                    checkpoint
+        self.attempt(|runner| match runner.files.read_checkpoint()? {
+            Some(bytes) => runner.open_at_checkpoint(&bytes),
+            None if has_log => {
+                if Plant::DestroyWithoutReplacement.is_enabled() {
+                    runner.destroy()?;
                 }
-                None => {
-                    // A node that was given an empty directory must not destroy a shared database.
-                    runner.files.destroy(has_log)?;
-                    runner.machine = Some(runner.files.open()?);
-                    runner.checkpoint(SnapshotMeta::default())?
-                }
-            };
-            let (applied, synced) = (runner.opened()?.applied_index(), checkpoint.machine_index);
-            if applied < synced {
-                return Err(
-                    format!("it has applied index {applied}, but had synced {synced}").into()
-                );
+                Ok(DiskRecovery::without_checkpoint(Index(0)))
             }
-            Ok(DiskRecovery::new(checkpoint.meta, applied, Summary::of(runner.machine())))
+            None => runner.open_new(),
         })
+    }
+
+    fn open_at_checkpoint(&mut self, bytes: &[u8]) -> MachineResult<DiskRecovery> {
+        let invalid = "its checkpoint file is corrupt or from a newer version";
+        let Checkpoint { meta, machine_index: synced } =
+            Checkpoint::decode(bytes).ok_or(invalid)?;
+        let applied = self.machine.insert(self.files.open()?).applied_index();
+        if applied < synced {
+            return Err(format!("it has applied index {applied}, but had synced {synced}").into());
+        }
+        self.has_checkpoint = true;
+        // Version 0.1.1 writes such a checkpoint also after a restore.
+        if synced == Index(0) && meta.last.index > Index(0) {
+            self.pending_checkpoint = Some(meta.clone());
+            if applied > Index(0) {
+                self.opened()?.sync()?;
+                // A node must start on a full disk. The checkpoint then stays pending.
+                let _ = self.write_checkpoint(&meta);
+            }
+        }
+        Ok(DiskRecovery::new(meta, applied, Summary::of(self.machine())))
+    }
+
+    /// Opens a replica that has neither a checkpoint nor a log.
+    fn open_new(&mut self) -> MachineResult<DiskRecovery> {
+        if self.files.has_directory() {
+            let applied = self.probe_applied_index();
+            if applied > Index(0) {
+                return Ok(DiskRecovery::without_checkpoint(applied));
+            }
+            // A node that was given an empty directory must not destroy a shared database.
+            self.files.destroy(false)?;
+        }
+        let applied = self.machine.insert(self.files.open()?).applied_index();
+        self.checkpoint(&SnapshotMeta::default())?;
+        Ok(DiskRecovery::new(SnapshotMeta::default(), applied, Summary::of(self.machine())))
+    }
+
+    /// Returns the applied index of a state without a checkpoint, or zero if it does not open, as
+    /// after a crash during its creation.
+    fn probe_applied_index(&mut self) -> Index {
+        self.attempt(|runner| Ok(runner.files.open()?.applied_index())).unwrap_or_default()
     }
 
     /// Syncs and closes the state machine at the shutdown of the node.
@@ -106,12 +151,17 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     /// Runs some or all jobs of a task.
     pub fn run(&mut self, task: DiskTask) -> DiskReport {
-        let mut report =
-            DiskReport { rest: task, outputs: Vec::new(), summary: None, is_destroyed: false };
+        let mut report = DiskReport {
+            rest: task,
+            outputs: Vec::new(),
+            summary: None,
+            is_destroyed: false,
+            has_checkpoint: false,
+        };
         if let Err(cause) = self.attempt(|runner| runner.run_jobs(&mut report)) {
             report.outputs.push(Output::Failed(cause));
         }
-        report
+        DiskReport { has_checkpoint: self.has_checkpoint, ..report }
     }
 
     /// Closes the state machine if `act` fails or panics.
@@ -129,7 +179,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     fn run_jobs(&mut self, report: &mut DiskReport) -> MachineResult {
         let (jobs, mut bytes, mut is_changed) = (&mut report.rest.jobs, 0, false);
         while let Some(job) = jobs.pop_front() {
-            is_changed |= matches!(job, Job::Create | Job::Apply(_) | Job::Restore(_));
+            is_changed |= matches!(job, Job::Create { .. } | Job::Apply(_) | Job::Restore(_));
             report.is_destroyed = matches!(job, Job::Destroy);
             let Some(output) = self.run_job(job, jobs)? else { continue };
             bytes += match &output {
@@ -158,11 +208,14 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             Job::Digest(index) => return Ok(Some(Output::Digest(index, self.opened()?.digest()?))),
             Job::Barrier(term) => return Ok(Some(Output::Barrier(term))),
             Job::Checkpoint(meta) => {
-                return Ok(Some(Output::Checkpointed(self.checkpoint(meta)?.meta)));
+                return self.checkpoint(&meta).map(|()| Some(Output::Checkpointed(meta)));
             }
             Job::ExportChunks(serial) => return Ok(Some(Output::Chunks(serial, self.chunks()?))),
-            Job::Restore(meta) => return self.replace(meta).map(|()| Some(Output::Restored)),
-            Job::Create => self.replace(SnapshotMeta::default())?,
+            Job::Restore(meta) => return self.replace(&meta).map(|()| Some(Output::Restored)),
+            Job::Create { log_end } => {
+                log_end.map_or(Ok(()), |end| self.check_covered_by_log(end))?;
+                self.replace(&SnapshotMeta::default())?;
+            }
             Job::BeginExport => self.export = Some(Box::new(self.opened()?.snapshot()?.fuse())),
             Job::EndExport => self.export = None,
             Job::Destroy => self.destroy()?,
@@ -187,20 +240,45 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         if applied != last {
             return Err(format!("`applied_index` returns {applied} after entry {last}").into());
         }
+        if let Some(meta) = self.pending_checkpoint.take() {
+            self.checkpoint(&meta)?;
+        }
         if taken < entries.len() {
             later.push_front(Job::Apply(entries.split_off(taken)));
         }
         Ok(Output::Applied(entries, replies))
     }
 
-    fn checkpoint(&mut self, meta: SnapshotMeta) -> MachineResult<Checkpoint> {
-        let machine = self.opened()?;
+    fn checkpoint(&mut self, meta: &SnapshotMeta) -> MachineResult {
         if !Plant::CheckpointWithoutSync.is_enabled() {
-            machine.sync()?;
+            self.opened()?.sync()?;
         }
-        let checkpoint = Checkpoint { meta, machine_index: machine.applied_index() };
-        self.files.write_checkpoint(&checkpoint.encode())?;
-        Ok(checkpoint)
+        self.write_checkpoint(meta)
+    }
+
+    /// The state must be synced. A restored one gets no checkpoint while its applied index is zero,
+    /// so a restart restores it again.
+    fn write_checkpoint(&mut self, meta: &SnapshotMeta) -> MachineResult {
+        let machine_index = self.opened()?.applied_index();
+        let is_pending = machine_index == Index(0)
+            && meta.last.index > Index(0)
+            && !Plant::CheckpointWithoutIndex.is_enabled();
+        if self.has_checkpoint || !is_pending {
+            self.files
+                .write_checkpoint(&Checkpoint { meta: meta.clone(), machine_index }.encode())?;
+            self.has_checkpoint = true;
+        }
+        self.pending_checkpoint = is_pending.then(|| meta.clone());
+        Ok(())
+    }
+
+    /// Fails if the stored state has entries after `end`.
+    fn check_covered_by_log(&mut self, end: Index) -> MachineResult {
+        let found = match self.files.read_checkpoint()? {
+            Some(bytes) => self.open_at_checkpoint(&bytes)?,
+            None => DiskRecovery::without_checkpoint(self.probe_applied_index()),
+        };
+        Ok(found.check_log_end(end)?)
     }
 
     fn chunks(&mut self) -> MachineResult<Vec<Vec<u8>>> {
@@ -215,7 +293,10 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     /// Replaces the state with that of a snapshot file. The state at index zero is empty.
-    fn replace(&mut self, meta: SnapshotMeta) -> MachineResult {
+    fn replace(&mut self, meta: &SnapshotMeta) -> MachineResult {
+        if meta.last.index > Index(0) {
+            self.files.verify_snapshot(meta.last.index)?;
+        }
         self.destroy()?;
         let machine = self.machine.insert(self.files.open()?);
         if machine.applied_index() > Index(0) {
@@ -225,11 +306,12 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             self.files.restore(meta.last.index, machine)?;
             machine.finish_restore()?;
         }
-        self.checkpoint(meta).map(drop)
+        self.checkpoint(meta)
     }
 
     fn destroy(&mut self) -> MachineResult {
         drop((self.export.take(), self.machine.take()));
+        (self.has_checkpoint, self.pending_checkpoint) = (false, None);
         self.files.destroy(true)
     }
 }

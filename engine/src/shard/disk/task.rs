@@ -13,8 +13,11 @@ use crate::api::state_machine::StateMachine;
 /// An operation on a state machine. Reads and exports have a serial number.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Replaces any earlier state with an empty one.
-    Create,
+    /// Replaces any earlier state with an empty one. With `log_end`, the local log is the only
+    /// known replacement, so the job fails if that state has later entries.
+    Create {
+        log_end: Option<Index>,
+    },
     Apply(Vec<Entry>),
     Read(u64, Bytes),
     Digest(Index),
@@ -68,6 +71,7 @@ pub struct DiskReport {
     /// `None` if the state is unchanged.
     pub(super) summary: Option<Box<Summary>>,
     pub(super) is_destroyed: bool,
+    pub(super) has_checkpoint: bool,
 }
 
 impl DiskReport {

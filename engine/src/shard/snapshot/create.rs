@@ -192,7 +192,7 @@ impl<S: Storage> Shard<S> {
         let through = self.compaction_limit(group, obsolete);
         io.keep_snapshot(group, meta);
         tracing::debug!(%group, last = %meta.last, %through, "snapshot saved");
-        if through > Index(0) {
+        if through > Index(0) && !self.disk.lacks_checkpoint(group) {
             io.compact(group, through);
             // Cannot fail: the group exists.
             let _ = self.raft.compacted(group, through);
