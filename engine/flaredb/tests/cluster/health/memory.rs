@@ -189,7 +189,9 @@ fn every_replica_frees_flushed_keys_without_further_writes() {
         assert!(replies.iter().all(|reply| reply.starts_with("Integer")), "{replies:?}");
         assert!(call(client, "FLUSHALL").contains("OK"));
         wait_for("the memory is no longer counted", TIMEOUT, || {
-            let used = |node| support::node::info_number(nodes.cluster.client(node), "used_memory");
+            let used = |node| {
+                support::node::info_number(nodes.cluster.client(node), "used_memory_dataset")
+            };
             (1..=3).all(|node| used(node) < 1 << 20)
         });
         after_first_round.get_or_insert([1, 2, 3].map(resident));
