@@ -30,6 +30,14 @@ impl<'a> Pause<'a> {
     ) -> Result<Self> {
         let (since, ids, paused) = (Instant::now(), Vec::new(), Vec::new());
         let pause = Self { source, shards, duration, since, ids, paused };
+        for addr in source.replicas()? {
+            source.ask(addr, &[b"INFO", b"server"]).map_err(|error| {
+                ImportError::CutOver(format!(
+                    "the pause must cover every replica: {error}. Make it reachable, or stop the \
+                     application and omit --pause-source"
+                ))
+            })?;
+        }
         pause.check_unmonitored().map(|()| pause)
     }
 

@@ -69,6 +69,11 @@ fn a_pause_outlasts_a_failover_of_a_cluster() {
     let mut target = Target::start_single("import-pause", primary);
     replica.wait_for_info("master_link_status:up");
     wait_for("the replica is known", || primary.call::<String>("CLUSTER NODES").contains("slave"));
+    let mut admin = connect(replica.address);
+    call::<()>(&mut admin, "ACL SETUSER default >other");
+    target.expect("--cut-over --pause-source 10m", 1, &replica.address.to_string());
+    assert!(!primary.call::<String>("INFO commandstats").contains("client|pause"));
+    call::<()>(&mut admin, "ACL SETUSER default nopass");
     target.expect("--cut-over --pause-source 10m", 0, "stays paused");
     primary.kill();
     replica.run("CLUSTER FAILOVER TAKEOVER");
