@@ -99,6 +99,15 @@ impl<S: Store> Applier<S> {
         }
     }
 
+    /// Applies all of a spool that no link is filling.
+    pub(super) fn drain(&mut self, shard: usize, spool: Spool) -> Result<()> {
+        let (spool, mut progress) = (Mutex::new(spool), Progress::new());
+        while self.step(shard, &spool, u64::MAX)? {
+            progress.print(|| format!("applied {} commands so far", self.commands));
+        }
+        Ok(())
+    }
+
     /// Checks a whole snapshot, and returns the number of its keys to import.
     pub(super) fn validate(&self, snapshot: impl Read) -> Result<u64> {
         let contents = Contents::read(snapshot, self.filter)?;

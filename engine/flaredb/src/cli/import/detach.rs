@@ -1,7 +1,5 @@
 //! Ends an import without its source. The spool may then hold the last copy of some writes.
 
-use std::sync::Mutex;
-
 use super::apply::Applier;
 use super::checkpoint::Stage;
 use super::commit::Committer;
@@ -11,7 +9,7 @@ use super::spool::Spool;
 use super::state_dir::StateDir;
 use super::target::Target;
 use super::{ImportOptions, filter};
-use crate::cli::backup::{Destination, Progress};
+use crate::cli::backup::Destination;
 
 /// Applies the spool and ends the import, or completes an interrupted ending. The committer must
 /// have read a checkpoint.
@@ -29,9 +27,7 @@ pub(super) fn run(
         let (spool, stage) = (Spool::open(dir.spool(slots))?, checkpoint.stage(shard));
         let why = match stage {
             _ if awaits_flush => "FlareDB still has the keys from before the import",
-            _ if spool.continues(stage)
-                || belongs == Some(true) && spool.starts_with_snapshot() =>
-            {
+            _ if spool.continues(stage) || belongs == Some(true) && spool.supersedes(stage) => {
                 spools.push((shard, spool));
                 continue;
             }
@@ -60,7 +56,7 @@ pub(super) fn run(
     let filter = filter(database, destination)?;
     let mut applier = Applier::new(committer, filter, options.skip_unsupported);
     for (shard, spool) in spools.into_iter().filter(|_| !was_finishing) {
-        match drain(&mut applier, shard, spool) {
+        match applier.drain(shard, spool) {
             Err(error @ (ImportError::Stream(_) | ImportError::Snapshot(_))) => {
                 if !options.allow_incomplete {
                     return Err(ImportError::Incomplete(dir.path().to_owned(), error.to_string()));
@@ -90,13 +86,5 @@ pub(super) fn run(
         "the import has ended; FlareDB {state}{}",
         omissions(&[(skipped, "keys or commands")])
     );
-    Ok(())
-}
-
-fn drain(applier: &mut Applier<Target>, shard: usize, spool: Spool) -> Result<()> {
-    let (spool, mut progress) = (Mutex::new(spool), Progress::new());
-    while applier.step(shard, &spool, u64::MAX)? {
-        progress.print(|| format!("applied {} commands so far", applier.commands()));
-    }
     Ok(())
 }

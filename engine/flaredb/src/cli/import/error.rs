@@ -40,9 +40,10 @@ pub(in crate::cli) enum ImportError {
     )]
     FlushedBefore(u64, PathBuf),
     #[error(
-        "the source may lack writes that the import holds in {0}. It may have restarted or failed \
-         over, or --from, --at or --state-dir is wrong. Pass --detach to keep the imported data, \
-         or --resync to replace it with the source's"
+        "the source may lack writes that the import holds in {0}. It may have restarted, failed \
+         over or had no replica for repl-backlog-ttl, or --from, --at or --state-dir is wrong. If \
+         the source is intact, pass --resync to replace the imported data with the source's. \
+         Otherwise pass --detach to keep the imported data"
     )]
     Diverged(String),
     #[error(
@@ -76,6 +77,19 @@ pub(in crate::cli) enum ImportError {
          source has accepted since. If there may be some, import again with --flush-target"
     )]
     Unverified(&'static str),
+}
+
+impl ImportError {
+    /// Returns whether a request to the source may succeed if it is repeated.
+    pub(super) fn is_transient(&self) -> bool {
+        const FATAL: [&str; 4] = ["NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown command"];
+        matches!(self, Self::Source { why, .. } if !FATAL.iter().any(|it| why.starts_with(it)))
+    }
+
+    /// Returns whether spooled data cannot be applied, although a new snapshot might be.
+    pub(super) fn is_invalid_data(&self) -> bool {
+        matches!(self, Self::Unsupported(_) | Self::Snapshot(_) | Self::Stream(_))
+    }
 }
 
 pub(super) fn at_path(path: &Path) -> impl Fn(io::Error) -> ImportError {

@@ -41,11 +41,12 @@ impl<'a> Follower<'a> {
         source: Arc<Source>,
         dir: &'a StateDir,
         timeout: Duration,
+        histories: Vec<History>,
         resync: bool,
     ) -> Result<Self> {
         let (links, status) = (Vec::new(), (Instant::now(), 0, String::new()));
         let mut follower = Self { applier, source, dir, timeout, links, status };
-        follower.start_links(resync).map(|()| follower)
+        follower.start_links(histories, resync).map(|()| follower)
     }
 
     pub(super) fn applier(&mut self) -> &mut Applier<Target> {
@@ -82,10 +83,13 @@ impl<'a> Follower<'a> {
                 (Some(shards), Some(before)) if shards == before => {
                     eprintln!("slots have moved in the source; their shards need new snapshots");
                     let discard = Discard::find(self.dir, self.stop().checkpoint(), &shards)?;
-                    discard.check_copied(&self.source)?;
-                    discard.delete_spools()?;
+                    let histories = self.source.histories(&shards)?;
+                    discard.check_copied(&histories)?;
+                    discard.delete_unusable()?;
+                    discard.apply_moved(&mut self.applier)?;
+                    discard.delete_moved()?;
                     self.applier.committer().update(|it| it.set_shards(&shards, false))?;
-                    self.start_links(false)?;
+                    self.start_links(histories, false)?;
                 }
                 (shards, _) => moved = shards,
             }
@@ -152,15 +156,22 @@ impl<'a> Follower<'a> {
     }
 
     /// The caller has checked, with [`Discard`], the shards that have nothing to continue from.
-    fn start_links(&mut self, resync: bool) -> Result<()> {
-        let checkpoint = self.applier.checkpoint();
+    /// Only the processes whose `histories` it used are trusted: a later one may be empty.
+    fn start_links(&mut self, histories: Vec<History>, resync: bool) -> Result<()> {
+        let (checkpoint, mut histories) = (self.applier.checkpoint(), histories.into_iter());
         for (shard, slots) in checkpoint.shards().into_iter().enumerate() {
             let stage = checkpoint.stage(shard);
-            let spool = Spool::open(self.dir.spool(&slots))?.resume(stage)?;
-            let trust = match spool.end() {
-                None if *stage == Stage::Empty => Trust::Any,
-                Some(_) if !resync => Trust::None,
-                _ => self.source.history(&slots).map_or(Trust::None, History::trust),
+            let mut spool = Spool::open(self.dir.spool(&slots))?.resume(stage)?;
+            if let Some(snapshot) = spool.snapshot().filter(|_| !spool.continues(stage)) {
+                // The source may since have deleted the key for which it is refused.
+                if self.applier.validate(open(&spool.snapshot_path(snapshot))?).is_err() {
+                    spool.refuse();
+                }
+            }
+            let trust = match (spool.end(), histories.next()) {
+                (None, None) if *stage == Stage::Empty => Trust::Any,
+                (Some(_), _) if !resync => Trust::None,
+                (_, history) => history.map_or(Trust::None, History::trust),
             };
             self.links.push(Link::start(self.source(), slots, spool, trust));
         }

@@ -26,8 +26,6 @@ use crate::sync::lock;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The default `repl-timeout` of Redis. A primary sends a `PING` every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Error replies that no retry changes.
-const FATAL: [&str; 4] = ["NOAUTH", "WRONGPASS", "NOPERM", "ERR unknown command"];
 
 /// The thread that fills one shard's spool. It reconnects until it is dropped.
 pub(super) struct Link {
@@ -86,9 +84,7 @@ impl Shared {
             let result = self.replicate(source, slots, &mut trust);
             self.is_streaming.store(false, Ordering::Relaxed);
             match &result {
-                Err(error @ ImportError::Source { why, .. })
-                    if !FATAL.iter().any(|prefix| why.starts_with(prefix)) =>
-                {
+                Err(error) if error.is_transient() => {
                     progress.print(|| format!("slots {slots}: {error}; retrying"));
                     thread::sleep(POLL_INTERVAL);
                 }
@@ -102,7 +98,8 @@ impl Shared {
         let addr = source.primary(slots)?;
         let mut connection = source.dial(addr)?;
         let history = read_history(&mut connection, addr)?;
-        let from = lock(&self.spool).end();
+        let held = lock(&self.spool).end();
+        let from = held.clone().filter(|_| !lock(&self.spool).is_refused());
         let path = lock(&self.spool).partial_path();
         let mut synced = 0;
         let sync_tail = || {
@@ -112,14 +109,14 @@ impl Shared {
             }
             Ok(synced)
         };
-        psync(connection, addr, from.clone(), &path, sync_tail, |event| {
+        psync(connection, addr, from, &path, sync_tail, |event| {
             match event {
                 Some(Event::Continue(at)) => {
                     eprintln!("slots {slots}: resuming from {addr} at offset {}", at.offset());
                     lock(&self.spool).continue_at(at)?;
                 }
                 Some(Event::SnapshotEnd(at)) => {
-                    if !history.may_replace(from.as_ref(), &at, trust) {
+                    if !history.may_replace(held.as_ref(), &at, trust) {
                         fs::remove_file(&path).map_err(at_path(&path))?;
                         return Err(ImportError::Diverged(format!("slots {slots}")));
                     }

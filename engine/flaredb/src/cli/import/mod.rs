@@ -129,22 +129,36 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
         return Err(ImportError::FlushedBefore(keys, dir.flushed_keys()));
     }
     let discard = Discard::find(&dir, committer.checkpoint(), &shards)?;
+    let has_moved = stored.is_some_and(|it| it.shards() != shards);
+    let replaces_data = options.resync || has_moved || discard.has_writes();
+    let histories = if replaces_data { source.histories(&shards)? } else { Vec::new() };
     if !options.resync {
-        discard.check_known().and_then(|()| discard.check_copied(&source))?;
+        discard.check_known().and_then(|()| discard.check_copied(&histories))?;
     }
-    discard.delete_spools()?;
+    discard.delete_unusable()?;
     dir.adopt(committer.checkpoint(), committer.owner())?;
     committer.claim(|checkpoint| {
         checkpoint.select(options.database.unwrap_or(0))?;
-        checkpoint.set_shards(&shards, false);
+        if !has_moved {
+            checkpoint.set_shards(&shards, false);
+        }
         Ok(())
     })?;
     if !options.cut_over && !options.skip_users {
         users::announce(&source);
     }
     let filter = filter(options.database, &destination)?;
-    let applier = Applier::new(committer, filter, options.skip_unsupported);
-    let mut follower = Follower::new(applier, source, &dir, destination.timeout(), options.resync)?;
+    let mut applier = Applier::new(committer, filter, options.skip_unsupported);
+    if has_moved {
+        // Nothing may be written among keys that await a flush.
+        if keys == 0 {
+            discard.apply_moved(&mut applier)?;
+        }
+        discard.delete_moved()?;
+        applier.committer().update(|it| it.set_shards(&shards, false))?;
+    }
+    let timeout = destination.timeout();
+    let mut follower = Follower::new(applier, source, &dir, timeout, histories, options.resync)?;
     let result = if options.cut_over {
         CutOver::new(&mut follower, &destination, &dir, options).run()
     } else if is_unused && options.flush_target && !dir.flushed_keys().exists() {
@@ -152,9 +166,9 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     } else {
         follower.follow()
     };
-    if result.is_err() && !follower.applier().checkpoint().has_written() {
+    if let (Err(error), false) = (&result, follower.applier().checkpoint().has_written()) {
         // If this fails, the first error is the one to report.
-        let _ = abandon(&mut follower, &dir);
+        let _ = abandon(&mut follower, &dir, error);
     }
     result
 }
@@ -173,11 +187,17 @@ fn flush(follower: &mut Follower<'_>, destination: &Destination, dir: &StateDir)
     follower.applier().committer().update(|it| it.set_shards(&it.shards(), true))
 }
 
-/// Removes an import that has written no key, unless its spool may be the last copy.
-fn abandon(follower: &mut Follower<'_>, dir: &StateDir) -> Result<()> {
+/// Removes an import that has written no key, unless its spool is usable or may be the last copy.
+fn abandon(follower: &mut Follower<'_>, dir: &StateDir, cause: &ImportError) -> Result<()> {
     let source = follower.source();
     let committer = follower.stop();
-    Discard::find(dir, committer.checkpoint(), &[])?.check_copied(&source)?;
+    let discard = Discard::find(dir, committer.checkpoint(), &[])?;
+    if discard.has_writes() {
+        if !cause.is_invalid_data() {
+            return Ok(());
+        }
+        discard.check_copied(&source.histories(&source.shards()?)?)?;
+    }
     committer.remove()?;
     dir.remove()
 }

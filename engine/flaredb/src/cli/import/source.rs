@@ -4,16 +4,23 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use server_common::address::Address;
 
 use super::checkpoint::Position;
 use super::error::{ImportError, Result};
 use super::history::History;
+use crate::cli::backup::Progress;
 use crate::cli::dial::{Dialed, Dialer};
 use crate::resp::reply::Reply;
 use crate::slots::{SLOTS, SlotRange, SlotSet};
 use crate::sync::lock;
+
+/// Long enough for a failover with the default `cluster-node-timeout`.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) struct Source {
     address: Address,
@@ -105,10 +112,19 @@ impl Source {
         position.ok_or_else(|| failed(addr, "it is not a primary; name the primary in --from"))
     }
 
-    /// Returns the history of a shard's primary.
-    pub(super) fn history(&self, slots: &SlotSet) -> Result<History> {
-        let addr = self.primary(slots)?;
-        read_history(&mut self.dial(addr)?, addr)
+    /// Returns the history of each shard's primary. Retries after transient errors.
+    pub(super) fn histories(&self, shards: &[SlotSet]) -> Result<Vec<History>> {
+        let read = |addr| read_history(&mut self.dial(addr)?, addr);
+        let (started, mut progress) = (Instant::now(), Progress::new());
+        loop {
+            match shards.iter().map(|slots| read(self.primary(slots)?)).collect::<Result<_>>() {
+                Err(error) if error.is_transient() && started.elapsed() < RETRY_TIMEOUT => {
+                    progress.print(|| format!("{error}; retrying"));
+                    thread::sleep(RETRY_DELAY);
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Returns the replicas that a cluster can promote.
@@ -146,6 +162,9 @@ impl Source {
 pub(super) fn read_history(connection: &mut Dialed, addr: SocketAddr) -> Result<History> {
     let reply = connection.tell(&[b"PING"]).and_then(|()| connection.ask(&[b"INFO"]));
     let reply = reply.map_err(|error| failed(addr, error))?;
+    if let Reply::Error(text) = &reply {
+        return Err(failed(addr, String::from_utf8_lossy(text)));
+    }
     Ok(History::parse(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default())))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! OFFSET-ID-NUMBER.rdb   a snapshot at this position, with a unique number
+//! OFFSET-ID-NUMBER.new   a complete snapshot that is about to replace all other files
 //! OFFSET-ID.stream       a segment of the stream, received under this replication ID
 //! ```
 //!
@@ -47,15 +48,16 @@ struct Segment {
 pub(super) struct Spool {
     dir: PathBuf,
     snapshot: Option<Snapshot>,
+    is_refused: bool,
     segments: VecDeque<Segment>,
     /// When each part of the stream began to arrive, and its end offset.
     arrivals: VecDeque<(Instant, u64)>,
 }
 
 impl Spool {
-    /// Opens the spool of a shard, which need not exist, without changing it.
+    /// Opens the spool of a shard, which need not exist. Completes an interrupted `install`.
     pub(super) fn open(dir: PathBuf) -> Result<Self> {
-        let (mut snapshot, mut segments) = (None, Vec::new());
+        let (mut snapshot, mut staged, mut segments) = (None, None, Vec::new());
         let files = dir.exists().then(|| fs::read_dir(&dir)).transpose().map_err(at_path(&dir))?;
         for file in files.into_iter().flatten() {
             let file = file.map_err(at_path(&dir))?;
@@ -65,27 +67,29 @@ impl Spool {
                     Position::parse(id, offset)
                         .map(|at| Segment { end: at.offset() + bytes, start: at }),
                 ),
-                [offset, id, number, "rdb"] => {
+                [offset, id, number, kind @ ("rdb" | "new")] => {
                     let parts = Position::parse(id, offset).zip(number.parse().ok());
-                    snapshot = parts.map(|(position, number)| Snapshot { position, number });
+                    let found = if kind == "rdb" { &mut snapshot } else { &mut staged };
+                    *found = parts.map(|(position, number)| Snapshot { position, number });
                 }
                 _ => {}
             }
         }
         segments.sort_by_key(|segment| (segment.start.offset(), segment.end));
-        Ok(Self { dir, snapshot, segments: segments.into(), arrivals: VecDeque::new() })
+        let (segments, arrivals) = (segments.into(), VecDeque::new());
+        let mut spool = Self { dir, snapshot, is_refused: false, segments, arrivals };
+        staged.map_or(Ok(()), |it| spool.replace_by(it)).map(|()| spool)
     }
 
     /// Prepares the spool for a link. Discards contents that cannot be applied in `stage`.
     pub(super) fn resume(mut self, stage: &Stage) -> Result<Self> {
         fs::create_dir_all(&self.dir).map_err(at_path(&self.dir))?;
         match stage {
-            _ if self.continues(stage) => {}
+            _ if self.continues(stage) || self.supersedes(stage) => {}
             Stage::Following { position, .. } => {
                 self.clear()?;
                 self.continue_at(position.clone())?;
             }
-            _ if self.starts_with_snapshot() => {}
             _ => self.clear()?,
         }
         // The previous run may have synced nothing, and the directories may be new.
@@ -107,8 +111,16 @@ impl Spool {
         }
     }
 
+    /// Returns whether it can replace the keys of `stage`, provided that it is of the same import.
+    pub(super) fn supersedes(&self, stage: &Stage) -> bool {
+        // A power failure can bring back a loaded snapshot, and cut off applied writes.
+        let is_older = matches!((stage, self.end()), (Stage::Following { position, .. }, Some(end))
+            if end.id() == position.id() && end.offset() < position.offset());
+        self.starts_with_snapshot() && !is_older
+    }
+
     /// Returns whether it has a complete snapshot, and all that was received after it.
-    pub(super) fn starts_with_snapshot(&self) -> bool {
+    fn starts_with_snapshot(&self) -> bool {
         !self.has_gap() && self.snapshot.as_ref().is_some_and(|it| self.covers(&it.position))
     }
 
@@ -142,7 +154,16 @@ impl Spool {
     }
 
     pub(super) fn snapshot(&self) -> Option<&Snapshot> {
-        self.snapshot.as_ref()
+        self.snapshot.as_ref().filter(|_| !self.is_refused)
+    }
+
+    /// Hides the snapshot, and makes the link ask for another. The files stay until that arrives.
+    pub(super) fn refuse(&mut self) {
+        self.is_refused = true;
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused
     }
 
     pub(super) fn snapshot_path(&self, Snapshot { position, number }: &Snapshot) -> PathBuf {
@@ -156,12 +177,21 @@ impl Spool {
 
     /// Replaces the contents by the snapshot that has been received and synced.
     pub(super) fn install(&mut self, position: Position, number: u64) -> Result<()> {
+        let snapshot = Snapshot { position, number };
+        let staged = self.snapshot_path(&snapshot).with_extension("new");
+        fs::rename(self.partial_path(), staged).map_err(at_path(&self.dir))?;
+        self.replace_by(snapshot)
+    }
+
+    /// Can be repeated after a crash, because nothing is appended before the rename is durable.
+    fn replace_by(&mut self, staged: Snapshot) -> Result<()> {
+        sync(&self.dir)?;
         self.clear()?;
-        let snapshot = Snapshot { position: position.clone(), number };
-        fs::rename(self.partial_path(), self.snapshot_path(&snapshot))
-            .map_err(at_path(&self.dir))?;
-        self.snapshot = Some(snapshot);
-        self.continue_at(position)
+        self.continue_at(staged.position.clone())?;
+        let path = self.snapshot_path(&staged);
+        fs::rename(path.with_extension("new"), &path).map_err(at_path(&path))?;
+        (self.snapshot, self.is_refused) = (Some(staged), false);
+        sync(&self.dir)
     }
 
     /// Starts a segment at the end of the stream, whose replication ID may have changed.
@@ -241,4 +271,33 @@ pub(super) fn sync(path: &Path) -> Result<()> {
 
 fn remove(path: &Path) -> Result<()> {
     fs::remove_file(path).map_err(at_path(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_install_is_completed() {
+        for others in [&["1-a-5.rdb", "1-a.stream"][..], &["1-a.stream"], &[], &["9-b.stream"]] {
+            let dir = tempfile::tempdir().unwrap();
+            others.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
+            fs::write(dir.path().join("9-b-7.new"), "keys").unwrap();
+            assert!(Spool::open(dir.path().into()).unwrap().starts_with_snapshot());
+            assert_eq!(fs::read(dir.path().join("9-b-7.rdb")).unwrap(), b"keys");
+            assert_eq!(dir.path().read_dir().unwrap().count(), 2);
+        }
+    }
+
+    #[test]
+    fn a_restart_keeps_a_snapshot_unless_the_target_is_ahead() {
+        let (dir, start) = (tempfile::tempdir().unwrap(), Position::parse("a", "9").unwrap());
+        let open = || Spool::open(dir.path().into()).unwrap();
+        fs::write(open().partial_path(), "").unwrap();
+        open().install(start.clone(), 7).unwrap();
+        let at = |offset| Stage::Following { position: start.at(offset), db: 0 };
+        let stages = [Stage::Empty, Stage::Loading { snapshot: 6, keys: 1 }, at(8), at(10)];
+        let kept = stages.map(|stage| open().resume(&stage).unwrap().snapshot().is_some());
+        assert_eq!(kept, [true, true, true, false]);
+    }
 }

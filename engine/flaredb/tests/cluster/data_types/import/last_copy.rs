@@ -41,11 +41,11 @@ fn detach_applies_the_spool() {
     assert!(paths_in(target.dir.path()).is_empty());
 }
 
-#[test]
-fn detach_loads_a_spooled_snapshot_from_its_own_directory_only() {
-    let Some(mut source) = Source::start("--repl-diskless-sync-delay 9000") else { return };
-    let mut target = Target::start_single("import-snapshot", &source);
-    source.run("SET n 100");
+/// Leaves an unapplied spool: a snapshot after `commands`, and five increments.
+fn spool_snapshot(name: &str, commands: &str) -> Option<(Source, Target)> {
+    let source = Source::start("--databases 17")?;
+    let mut target = Target::start_single(name, &source);
+    source.run(&format!("CONFIG SET repl-diskless-sync-delay 9000,{commands}"));
     let mut import = target.import("");
     source.wait_for_info("connected_slaves:1");
     target.signal(libc::SIGSTOP);
@@ -53,13 +53,65 @@ fn detach_loads_a_spooled_snapshot_from_its_own_directory_only() {
     wait_for_output(&mut import, "received a snapshot");
     spool_increments(&source, &target, 5);
     import.kill();
-    source.restart();
     target.signal(libc::SIGCONT);
+    Some((source, target))
+}
 
+#[test]
+fn a_restart_keeps_a_spooled_snapshot() {
+    let Some((mut source, mut target)) = spool_snapshot("import-kept", "SET n 100") else { return };
+    source.run("ACL SETUSER default -psync");
+    target.expect("", 1, "NOPERM");
+    source.restart();
+    target.expect("", 1, "the source may lack writes");
+    target.expect("--detach", 0, "can serve applications");
+    assert_eq!(target.ask("GET n").text(), "105");
+}
+
+#[test]
+fn a_refused_snapshot_stays_until_it_is_replaced() {
+    let started = spool_snapshot("import-refused", "SET n 100,COPY n jobs DB 16");
+    let Some((source, mut target)) = started else { return };
+    source.run("SELECT 16,DEL jobs,ACL SETUSER default -psync");
+    target.expect("", 1, "NOPERM");
+    assert!(paths_in(target.dir.path()).iter().any(|it| it.extension() == Some("rdb".as_ref())));
+    source.run("ACL SETUSER default +psync");
+    target.expect("--cut-over", 0, "1 keys are equal, 0 differ");
+}
+
+#[test]
+fn the_spool_is_applied_before_the_shards_change() {
+    let Some((_source, mut target)) = spool_snapshot("import-moved", "SET n 100") else { return };
+    let nodes = Source::start_cluster(&["0 9", "10 16383"]);
+    nodes.iter().for_each(|node| node.run("ACL SETUSER default -psync"));
+    target.url = format!("redis://{}", nodes[0].address);
+    target.expect("--resync", 1, "NOPERM");
+    assert_eq!(target.ask("GET n"), Reply::Text("105".into()));
+}
+
+#[test]
+fn resync_outlasts_a_transient_error() {
+    let Some(mut source) = Source::start("--replica-serve-stale-data no") else { return };
+    let mut target = Target::start_single("import-transient", &source);
+    let mut import = target.import("");
+    target.catch_up(&source, "old", &mut import);
+    import.kill();
+    source.restart();
+    // As a replica of itself, it refuses PING.
+    source.run(&format!("REPLICAOF 127.0.0.1 {}", source.address.port()));
+    import = target.import("--resync");
+    wait_for_output(&mut import, "retrying");
+    source.run("REPLICAOF NO ONE");
+    target.catch_up(&source, "new", &mut import);
+}
+
+#[test]
+fn detach_loads_a_spooled_snapshot_from_its_own_directory_only() {
+    let Some((mut source, mut target)) = spool_snapshot("import-own", "SET n 100") else { return };
+    source.kill();
     let own = std::mem::replace(&mut target.dir, fresh_folder());
     target.expect("--detach", 1, "pass the --state-dir of the import");
     target.dir = own;
-    target.expect("", 1, "the source may lack writes");
     let runs = target.dir.path().join("flaredb-import.spool/runs");
     let own = fs::read(&runs).unwrap();
     fs::write(&runs, "1\n").unwrap();
@@ -107,7 +159,8 @@ fn a_source_that_restarts_empty_deletes_nothing() {
         assert_eq!(target.ask("EXISTS marker"), Reply::Integer(1));
         !import.is_running()
     });
-    expect_exit(import, 1, "Pass --detach to keep the imported data");
+    let output = expect_exit(import, 1, "pass --detach to keep the imported data");
+    assert!(output.contains("repl-backlog-ttl") && output.contains("intact, pass --resync"));
     target.expect("--cut-over --repair", 1, "the source may lack writes");
 
     // A cluster has other shards, and none of the writes either.
