@@ -59,7 +59,11 @@ impl<'a, 'f> CutOver<'a, 'f> {
             self.verify()?;
             // The users and the expiry times get a whole pause of their own.
             pause.iter_mut().try_for_each(Pause::renew)?;
-            if self.options.skip_users { Ok(None) } else { users::copy(&source, self.destination) }
+            if self.options.skip_users {
+                Ok(None)
+            } else {
+                users::copy(&source, self.destination, self.dir)
+            }
         });
         let skipped_users = result.inspect_err(|_| pause.iter().for_each(Pause::cancel))?;
         self.skipped.iter().for_each(|line| println!("{line}"));

@@ -70,6 +70,11 @@ pub(in crate::cli) enum ImportError {
     Refused(String),
     #[error("no progress within {timeout:?}: {why}. Run the import again to resume it")]
     Timeout { timeout: Duration, why: String },
+    #[error(
+        "cannot delete the users that a failed cut-over has created: {0}. Run the import again, or \
+         delete the users listed in {1} and then that file"
+    )]
+    LeftoverUsers(String, PathBuf),
     #[error("cut-over failed: {0}. The import can be resumed")]
     CutOver(String),
     #[error(

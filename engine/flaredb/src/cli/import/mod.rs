@@ -114,6 +114,9 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     let mut committer = Committer::new(Target::new(destination.clone()), unique_number());
     let stored = committer.read()?;
     let is_finishing = stored.as_ref().is_some_and(Checkpoint::is_finishing);
+    if !is_finishing && dir.belongs_to(committer.checkpoint())? == Some(true) {
+        users::roll_back(&destination, &dir)?;
+    }
     let Some((address, dialer)) = source.filter(|_| !is_finishing) else {
         stored.ok_or(ImportError::NotStarted)?;
         return detach::run(committer, &destination, &dir, options);

@@ -1,6 +1,7 @@
 //! The private directory of an import, inside the one that `--state-dir` names.
 //!
 //! Its file `runs` ties it to a checkpoint. Each line is the decimal number of a run that used it.
+//! Each line of `users` is the name of a user that a cut-over may have created.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::ErrorKind;
@@ -11,6 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::checkpoint::Checkpoint;
+use super::commands::quote;
 use super::error::{ImportError, Result, at_path};
 use crate::files;
 use crate::slots::SlotSet;
@@ -55,10 +57,35 @@ impl StateDir {
     pub(super) fn adopt(&self, checkpoint: &Checkpoint, owner: u64) -> Result<()> {
         let runs = match self.belongs_to(checkpoint)? {
             Some(true) => format!("{}\n{owner}\n", checkpoint.owner()),
-            _ => format!("{owner}\n"),
+            _ => {
+                // They may be in use, or in another cluster.
+                for name in self.users()? {
+                    eprintln!("user {} of an earlier cut-over is left as it is", quote(&name));
+                }
+                self.set_users(&[])?;
+                format!("{owner}\n")
+            }
         };
         let path = self.path.join("runs");
         files::replace(&path, 0o600, runs.as_bytes()).map_err(at_path(&path))
+    }
+
+    pub(super) fn users_path(&self) -> PathBuf {
+        self.path.join("users")
+    }
+
+    /// Returns the names of the users that a cut-over may have created.
+    pub(super) fn users(&self) -> Result<Vec<Vec<u8>>> {
+        let lines = match fs::read(self.users_path()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            result => result.map_err(at_path(&self.users_path()))?,
+        };
+        Ok(lines.split_inclusive(|byte| *byte == b'\n').map(|it| it.trim_ascii().into()).collect())
+    }
+
+    pub(super) fn set_users(&self, names: &[Vec<u8>]) -> Result<()> {
+        let lines = Vec::from_iter(names.iter().flat_map(|name| name.iter().chain(b"\n")).copied());
+        files::replace(&self.users_path(), 0o600, &lines).map_err(at_path(&self.users_path()))
     }
 
     /// Returns the existing spools, including those of other shards or imports.
@@ -102,6 +129,17 @@ impl Drop for StateDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_file_of_users_keeps_its_format_and_is_not_adopted() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(parent.path()).unwrap();
+        dir.set_users(&["a".into(), "b".into()]).unwrap();
+        assert_eq!(fs::read(dir.path().join("users")).unwrap(), b"a\nb\n");
+        assert_eq!(dir.users().unwrap(), [b"a", b"b"]);
+        dir.adopt(&Checkpoint::default(), 9).unwrap();
+        assert!(dir.users().unwrap().is_empty());
+    }
 
     #[test]
     fn the_file_of_runs_keeps_its_format() {

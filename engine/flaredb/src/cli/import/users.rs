@@ -1,7 +1,7 @@
 //! Copies the source's ACL users, which replication does not carry.
 //!
 //! They are copied only at the cut-over, so a user that the source revokes before it never exists
-//! in the target. No user of the target is changed, so the import cannot lock itself out.
+//! in the target. If the cut-over fails, the next run deletes them. No other user is changed.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::commands::quote;
 use super::error::{ImportError, Result};
 use super::source::Source;
+use super::state_dir::StateDir;
 use crate::acl::DEFAULT;
 use crate::cli::admin::remote::{AskError, Remote};
 use crate::cli::backup::{Destination, is_retryable};
@@ -39,12 +40,16 @@ pub(super) fn announce(source: &Source) {
 
 /// Creates the users that the target lacks, and names each. Returns how many it has skipped, or
 /// `None` if the source refuses to list them.
-pub(super) fn copy(source: &Source, destination: &Destination) -> Result<Option<u64>> {
+pub(super) fn copy(
+    source: &Source,
+    destination: &Destination,
+    dir: &StateDir,
+) -> Result<Option<u64>> {
     let Some(users) = read(source)? else { return Ok(None) };
     let mut skipped = 0;
     for (name, rules) in users {
         let outcome = match rules {
-            Ok(rules) => create(destination, &name, rules)?,
+            Ok(rules) => create(destination, dir, &name, rules)?,
             Err(why) => Err(why.to_owned()),
         };
         skipped += u64::from(outcome.is_err());
@@ -59,6 +64,32 @@ pub(super) fn copy(source: &Source, destination: &Destination) -> Result<Option<
         }
     }
     Ok(Some(skipped))
+}
+
+/// Deletes the users of a failed cut-over, which the source may have revoked or changed since.
+pub(super) fn roll_back(destination: &Destination, dir: &StateDir) -> Result<()> {
+    let names = dir.users()?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut words = vec![&b"ACL"[..], b"DELUSER"];
+    words.extend(names.iter().map(Vec::as_slice));
+    let mut why = String::new();
+    for addr in destination.nodes() {
+        let mut node = Remote::new(*addr, destination.dialer().clone());
+        let own = node.command(&[b"ACL", b"WHOAMI"]);
+        if matches!(own, Ok(Reply::Bulk(name)) if names.contains(&name)) {
+            why = "the import must log in as another user".into();
+        } else if let Err(error) = node.command(&words) {
+            why = error.to_string();
+        } else {
+            names
+                .iter()
+                .for_each(|it| eprintln!("deleted user {} of a failed cut-over", quote(it)));
+            return dir.set_users(&[]);
+        }
+    }
+    Err(ImportError::LeftoverUsers(why, dir.users_path()))
 }
 
 fn read(source: &Source) -> Result<Option<Users>> {
@@ -98,21 +129,24 @@ fn read(source: &Source) -> Result<Option<Users>> {
 /// Returns the rules that were left out, or why the user was not created.
 fn create(
     destination: &Destination,
+    dir: &StateDir,
     name: &[u8],
     mut rules: Rules,
 ) -> Result<Result<Rules, String>> {
     let (nodes, started) = (destination.nodes(), Instant::now());
     let (mut dropped, mut failures, mut is_uncertain) = (Rules::new(), 0, false);
-    loop {
+    let earlier = dir.users()?;
+    let why = loop {
         let mut node = Remote::new(nodes[failures % nodes.len()], destination.dialer().clone());
         let found = node.command(&[b"ACL", b"GETUSER", name]);
         let is_sent = found.is_ok();
         let result = match found {
             Ok(Reply::Nil) => {
+                dir.set_users(&[&earlier[..], &[name.to_vec()]].concat())?;
                 let head = [&b"ACL"[..], b"SETUSER", name, b"reset"].into_iter();
                 node.command(&Vec::from_iter(head.chain(rules.iter().map(Vec::as_slice))))
             }
-            Ok(_) if !is_uncertain => return Ok(Err("FlareDB keeps its user of that name".into())),
+            Ok(_) if !is_uncertain => break "FlareDB keeps its user of that name".into(),
             other => other,
         };
         match result {
@@ -123,7 +157,7 @@ fn create(
                     let text = format!("'{}': Unknown command", rule.escape_ascii());
                     rule.starts_with(b"+") && why.contains(&text)
                 };
-                let Some(at) = rules.iter().position(is_unknown_grant) else { return Ok(Err(why)) };
+                let Some(at) = rules.iter().position(is_unknown_grant) else { break why };
                 dropped.push(rules.remove(at));
             }
             Err(error) if started.elapsed() > destination.timeout().min(RETRY_TIMEOUT) => {
@@ -139,5 +173,9 @@ fn create(
                 thread::sleep(RETRY_DELAY);
             }
         }
+    };
+    if !is_uncertain {
+        dir.set_users(&earlier)?;
     }
+    Ok(Err(why))
 }

@@ -172,12 +172,16 @@ impl Target {
         Self { cluster, url, dir: fresh_folder(), logs: fresh_folder(), runs: 0 }
     }
 
-    pub(super) fn import(&mut self, flags: &str) -> Process {
+    pub(super) fn command(&self, flags: &str) -> Command {
         let mut command = Command::new(&self.cluster.program);
         command.args(["import", "--from", &self.url, "--at", &self.cluster.client(1).to_string()]);
         command.arg("--state-dir").arg(self.dir.path()).args(flags.split_whitespace());
+        command
+    }
+
+    pub(super) fn import(&mut self, flags: &str) -> Process {
         self.runs += 1;
-        Process::spawn(command, &self.logs.path().join(self.runs.to_string()))
+        Process::spawn(self.command(flags), &self.logs.path().join(self.runs.to_string()))
     }
 
     /// Runs an import to its end, checks its exit code and a part of its output, and returns that.

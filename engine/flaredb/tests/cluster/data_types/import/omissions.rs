@@ -1,5 +1,8 @@
 //! The import names every key and user that it leaves behind.
 
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
 use super::harness::{Source, Target, call, connect};
 use crate::support::resp::Reply;
 
@@ -71,4 +74,31 @@ fn users_are_imported_or_named() {
     target.ask("DEL shop:n log:a");
     source.run("ACL SETUSER default -acl");
     assert!(target.expect("--cut-over", 0, "refuses ACL LIST").ends_with("imported no users\n"));
+}
+
+#[test]
+fn a_failed_cut_over_leaves_no_revoked_user() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-revoked", &source);
+    target.ask("ACL SETUSER admin off");
+    source.run("ACL SETUSER admin,ACL SETUSER changed on >old,ACL SETUSER deleted on >old");
+    // The lines about these users fill the pipe, so the cut-over cannot end.
+    source.run(&String::from_iter((0..2000).map(|n| format!("ACL SETUSER open{n} on nopass,"))));
+    let mut command = target.command("--cut-over");
+    let mut import = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(import.stdout.take().unwrap()).lines();
+    let is_created = lines.any(|line| line.unwrap() == "imported user `deleted`");
+    import.kill().unwrap();
+    assert!(!import.wait().unwrap().success() && is_created);
+
+    source.run("ACL DELUSER admin deleted,ACL SETUSER changed resetpass >new");
+    target.expect("--cut-over", 0, "cut-over complete");
+    let names = target.ask("ACL USERS");
+    assert_eq!(
+        Vec::from_iter(names.list().iter().map(Reply::text)),
+        ["admin", "changed", "default"]
+    );
+    let mut client = connect(target.cluster.standalone_addr(1));
+    redis::cmd("AUTH").arg("changed").arg("old").exec(&mut client).unwrap_err();
+    call::<()>(&mut client, "AUTH changed new");
 }
