@@ -46,7 +46,7 @@ fn spool_snapshot(name: &str, commands: &str) -> Option<(Source, Target)> {
     let source = Source::start("--databases 17")?;
     let mut target = Target::start_single(name, &source);
     source.run(&format!("CONFIG SET repl-diskless-sync-delay 9000,{commands}"));
-    let mut import = target.import("");
+    let mut import = target.import("--skip-unsupported");
     source.wait_for_info("connected_slaves:1");
     target.signal(libc::SIGSTOP);
     source.run("CONFIG SET repl-diskless-sync-delay 0");
