@@ -120,7 +120,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     /// Opens a replica that has neither a checkpoint nor a log.
     fn open_new(&mut self) -> MachineResult<DiskRecovery> {
         if self.files.has_directory() {
-            let applied = self.probe_applied_index();
+            let applied = self.probe_applied_index()?;
             if applied > Index(0) {
                 return Ok(DiskRecovery::without_checkpoint(applied));
             }
@@ -132,10 +132,15 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         Ok(DiskRecovery::new(SnapshotMeta::default(), applied, Summary::of(self.machine())))
     }
 
-    /// Returns the applied index of a state without a checkpoint, or zero if it does not open, as
-    /// after a crash during its creation.
-    fn probe_applied_index(&mut self) -> Index {
-        self.attempt(|runner| Ok(runner.files.open()?.applied_index())).unwrap_or_default()
+    /// Returns the applied index of a state without a checkpoint. One that has a directory and does
+    /// not open counts as empty, because a crash may have interrupted its creation.
+    fn probe_applied_index(&mut self) -> MachineResult<Index> {
+        let had_directory = self.files.has_directory();
+        match self.attempt(|runner| Ok(runner.files.open()?.applied_index())) {
+            // Removing the new directory makes the next attempt fail in the same way.
+            Err(cause) if !had_directory => self.files.destroy(false).and(Err(cause.into())),
+            probed => Ok(probed.unwrap_or_default()),
+        }
     }
 
     /// Syncs and closes the state machine at the shutdown of the node.
@@ -276,7 +281,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     fn check_covered_by_log(&mut self, end: Index) -> MachineResult {
         let found = match self.files.read_checkpoint()? {
             Some(bytes) => self.open_at_checkpoint(&bytes)?,
-            None => DiskRecovery::without_checkpoint(self.probe_applied_index()),
+            None => DiskRecovery::without_checkpoint(self.probe_applied_index()?),
         };
         Ok(found.check_log_end(end)?)
     }

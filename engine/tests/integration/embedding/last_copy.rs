@@ -10,6 +10,8 @@ use super::*;
 
 const CHECKPOINT: &str = "state/0000000000000001/CHECKPOINT";
 const SNAPSHOTS: &str = "core-000/snapshots";
+/// A group with this count fails to open.
+const UNREADABLE: u64 = 999;
 
 /// One node's database outside its data directory: the applied index and count of each group.
 #[derive(Clone, Default)]
@@ -32,6 +34,9 @@ impl DiskStore for Database {
     type Machine = Counter;
 
     fn open(&self, group: GroupId, _: &Path) -> MachineResult<Counter> {
+        if self.get(group).1 == UNREADABLE {
+            return Err("the database is locked".into());
+        }
         Ok(Counter(self.clone(), group))
     }
 
@@ -169,6 +174,13 @@ fn only_a_log_that_covers_a_state_replaces_it() {
     assert!(cluster.client(1).read_stale(GROUP, "").wait().is_err());
     cluster.stop(1);
     assert_eq!(database.get(GROUP).1, 900);
+
+    fs::remove_dir_all(cluster.data(1).join("state")).unwrap();
+    database.set(GROUP, (Index(1000), UNREADABLE));
+    for _ in 0..2 {
+        assert_starts_without_replica(&mut cluster, 1);
+        assert_eq!(database.get(GROUP).1, UNREADABLE);
+    }
 
     database.set(GROUP, row);
     cluster.start(1);
