@@ -8,8 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use raft_core::NodeId;
 use ring::digest::{SHA256, digest};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::machine::Machine;
 use crate::node::RaftNode;
@@ -18,6 +17,9 @@ use crate::store::{Expiry, Hashed};
 
 /// Interval between checks whether there is anything to compare.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which a silent peer is asked again for its users, in case a message was dropped.
+const RESEND_INTERVAL: Duration = Duration::from_secs(5);
 /// Lease timers per answer.
 const TIMERS_MAX: u32 = 2048;
 /// Bytes hashed per step, and the pause between steps.
@@ -62,7 +64,7 @@ struct Answer {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct AuthVersion {
+pub(crate) struct AuthVersion {
     /// See [`Auth::index`]. A login also advances it.
     #[prost(uint64, tag = "1")]
     index: u64,
@@ -71,7 +73,7 @@ struct AuthVersion {
 }
 
 impl AuthVersion {
-    const fn of(auth: &Auth) -> Self {
+    pub(crate) const fn of(auth: &Auth) -> Self {
         Self { index: auth.index(), revision: auth.revision() }
     }
 
@@ -135,7 +137,7 @@ async fn ask(node: &RaftNode<Machine>, member: NodeId, query: Query) -> Option<A
     let data = if member == node.status().node {
         node.local(move |machine| answer(machine, &query)).await.ok()?.into()
     } else {
-        node.query(member, query).await?
+        timeout(ANSWER_TIMEOUT, node.query(member, query)).await.ok()??
     };
     Answer::decode(data).ok()
 }
@@ -160,27 +162,23 @@ pub(crate) async fn leader_auth_enabled(node: &RaftNode<Machine>) -> Option<bool
     ask(node, node.status().leader?, Query::default()).await?.auth_enabled
 }
 
-/// Returns the log index that this member must apply to have the users and roles of its peers, if
-/// it lacks a change. Waits for the leader and a majority of the voters, as far as they answer.
-pub(crate) async fn missing_auth_index(node: &RaftNode<Machine>) -> Option<u64> {
-    let own = node.local(|machine| AuthVersion::of(machine.store.auth())).await.ok()?;
-    let (status, mut answers) = (node.status(), JoinSet::new());
-    let mut awaited = other_voters(node);
-    for peer in awaited.iter().copied() {
-        let node = node.clone();
-        answers.spawn(async move { Some((peer, ask(&node, peer, Query::default()).await?)) });
-    }
-    let mut missing = None;
-    while let Some(answer) = answers.join_next().await {
-        let Ok(Some((peer, Answer { auth_version: Some(theirs), .. }))) = answer else { continue };
-        missing = missing.max(theirs.supersedes(own).then_some(theirs.index));
-        awaited.retain(|other| *other != peer);
-        let has_leader = status.leader.is_none_or(|leader| !awaited.contains(&leader));
-        if has_leader && 2 * awaited.len() < status.members.voters.len() {
-            break;
+/// A peer is disconnected, or does not understand queries.
+pub(crate) struct Unreachable;
+
+/// Returns the log index of a peer's users and roles, if it reports a change that `own` lacks.
+/// Keeps asking while the peer is connected but silent.
+pub(crate) async fn missing_auth_index(
+    node: &RaftNode<Machine>,
+    peer: NodeId,
+    own: AuthVersion,
+) -> Result<Option<u64>, Unreachable> {
+    loop {
+        let query = node.query(peer, Query::default().encode_to_vec());
+        if let Ok(data) = timeout(RESEND_INTERVAL, query).await {
+            let answer = data.and_then(|data| Answer::decode(data).ok()).ok_or(Unreachable)?;
+            return Ok(answer.auth_version.filter(|it| it.supersedes(own)).map(|it| it.index));
         }
     }
-    missing
 }
 
 /// Returns whether a peer has other users, roles or tokens after the same commands.

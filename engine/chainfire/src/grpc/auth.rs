@@ -7,7 +7,7 @@ use prost::Message;
 use tonic::Code;
 
 use super::audit::{self, Record};
-use super::authenticator::COMPARISON_TTL;
+use super::comparison::COMPARISON_TTL;
 use super::context::Context;
 use super::status::GrpcError;
 use crate::api::{AuthRequest, AuthResponse, ResponseHeader};

@@ -11,14 +11,15 @@ use std::time::{Duration, Instant, SystemTime};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SystemRandom, generate};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tonic::Code;
 
 use super::Shared;
+use super::comparison::{Comparison, Read};
 use super::status::GrpcError;
 use crate::machine::Machine;
 use crate::node::Condition;
-use crate::peer_queries::{leader_auth_enabled, missing_auth_index};
+use crate::peer_queries::{AuthVersion, leader_auth_enabled, missing_auth_index};
 use crate::store::auth::{Caller, Identity, Login};
 
 /// etcd's default, which takes about 60 ms of a core.
@@ -27,19 +28,8 @@ const BCRYPT_COST: u32 = 10;
 const PASSWORD_BYTES_MAX: usize = 72;
 /// How long after its start a member that knows no leader expects to find one.
 const STARTUP: Duration = Duration::from_secs(3);
-/// How long a comparison of the users with the peers' is valid. The reply to a revocation waits as
-/// long, so every later request causes a new comparison.
-pub(super) const COMPARISON_TTL: Duration = Duration::from_millis(50);
 /// How long a request waits for this member to apply a change of the users.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The last comparison of this member's users and roles with its peers'.
-#[derive(Default)]
-struct Comparison {
-    valid_until: Option<Instant>,
-    /// The log index that this member must have applied before it checks permissions by itself.
-    required: u64,
-}
 
 /// A member's local authentication state.
 pub(crate) struct Authenticator {
@@ -47,7 +37,7 @@ pub(crate) struct Authenticator {
     enabled: Arc<AtomicBool>,
     /// Whether this member has learned, since its start, if authentication is enabled.
     is_confirmed: AtomicBool,
-    comparison: tokio::sync::Mutex<Comparison>,
+    comparison: watch::Sender<Comparison>,
     started: Instant,
     token_ttl: Duration,
     /// The owner and last use of each token in use here, by digest.
@@ -74,7 +64,7 @@ impl Authenticator {
         Self {
             enabled,
             is_confirmed: AtomicBool::new(false),
-            comparison: tokio::sync::Mutex::default(),
+            comparison: watch::Sender::new(Comparison::default()),
             started: Instant::now(),
             token_ttl,
             tokens: Mutex::default(),
@@ -141,14 +131,14 @@ impl Authenticator {
 }
 
 impl Shared {
-    /// Returns the caller that presents the token with this digest.
+    /// Returns the caller that presents the token with this digest. It may have been revoked.
     pub(super) async fn token_owner(&self, digest: &str) -> Result<Caller, GrpcError> {
         if let Some(identity) = self.authenticator.touch(digest) {
             return Ok(Caller::User(identity));
         }
         let (key, now) = (digest.to_owned(), unix_millis());
         let find = move |machine: &Machine| machine.store.auth().token_owner(&key, now).cloned();
-        self.confirm_auth_state().await?;
+        self.confirm_disabled().await?;
         let mut owner = self.read(true, find.clone()).await?;
         if owner.is_none() && (self.authenticator.is_enabled() || self.has_leader()) {
             // This member may not have applied the login yet.
@@ -170,16 +160,7 @@ impl Shared {
         if !self.authenticator.is_enabled() {
             return Ok(());
         }
-        let arrived = Instant::now();
-        let mut last = self.authenticator.comparison.lock().await;
-        if last.valid_until.is_none_or(|until| until <= arrived) {
-            self.find_leader().await;
-            let valid_until = Some(Instant::now() + COMPARISON_TTL);
-            let missing = missing_auth_index(&self.node).await;
-            *last = Comparison { valid_until, required: last.required.max(missing.unwrap_or(0)) };
-        }
-        let (required, mut status) = (last.required, self.status.clone());
-        drop(last);
+        let (required, mut status) = (self.compare_users().await?, self.status.clone());
         let applied = async { status.wait_for(|it| it.applied.0 >= required).await.is_ok() };
         if tokio::time::timeout(CATCH_UP_TIMEOUT, applied).await == Ok(true) {
             return Ok(());
@@ -187,6 +168,43 @@ impl Shared {
         let text = "etcdserver: request timed out, this member has not applied the latest change \
                     of users or roles; use another member";
         Err(GrpcError::new(Code::Unavailable, text))
+    }
+
+    /// Returns the log index that this member must apply to have the users and roles of its peers.
+    async fn compare_users(&self) -> Result<u64, GrpcError> {
+        let (arrived, comparison) = (Instant::now(), &self.authenticator.comparison);
+        self.find_leader().await;
+        let read = {
+            let status = self.status.borrow();
+            Read::new(arrived, status.node, &status.members.voters, status.leader)
+        };
+        let mut changes = comparison.subscribe();
+        loop {
+            if comparison.borrow().due(&read).is_some() {
+                let own = self.node.local(|machine| AuthVersion::of(machine.store.auth())).await?;
+                self.ask_peers(&read, own);
+            }
+            let deadline = changes.borrow_and_update().wait_until(&read, Instant::now());
+            let Some(deadline) = deadline else { return Ok(comparison.borrow().required()) };
+            let _ = tokio::time::timeout_at(deadline.into(), changes.changed()).await;
+        }
+    }
+
+    /// Starts the queries that `read` needs. They outlive it.
+    fn ask_peers(&self, read: &Read, own: AuthVersion) {
+        let shared = &self.authenticator.comparison;
+        shared.send_if_modified(|comparison| {
+            while let Some(peer) = comparison.due(read) {
+                comparison.start(peer, Instant::now());
+                let (node, shared) = (self.node.clone(), shared.clone());
+                tokio::spawn(async move {
+                    let answer = missing_auth_index(&node, peer, own).await;
+                    shared.send_modify(|comparison| comparison.finish(peer, &answer));
+                });
+            }
+            // Only the end of a query wakes other reads.
+            false
+        });
     }
 
     /// Returns whether a leader is known. A member that has just started waits for one.

@@ -25,7 +25,8 @@ pub(super) enum Access {
     Public,
     /// The handler decides, because that depends on the request.
     PerRequest,
-    /// Any authenticated caller.
+    /// Any caller that this member knows, even if it lacks a revocation. Only for diagnostic calls,
+    /// which show no keys, leases or users, and must work while the disk hangs.
     User,
     /// The root role, according to this member. Needs no quorum.
     Root,
@@ -81,10 +82,7 @@ impl Context {
     pub(super) async fn check(&self, access: Access) -> Result<(), GrpcError> {
         match access {
             Access::Public | Access::PerRequest => Ok(()),
-            Access::User => {
-                self.confirm_users().await?;
-                self.read_as_caller(true, |_, _| Ok(())).await
-            }
+            Access::User => self.read_as_caller(true, |_, _| Ok(())).await,
             Access::Root => self.require_root(true).await,
             Access::RootWithQuorum => self.require_root(false).await,
         }

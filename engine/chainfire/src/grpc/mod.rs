@@ -6,6 +6,7 @@ mod audit;
 mod auth;
 mod authenticator;
 mod cluster;
+mod comparison;
 mod concurrency;
 mod context;
 mod health;

@@ -239,13 +239,13 @@ impl<M: StateMachine> RaftNode<M> {
         inspect(&self.health.borrow())
     }
 
-    /// Sends `data` to the answering function of `peer`. Returns `None` if the peer is unreachable,
-    /// is too old or does not answer within a second.
+    /// Sends `data` to the answering function of `peer`. Returns `None` if the peer is unreachable
+    /// or too old. The caller must set a timeout.
     #[cfg(feature = "server")]
     pub(crate) async fn query(&self, peer: NodeId, data: Vec<u8>) -> Option<Bytes> {
         let (reply_tx, reply_rx) = oneshot::channel();
         self.requests.send(Request::Query(peer, data.into(), reply_tx)).await.ok()?;
-        tokio::time::timeout(std::time::Duration::from_secs(1), reply_rx).await.ok()?.ok()
+        reply_rx.await.ok()
     }
 
     /// Returns a receiver that is notified whenever the [`NodeStatus`] changes.

@@ -9,6 +9,7 @@ use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::{
     LeaseKeepAliveRequest, SnapshotResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 use test_support::hanging_disk::HangingDisk;
 
@@ -22,6 +23,7 @@ use crate::support::process::PROGRAM;
 const PASSWORD: &str = "a clear password";
 const ANONYMOUS: &str = "etcdserver: user name is empty";
 const INVALID: &str = "etcdserver: invalid auth token";
+const BEHIND: &str = "has not applied the latest change";
 const DENIED: &str = "etcdserver: permission denied";
 
 impl Cluster {
@@ -94,16 +96,27 @@ impl Cluster {
         token
     }
 
-    /// Returns the error of the first serializable read that a member answers.
-    fn local_read_error(&self, member: usize, token: &str) -> String {
+    /// Returns the error of the first serializable read that a member answers, unless it is served.
+    fn local_read_error(&self, member: usize, token: &str) -> Option<String> {
         let head = format!("POST /v3/kv/range HTTP/1.0\r\ntoken: {token}");
-        let (range, mut error) =
-            (json!({ "key": base64("key"), "serializable": true }), String::new());
+        let (range, mut error) = (json!({ "key": base64("key"), "serializable": true }), None);
         wait("the member answers", || {
-            error = self.post(member, &head, &range).unwrap_err();
-            !error.is_empty()
+            error = self.post(member, &head, &range).err();
+            error.as_deref() != Some("")
         });
         error
+    }
+
+    /// Starts three members. Member 0 leads, and member 2 uses the returned disk.
+    fn start_with_hanging_disk(&mut self) -> Option<HangingDisk> {
+        let disk = HangingDisk::mount(&self.data(2))?;
+        self.boot_all();
+        wait("member 0 leads", || {
+            let target = json!({ "targetID": 1 });
+            (0..3).any(|at| self.call(at, "maintenance/transfer-leadership", &target).is_ok())
+        });
+        self.enable("app");
+        Some(disk)
     }
 
     fn assert_enabled(&self) {
@@ -208,35 +221,80 @@ async fn snapshot_and_keep_alive_streams_end_when_their_user_is_deleted() {
     assert_eq!(renewals.next::<()>().await, Err(Failure::Refused(INVALID.to_owned())));
 }
 
+/// Repeats a scenario until its first read after a revocation is refused. A slow machine can make
+/// the member give up on its peers and serve it. The scenario then returns how long that took.
+fn until_refused(scenario: fn() -> Result<(), Duration>) {
+    for _ in 0..5 {
+        let Err(waited) = scenario() else { return };
+        assert!(waited >= Duration::from_secs(1), "served before any peer could time out");
+    }
+    panic!("the deleted user is always served");
+}
+
 #[test]
-fn follower_whose_disk_hangs_refuses_a_deleted_user() {
-    let mut cluster = Cluster::prepare(ChainFire, 3, "");
-    let Some(mut disk) = HangingDisk::mount(&cluster.data(2)) else { return };
-    cluster.boot_all();
-    wait("member 0 leads", || {
-        let target = json!({ "targetID": 1 });
-        (0..3).any(|at| cluster.call(at, "maintenance/transfer-leadership", &target).is_ok())
+fn follower_whose_disk_hangs_refuses_a_deleted_user_and_can_be_diagnosed() {
+    until_refused(|| {
+        let mut cluster = Cluster::prepare(ChainFire, 3, "");
+        let Some(mut disk) = cluster.start_with_hanging_disk() else { return Ok(()) };
+        let root = cluster.login(0, "root");
+        let token = cluster.delete_app([0, 2], |_| disk.hang());
+        let asked = Instant::now();
+        let error = cluster.local_read_error(2, &token).ok_or_else(|| asked.elapsed())?;
+        assert!(error.contains(BEHIND), "{error}");
+
+        let call = |path: &str| {
+            cluster.post(2, &format!("POST /v3/{path} HTTP/1.0\r\ntoken: {root}"), &json!({}))
+        };
+        for path in ["maintenance/status", "maintenance/alarm", "cluster/member/list"] {
+            call(path).unwrap();
+            assert_eq!(cluster.call(2, path, &json!({})), Err(ANONYMOUS.to_owned()));
+        }
+        std::thread::scope(|scope| {
+            for path in ["lease/leases", "auth/user/list", "maintenance/hash"] {
+                scope.spawn(move || assert!(call(path).unwrap_err().contains(BEHIND), "{path}"));
+            }
+        });
+        drop(disk);
+        wait("the member catches up", || cluster.local_read_error(2, &token).unwrap() == INVALID);
+        Ok(())
     });
-    cluster.enable("app");
+}
+
+#[test]
+fn follower_serves_while_its_peers_are_silent_and_then_learns_of_a_deleted_user() {
+    let mut cluster = Cluster::prepare(ChainFire, 3, "");
+    let Some(mut disk) = cluster.start_with_hanging_disk() else { return };
     let token = cluster.delete_app([0, 2], |_| disk.hang());
-    let error = cluster.local_read_error(2, &token);
-    assert!(error.contains("has not applied the latest change"), "{error}");
-    drop(disk);
-    wait("the member catches up", || cluster.local_read_error(2, &token) == INVALID);
+    let peers =
+        [0, 1].map(|member| Pid::from_raw(cluster.pid(member).try_into().unwrap()).unwrap());
+    for peer in peers {
+        kill_process(peer, Signal::STOP).unwrap();
+        waitpid(Some(peer), WaitOptions::UNTRACED).unwrap();
+    }
+    (0..3).for_each(|_| assert_eq!(cluster.local_read_error(2, &token), None));
+    for peer in peers {
+        kill_process(peer, Signal::CONT).unwrap();
+    }
+    wait("the member refuses", || {
+        cluster.local_read_error(2, &token).is_some_and(|error| error.contains(BEHIND))
+    });
 }
 
 #[test]
 fn restarted_members_refuse_a_deleted_user() {
-    let mut cluster = Cluster::start(ChainFire, 3, "");
-    let [leader, other, stale] = cluster.roles();
-    cluster.enable("app");
-    let token = cluster.delete_app([leader, stale], |cluster| cluster.kill(stale));
-    [leader, other].into_iter().for_each(|member| cluster.kill(member));
-    // The first has no quorum, and the second has missed the deletion.
-    for member in [leader, stale] {
-        cluster.boot(member);
-        cluster.local_read_error(member, &token);
-    }
+    until_refused(|| {
+        let mut cluster = Cluster::start(ChainFire, 3, "");
+        let [leader, other, stale] = cluster.roles();
+        cluster.enable("app");
+        let token = cluster.delete_app([leader, stale], |cluster| cluster.kill(stale));
+        [leader, other].into_iter().for_each(|member| cluster.kill(member));
+        // The first has no quorum, and the second has missed the deletion.
+        cluster.boot(leader);
+        cluster.local_read_error(leader, &token).unwrap();
+        let booted = Instant::now();
+        cluster.boot(stale);
+        cluster.local_read_error(stale, &token).map(drop).ok_or_else(|| booted.elapsed())
+    });
 }
 
 #[test]
