@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine::Op;
 
 use super::session::Session;
-use super::{Action, Call, CommandError, CommandResult, Merge, Spec, Target};
+use super::{Action, Call, CommandError, CommandResult, KeyScan, Merge, Spec, Target};
 use crate::acl::DEFAULT;
 use crate::kv::Write;
 use crate::kv::checked::{checked, is_checked};
@@ -99,7 +99,9 @@ impl Once {
                 Action::Transform(wrap(&entry), transform)
             }
             Action::Slot(slot, Op::Write(entry)) => Action::Slot(slot, wrap(&entry)),
-            Action::FanOut(_, _, Op::Write(_)) | Action::ChangeUsers(_) => {
+            Action::FanOut(_, _, Op::Write(_))
+            | Action::KeyScan(KeyScan { is_flush: true, .. })
+            | Action::ChangeUsers(_) => {
                 return Err(CommandError::NOT_ONCE);
             }
             other => other,

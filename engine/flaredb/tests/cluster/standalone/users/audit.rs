@@ -24,7 +24,9 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
         // The write makes a flush wait, and run its handler twice.
         direct.iter().for_each(|line| drop(pipeline(&mut client, &["SET k v", line])));
         call(&mut client, "ACL SETUSER v >v-secret");
-        call(&mut client, "FLARE.ONCE 1 1 1 FLUSHDB");
+        call(&mut client, "SET k v");
+        assert!(is_error(&call(&mut client, "FLARE.ONCE 1 1 1 FLUSHDB"), "can only wrap"));
+        assert_eq!(call(&mut client, "FLARE.ONCE 1 1 1 KEYS *").list().len(), 1);
         for end in ["EXEC", "DISCARD"] {
             pipeline(&mut client, &["MULTI", "SCRIPT FLUSH SYNC", end]);
         }
@@ -43,7 +45,7 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
 
         let (log, end) = (cluster.process(1).output(), format!(" user=\"u\" client={own} db=0"));
         let logged = log.lines().filter_map(|it| it.split_once("command=")?.1.strip_suffix(&end));
-        let expected = direct.iter().chain(&["ACL SETUSER v", "FLUSHDB", "SCRIPT FLUSH SYNC"]);
+        let expected = direct.iter().chain(&["ACL SETUSER v", "SCRIPT FLUSH SYNC"]);
         assert_eq!(Vec::from_iter(logged), Vec::from_iter(expected.map(|it| format!("{it:?}"))));
         assert!(!log.contains("-secret"));
     }
