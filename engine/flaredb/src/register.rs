@@ -3,7 +3,7 @@
 //! The state machine interprets neither the value nor the heartbeats. A heartbeat is a linearizable
 //! read, so only a leader that a quorum has confirmed can hand out orders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use engine::{GroupId, NodeId, NodeView};
@@ -31,6 +31,18 @@ pub(crate) fn home(view: &NodeView) -> Option<GroupId> {
     let [first, second] = [FIRST_HOME, SECOND_HOME].map(|id| view.with_group(id, |spec| spec.id));
     // Group 1 may have been created again after the second home took over.
     first.filter(|id| id.generation() == 0).or(second).or(first)
+}
+
+/// Returns the voters of a new [`SECOND_HOME`]: `voters`, with the lowest replaced by the lowest of
+/// all `nodes`. Create the replicas in ascending order, and stop at a refusal. That node accepts
+/// only one set of voters, so it decides between concurrent attempts.
+pub(crate) fn second_home_voters(
+    mut voters: BTreeSet<NodeId>,
+    nodes: impl IntoIterator<Item = NodeId>,
+) -> BTreeSet<NodeId> {
+    let lowest = nodes.into_iter().chain(voters.pop_first()).min();
+    voters.extend(lowest);
+    voters
 }
 
 /// A replicated value. A part of the log and snapshot formats.

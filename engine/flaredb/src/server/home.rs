@@ -1,49 +1,89 @@
 //! Creates the second home group when the users change after group 1 was removed.
 
+use std::collections::BTreeSet;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use engine::{AdminStep, Client, ClusterAdminError, Index, NodeSpec};
+use engine::{
+    AdminStep, AdminStepError, Client, ClusterAdminError, GroupId, Index, NodeId, NodeSpec,
+    RequestError,
+};
 
-use crate::register::{FIRST_HOME, SECOND_HOME, home};
+use crate::register::{FIRST_HOME, SECOND_HOME, home, second_home_voters};
 
 /// The time limit of each step.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit for adding a voter, which is removed from the group meanwhile.
+const ADD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between attempts.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs one attempt at a time, on a thread that may wait for the disks of other nodes.
 pub(super) struct HomeCreator {
     client: Client,
-    attempt: Option<JoinHandle<()>>,
+    /// Returns whether every voter has a replica.
+    attempt: Option<JoinHandle<bool>>,
+    /// A change has needed the group since it was last seen complete.
+    is_unchecked: bool,
 }
 
 impl HomeCreator {
     pub(super) fn new(client: Client) -> Self {
-        Self { client, attempt: None }
+        Self { client, attempt: None, is_unchecked: false }
     }
 
-    /// Starts an attempt if the home group may be missing or incomplete.
-    pub(super) fn poll(&mut self) {
+    /// Creates the group while a change needs it, and then keeps trying until it is complete.
+    pub(super) fn poll(&mut self, is_needed: bool) {
+        if let Some(attempt) = self.attempt.take_if(|it| it.is_finished()) {
+            self.is_unchecked = !attempt.join().unwrap_or(false);
+        }
+        self.is_unchecked |= is_needed;
+        if !self.is_unchecked || self.attempt.is_some() {
+            return;
+        }
         let view = self.client.view();
-        let exists = home(view).is_some_and(|id| id == FIRST_HOME || view.leader(id).is_some());
-        if exists || self.attempt.as_ref().is_some_and(|it| !it.is_finished()) {
+        let home = home(view);
+        let second = home.filter(|id| id.number() == SECOND_HOME.number());
+        let led = second.and_then(|id| Some((id, view.leader(id)?)));
+        if home == Some(FIRST_HOME) || led.is_none() && !is_needed {
             return;
         }
         let client = self.client.clone();
         let attempt = move || {
-            if let Err(error) = create(&client) {
+            let result = match led {
+                Some((group, leader)) => complete(&client, group, leader),
+                None => create(&client).map(|()| false),
+            };
+            if let Err(error) = &result {
                 tracing::warn!(%error, "failed to create group {SECOND_HOME} for the users");
             }
             thread::sleep(RETRY);
+            result.unwrap_or(false)
         };
         // The next call tries again.
         self.attempt = thread::Builder::new().name("users-home".into()).spawn(attempt).ok();
     }
 }
 
-/// Creates the group on the voters of the first group, or finishes an earlier attempt. Other nodes
-/// and `flaredb admin autopilot on` choose the same voters, so concurrent attempts agree.
+/// Adds the voters without a replica as new members. Returns whether all voters have one.
+fn complete(client: &Client, group: GroupId, leader: NodeId) -> Result<bool, ClusterAdminError> {
+    let status =
+        |node| client.admin_step(group, AdminStep::status().on(node)).wait_timeout(TIMEOUT);
+    let Some(Ok(report)) = status(leader) else { return Ok(false) };
+    let mut is_complete = true;
+    for voter in &report.conf.voters {
+        match status(*voter) {
+            Some(Ok(_)) => {}
+            Some(Err(AdminStepError::Request(RequestError::UnknownGroup(_)))) => {
+                client.cluster_admin(ADD_TIMEOUT).change_replicas(group, Some(*voter), None)?;
+            }
+            _ => is_complete = false,
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Creates the group, or finishes an earlier attempt that has not led to an election.
 fn create(client: &Client) -> Result<(), ClusterAdminError> {
     let admin = client.cluster_admin(TIMEOUT);
     let seen = admin.observe()?;
@@ -59,9 +99,14 @@ fn create(client: &Client) -> Result<(), ClusterAdminError> {
         && reports(SECOND_HOME.number()).all(|report| report.last == Index(0))
         && client.view().nodes().iter().any(has_tombstone);
     let first = seen.values().next().and_then(|group| Some(group.leader()?.1));
-    if let Some(model) = reports(SECOND_HOME.number()).next().or(first).filter(|_| is_needed) {
-        let voters = &model.conf.voters;
-        admin.create_group(SECOND_HOME.number(), voters)?;
+    let begun = reports(SECOND_HOME.number()).next();
+    if let Some(model) = begun.or(first).filter(|_| is_needed) {
+        let mut voters = BTreeSet::from_iter(model.conf.voters.iter().copied());
+        if begun.is_none() {
+            voters = second_home_voters(voters, client.view().nodes().iter().map(|node| node.id));
+        }
+        let voters = Vec::from_iter(voters);
+        admin.create_group(SECOND_HOME.number(), &voters)?;
         tracing::info!(?voters, "created group {SECOND_HOME} for the users");
     }
     Ok(())

@@ -154,9 +154,7 @@ impl Replication {
                     replicator.outcome(decode(outcome), &cluster, now_ms);
                 }
                 replicator.poll(&cluster, now_ms, &mut io);
-                if replicator.needs_home() {
-                    home_creator.poll();
-                }
+                home_creator.poll(replicator.needs_home());
                 pause = Duration::from_millis(replicator.pause_ms());
             }
         })

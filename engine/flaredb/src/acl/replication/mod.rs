@@ -34,8 +34,8 @@ const REPORT_MS: u64 = 1000;
 /// The pause before the table is read again after a failure.
 const RETRY_MS: u64 = 50;
 
-const NO_HOME: &str = "no group can hold the users; if group 1 was removed, start all nodes or \
-                       run `flaredb admin group create 20000 --on NODES`";
+const NO_HOME: &str =
+    "no group can hold the users; if group 1 was removed, start all nodes and retry";
 
 /// What a node knows about the existence of users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use super::plan::Job;
 use super::{ReshardResult, Resharder, jobs};
 use crate::cli::admin::goals::GoalError;
 use crate::kv::handoff::Ownership;
-use crate::register::{FIRST_HOME, HeartbeatReply, SECOND_HOME, may_be_home};
+use crate::register::{FIRST_HOME, HeartbeatReply, SECOND_HOME, may_be_home, second_home_voters};
 use crate::slots::SlotRange;
 
 impl Resharder<'_> {
@@ -19,7 +19,7 @@ impl Resharder<'_> {
         is_destroyed && reports.all(|report| report.last.0 == 0)
     }
 
-    /// Creates [`SECOND_HOME`] on the voters of the first group, or finishes an earlier attempt.
+    /// Creates [`SECOND_HOME`], or finishes an earlier attempt.
     pub(in crate::cli::admin) fn create_home(&mut self) -> ReshardResult {
         let home = self.client.next_id(SECOND_HOME.number());
         let begun = self.client.seen().get(&home).and_then(|seen| seen.reports.values().next());
@@ -27,7 +27,11 @@ impl Resharder<'_> {
             Some(report) => report.conf.voters.iter().copied().collect(),
             None => {
                 let first = self.client.groups().first().copied();
-                self.wait_for_voters(first.ok_or(GoalError::NoGroup(FIRST_HOME))?)?
+                let voters = self.wait_for_voters(first.ok_or(GoalError::NoGroup(FIRST_HOME))?)?;
+                second_home_voters(
+                    voters,
+                    [self.client.reachable(), self.client.unreachable()].concat(),
+                )
             }
         };
         println!("group {}: will hold the autopilot's record, and no slots", home.number());

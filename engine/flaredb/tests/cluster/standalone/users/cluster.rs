@@ -127,6 +127,7 @@ fn users_survive_the_split_merge_and_destruction_of_their_group() {
 fn the_first_users_need_no_group_1() {
     let cluster = start("users-merged");
     cluster.admin(1, "group merge 1 2").unwrap();
+    cluster.admin(1, "group remove-replica 2 1").unwrap();
     // All nodes try to create the new home group at once.
     std::thread::scope(|scope| {
         for node in 1..=3 {
@@ -136,6 +137,33 @@ fn the_first_users_need_no_group_1() {
     });
     for node in 1..=3 {
         assert_eq!(call(&mut connect(cluster.client(node)), "ACL USERS").list().len(), 4);
+    }
+    // Node 1 decides between the attempts, although it is no voter of the first group.
+    assert_eq!([1, 2, 3].map(|node| second_home(&cluster, node).is_some()), [true, false, true]);
+}
+
+fn second_home(cluster: &Cluster, node: usize) -> Option<engine::GroupReport> {
+    let reply = ask(cluster.client(node), &["FLARE.ADMIN", "STATUS", "20000"]);
+    let Ok(Reply::Text(report)) = reply else { return None };
+    engine::GroupReport::parse(&report)
+}
+
+#[test]
+fn an_interrupted_creation_of_the_home_group_is_completed() {
+    for created in [1, 2] {
+        let cluster = start(&format!("users-partial-{created}"));
+        cluster.admin(1, "group merge 1 2").unwrap();
+        let step =
+            |node, step| call(&mut connect(cluster.client(node)), &format!("FLARE.ADMIN {step}"));
+        (1..=created).for_each(|node| assert_eq!(step(node, "CREATE 20000 1 2 3"), text("ok")));
+        assert!(is_error(&step(1, "CREATE 20000 1 3"), ""));
+        wait_for("two voters elect a leader", TIMEOUT, || {
+            created == 1 || (1..=2).any(|node| second_home(&cluster, node).unwrap().leads)
+        });
+        set_user(&mut connect(cluster.client(3)), "u");
+        wait_for("node 3 is a voter", TIMEOUT, || {
+            second_home(&cluster, 3).is_some_and(|it| it.conf.voters.len() == 3 && it.last.0 > 0)
+        });
     }
 }
 
