@@ -23,7 +23,7 @@ use crate::machine::{AppliedList, Machine, MachineFactory};
 use crate::messaging::{MessagingState, StaleReplies};
 use crate::mishaps::shuffle::Shuffle;
 use crate::node::{Host, Node, STORE};
-use crate::on_disk::{DiskMachine, Runners};
+use crate::on_disk::{DiskMachine, Loss, Runners};
 use crate::plant::Plant;
 use crate::records::begun_with;
 use crate::reshard::NodeContext;
@@ -65,14 +65,11 @@ impl Node {
             // What was being installed on an empty disk is nothing yet.
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
             let storage = self.storage(&log, origin, &newest, plant);
-            let opened =
-                runners.as_mut().map(|runners| runners.of(group).open(log.last(group) > Index(0)));
-            let mut state = opened.transpose().map_err(|cause| self.cannot_start(&cause))?;
-            let file = || Some(self.shelf.borrow().newest(group)?.meta.clone());
-            let restored = match &mut state {
-                Some(state) => {
-                    state.match_log(&storage, file).map_err(|it| self.cannot_start(&it))?
-                }
+            let loss = Loss::choose(now, group).filter(|_| !plan.faults.is_empty());
+            let opened = runners.as_mut().map(|runners| runners.recover(group, &storage, loss));
+            let (state, meta) = opened.transpose().map_err(|it| self.cannot_start(&it))?.unzip();
+            let restored = match meta {
+                Some(meta) => meta,
                 None if begun => self.restore(group, &mut *machine, plant)?,
                 None => None,
             };

@@ -1,23 +1,26 @@
 //! On-disk state machines. Their tasks take time, a crash loses their unsynced state, and a node
-//! may crash between any two of their file operations.
+//! may crash between any two of their file operations. A start may find a checkpoint or a database
+//! missing.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use clap::ValueEnum;
-use engine::bare::{DiskRunner, DiskTask, ReplicaFiles};
+use engine::bare::{DiskRecovery, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{
     ApplyBatch, DiskStateMachine, Entry, GroupId, Index, MachineResult, Mailbox, Replies,
     SnapshotChunks, StateMachine,
 };
+use raft_core::{SnapshotMeta, Storage};
 
-use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
 use crate::machine::MachineFactory;
 use crate::node::Input;
 use crate::queue::Event;
+use crate::rng::Rng;
 use crate::snapshots::Shelf;
+use crate::{NANOS_PER_MS, Nanos};
 
 /// A batch that ends at a multiple of this index becomes durable without a sync.
 const FLUSH_EVERY: u64 = 29;
@@ -32,6 +35,10 @@ pub enum DiskPlant {
     CheckpointWithoutSync,
     /// After a restart, the state machine gets the entries since its checkpoint again.
     AppliedIndexIgnored,
+    /// A start destroys an on-disk state that has no checkpoint.
+    DestroyWithoutReplacement,
+    /// A restored on-disk state gets a checkpoint while its applied index is zero.
+    CheckpointWithoutIndex,
 }
 
 impl DiskPlant {
@@ -43,6 +50,8 @@ impl DiskPlant {
             Self::EarlyCompaction => engine::plant::Plant::EarlyCompaction,
             Self::CheckpointWithoutSync => engine::plant::Plant::CheckpointWithoutSync,
             Self::AppliedIndexIgnored => engine::plant::Plant::AppliedIndexIgnored,
+            Self::DestroyWithoutReplacement => engine::plant::Plant::DestroyWithoutReplacement,
+            Self::CheckpointWithoutIndex => engine::plant::Plant::CheckpointWithoutIndex,
         }
     }
 }
@@ -55,6 +64,28 @@ pub(crate) struct DurableState {
     chunks: Vec<Vec<u8>>,
 }
 
+/// The part of a replica that is missing at a start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Loss {
+    Checkpoint,
+    Database,
+}
+
+impl Loss {
+    pub(crate) fn choose(now: Nanos, group: GroupId) -> Option<Self> {
+        let losses = [Self::Checkpoint, Self::Database, Self::Database];
+        losses.get(Rng::new(now ^ group.0).place(4)).copied()
+    }
+
+    /// Exchanges this part of two states.
+    fn swap(self, a: &mut DurableState, b: &mut DurableState) {
+        if matches!(self, Self::Database) {
+            std::mem::swap(a, b);
+        }
+        std::mem::swap(&mut a.checkpoint, &mut b.checkpoint);
+    }
+}
+
 /// The directory of one replica.
 #[derive(Clone)]
 pub(crate) struct Files {
@@ -63,11 +94,13 @@ pub(crate) struct Files {
     machines: MachineFactory,
     /// Counts the writes down to the one before which the node crashes.
     crash_at: Rc<Cell<u64>>,
+    /// Whether the current task has restored a snapshot.
+    has_restored: Rc<Cell<bool>>,
 }
 
 impl Files {
     fn write(&self, change: impl FnOnce(&mut DurableState)) -> MachineResult {
-        self.crash_at.set(self.crash_at.get() - 1);
+        self.crash_at.set(self.crash_at.get().saturating_sub(1));
         if self.crash_at.get() == 0 {
             return Err("the node crashes".into());
         }
@@ -105,6 +138,7 @@ impl ReplicaFiles for Files {
     fn restore(&self, index: Index, machine: &mut DiskMachine) -> MachineResult {
         let shelf = self.shelf.borrow();
         let file = shelf.find(self.group, index).ok_or("the snapshot file is missing")?;
+        self.has_restored.set(true);
         file.pieces.iter().try_for_each(|chunk| machine.restore(chunk))
     }
 }
@@ -179,11 +213,39 @@ pub(crate) struct Runners {
 impl Runners {
     pub(crate) fn new(shelf: &Rc<RefCell<Shelf>>, machines: MachineFactory) -> Self {
         let (shelf, crash_at) = (Rc::clone(shelf), Rc::new(Cell::new(u64::MAX)));
-        let files = Files { group: GroupId(0), shelf, machines, crash_at };
+        let files =
+            Files { group: GroupId(0), shelf, machines, crash_at, has_restored: Rc::default() };
         Self { files, runners: BTreeMap::new(), tasks: BTreeMap::new() }
     }
 
-    pub(crate) fn of(&mut self, group: GroupId) -> &mut DiskRunner<Files> {
+    /// Opens a state, and returns it with the snapshot that its replica starts from. If `loss` keeps
+    /// the replica from starting, an operator puts the missing part back.
+    pub(crate) fn recover(
+        &mut self,
+        group: GroupId,
+        log: &impl Storage,
+        loss: Option<Loss>,
+    ) -> Result<(DiskRecovery, Option<SnapshotMeta>), String> {
+        let shelf = Rc::clone(&self.files.shelf);
+        if let Some(loss) = loss {
+            let mut aside = DurableState::default();
+            let mut swap =
+                || loss.swap(shelf.borrow_mut().states.entry(group).or_default(), &mut aside);
+            swap();
+            if let Ok((state, meta)) = self.recover(group, log, None) {
+                if meta.as_ref().map_or(Index(0), |it| it.last.index).next() >= log.first_index() {
+                    return Ok((state, meta));
+                }
+            }
+            self.runners.remove(&group);
+            swap();
+        }
+        let mut state = self.of(group).open(log.last_index() > Index(0))?;
+        let meta = state.match_log(log, || Some(shelf.borrow().newest(group)?.meta.clone()))?;
+        Ok((state, meta))
+    }
+
+    fn of(&mut self, group: GroupId) -> &mut DiskRunner<Files> {
         let create = || DiskRunner::new(Files { group, ..self.files.clone() });
         self.runners.entry(group).or_insert_with(create)
     }
@@ -216,17 +278,17 @@ impl Cluster {
         let host = node.host.as_mut().filter(|_| node.life == life);
         let Some(runners) = host.and_then(|host| host.runners.as_mut()) else { return };
         let Some(task) = runners.tasks.remove(&group) else { return };
-        // Most tasks write twice at most, and restores five times.
+        // Most tasks write twice at most, and restores up to five times.
         let write = self.rng.between(1, 5);
-        let crashes = self.healed.is_none()
-            && !self.plan.faults.is_empty()
-            && self.rng.one_in(if write > 2 { 4 } else { 60 });
+        let has_faults = self.healed.is_none() && !self.plan.faults.is_empty();
+        let crashes = has_faults && self.rng.one_in(if write > 2 { 4 } else { 60 });
         runners.files.crash_at.set(if crashes { write } else { u64::MAX });
         let report = runners.of(group).run(task);
         self.trace.note(self.now, &[41, place as u64, group.0], || {
             format!("node {} ends a task: {report:?}", self.plan.name(place))
         });
-        if runners.files.crash_at.get() == 0 {
+        let crashes_after = runners.files.has_restored.take() && has_faults && self.rng.one_in(2);
+        if runners.files.crash_at.get() == 0 || crashes_after {
             return self.kill(place, true);
         }
         self.give(place, Input::DiskReport(report));

@@ -26,6 +26,8 @@ fn on_disk_bugs_are_found() {
         (DiskPlant::EarlyCompaction, "Sound Nodes Start"),
         (DiskPlant::CheckpointWithoutSync, "Sound Nodes Start"),
         (DiskPlant::AppliedIndexIgnored, "Sound Nodes Serve"),
+        (DiskPlant::DestroyWithoutReplacement, "Sound Nodes Start"),
+        (DiskPlant::CheckpointWithoutIndex, "Equal States"),
     ] {
         let mut scenario = Scenario::default();
         scenario.disk_plant = Some(plant);
