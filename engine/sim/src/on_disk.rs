@@ -218,7 +218,7 @@ impl Runners {
         Self { files, runners: BTreeMap::new(), tasks: BTreeMap::new() }
     }
 
-    /// Opens a state, and returns it with the snapshot that its replica starts from. If `loss` keeps
+    /// Opens a state. Also returns the snapshot that its replica starts from. If `loss` keeps
     /// the replica from starting, an operator puts the missing part back.
     pub(crate) fn recover(
         &mut self,

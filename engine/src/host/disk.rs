@@ -63,7 +63,7 @@ impl DiskStartup {
             tracing::warn!(
                 %group, dir = %dir.display(),
                 "state machine has no checkpoint; its state is kept unused until the log or a \
-                 snapshot can replace it. If this directory was moved, stop the node and put it back"
+                 snapshot replaces it. If this directory was moved, stop the node and put it back"
             );
         }
         match opened {
