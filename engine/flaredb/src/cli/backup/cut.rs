@@ -16,6 +16,7 @@ use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::Kv;
 use crate::rdb::FieldTtl;
+use crate::register::may_be_home;
 use crate::slots::{SlotMap, SlotRange, SlotSet, SlotTable};
 
 /// How long attempts at a cut go on between two progress lines.
@@ -58,7 +59,8 @@ pub(super) fn save(
         let why = match cut {
             Ok(cut) => {
                 is_partial = false;
-                match write_atomically(path, |out| writer.write(&cut, &mut gateway, users, out)) {
+                let write = |out: &mut dyn Write| writer.write(&cut, &mut gateway, &mut users, out);
+                match write_atomically(path, write) {
                     // Standard output cannot be rewound.
                     Err(BackupError::Ask(why)) if path.as_os_str() != "-" => why.to_string(),
                     result => return result.map(Ok),
@@ -125,7 +127,7 @@ impl CutWriter {
         &mut self,
         cut: &Cut,
         transport: &mut impl CutTransport,
-        mut users: UserSource,
+        users: &mut UserSource,
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
         let Self { initial, cluster_id, .. } = *self;
@@ -135,8 +137,15 @@ impl CutWriter {
         file.show_progress(self.shows_progress);
         let mut missing = SlotSet::from(SlotRange::ALL);
         let mut groups = Vec::from_iter(cut.groups());
-        groups.sort_by_key(|at| !self.read_first.contains(&at.group));
-        for at in groups {
+        // A backup that cannot get the users must fail before it reads the other groups.
+        let needs_home = users.users().is_err();
+        let is_needed = |group| needs_home && may_be_home(group);
+        groups.sort_by_key(|at| (!is_needed(at.group), !self.read_first.contains(&at.group)));
+        let homes = groups.partition_point(|at| is_needed(at.group));
+        for (position, at) in groups.into_iter().enumerate() {
+            if position == homes {
+                users.users()?;
+            }
             let machine = || Kv::for_group(at.group, initial, cluster_id);
             let mut kv = reader.borrow_mut().read(at, machine).map_err(|error| {
                 self.read_first.insert(at.group);

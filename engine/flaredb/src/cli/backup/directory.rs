@@ -8,6 +8,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::rdb::Reader;
 
+/// What the newest backup is missing.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Lacks {
+    /// As after the loss of a data directory.
+    pub(super) keys: bool,
+    /// They could not be read.
+    pub(super) users: bool,
+}
+
 /// A directory that other nodes, other clusters and other files may share.
 pub(super) struct Directory {
     path: PathBuf,
@@ -48,12 +57,15 @@ impl Directory {
         self.backups(now).ok()?.pop()
     }
 
-    /// Deletes all but the newest `keep` of the backups up to `now`. If the newest `is_empty`, as
-    /// after the loss of a data directory, the last one with keys stays too.
-    pub(super) fn prune(&self, now: u64, keep: usize, is_empty: bool) -> io::Result<()> {
+    /// Deletes all but the newest `keep` of the backups up to `now`. If the newest `lacks` keys or
+    /// users, the last one that has them stays too.
+    pub(super) fn prune(&self, now: u64, keep: usize, lacks: Lacks) -> io::Result<()> {
         let times = self.backups(now)?;
-        let spared = times.iter().rfind(|time| is_empty && self.has_keys(**time));
-        let mut old = times.iter().rev().skip(keep).filter(|time| Some(*time) != spared);
+        let spared = [
+            times.iter().rfind(|time| lacks.keys && self.has_keys(**time)),
+            times.iter().rfind(|time| lacks.users && self.has_users(**time)),
+        ];
+        let mut old = times.iter().rev().skip(keep).filter(|time| !spared.contains(&Some(*time)));
         old.try_for_each(|time| fs::remove_file(self.file(*time)))
     }
 
@@ -61,6 +73,12 @@ impl Directory {
     fn has_keys(&self, time: u64) -> bool {
         let reader = File::open(self.file(time)).ok().and_then(|file| Reader::new(file).ok());
         reader.is_none_or(|mut reader| reader.next().is_some())
+    }
+
+    /// The users follow the keys. A file that cannot be read may have some.
+    fn has_users(&self, time: u64) -> bool {
+        let reader = File::open(self.file(time)).ok().and_then(|file| Reader::new(file).ok());
+        reader.is_none_or(|mut reader| reader.any(|key| key.is_err()) || !reader.users().is_empty())
     }
 
     fn times(&self, suffix: &str) -> io::Result<Vec<u64>> {
@@ -91,7 +109,7 @@ mod tests {
         let deleted = [own.file(10), own.file(40).with_extension("rdb.partial")];
         kept.iter().chain(&deleted).for_each(|path| fs::write(path, "").unwrap());
         own.prepare().unwrap();
-        own.prune(50, 2, false).unwrap();
+        own.prune(50, 2, Lacks::default()).unwrap();
         assert_eq!(own.backups(50).unwrap(), [20, 30]);
         assert!(kept.iter().all(|path| path.exists()) && !deleted.iter().any(|path| path.exists()));
     }

@@ -13,11 +13,12 @@ use bytes::Bytes;
 use engine::{Client, Cut, CutError, CutTransport, GroupId, Outcome, RequestError};
 
 use super::cut::{ATTEMPTS_FOR, CutWriter};
-use super::directory::Directory;
+use super::directory::{Directory, Lacks};
 use super::user_source::UserSource;
 use super::write_atomically;
 use crate::config::Config;
 use crate::rdb::FieldTtl;
+use crate::register::home;
 use crate::server::node::Node;
 use crate::server::periodic::{Periodic, Thread};
 use crate::slots::SlotMap;
@@ -144,14 +145,20 @@ impl Schedule {
             result => result,
         };
         let cut = cut.map_err(|error| format!("no consistent cut: {error}"))?;
-        let mut users = UserSource::of_node(&self.server.users());
+        let mut users = UserSource::of_node(&self.server.users(), home(self.link.client.view()));
         if !is_partial {
             users.expect_all_groups();
         }
-        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, users, out);
+        let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, &mut users, out);
         let saved = write_atomically(&path, write)?;
         tracing::info!(keys = saved.keys, file = %path.display(), "scheduled backup finished");
-        if let Err(error) = self.directory.prune(time, self.keep, saved.keys == 0) {
+        let users = users.acknowledged().inspect_err(|why| {
+            tracing::warn!(
+                "scheduled backup has no users: cannot read their home group, and {why}"
+            );
+        });
+        let lacks = Lacks { keys: saved.keys == 0, users: users.is_err() };
+        if let Err(error) = self.directory.prune(time, self.keep, lacks) {
             tracing::warn!(%error, "failed to delete an old backup");
         }
         Ok(())

@@ -11,12 +11,11 @@ use crate::acl::{Standing, Users};
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::users::Table;
 use crate::kv::{Answer, Kv};
-use crate::register::{FIRST_HOME, SECOND_HOME};
+use crate::register::{FIRST_HOME, SECOND_HOME, may_be_home};
 
-/// Returns the table of a home group, if it has one. A later generation of group 1 is ignored: the
-/// second home may have superseded it.
+/// Returns the table of a home group, if it has one.
 pub(super) fn table_of(group: GroupId, kv: &mut Kv) -> Option<Table> {
-    if group != FIRST_HOME && group.number() != SECOND_HOME.number() {
+    if !may_be_home(group) {
         return None;
     }
     let mut reply = Vec::new();
@@ -29,7 +28,12 @@ pub(super) fn table_of(group: GroupId, kv: &mut Kv) -> Option<Table> {
 #[derive(Default)]
 pub(super) struct UserSource {
     is_skipped: bool,
+    /// Whether the keys are saved even if the users are unknown.
+    is_optional: bool,
     table: Option<Table>,
+    /// The table of a later generation of group 1, which a second home supersedes.
+    recreated: Option<Table>,
+    has_no_second_home: bool,
     /// The confirmed copies of the nodes that replied.
     copies: Vec<UserList>,
     /// A node that did not reply may have acknowledged a change.
@@ -40,9 +44,13 @@ impl UserSource {
     /// Starts with the copies of all reachable nodes, unless the users are to be skipped.
     pub(super) fn of_cluster(cluster: &mut Cluster, is_skipped: bool) -> Result<Self, BackupError> {
         let (nodes, mut copies, mut refusal) = (cluster.nodes(), Vec::new(), None);
+        let mut homes = Vec::new();
         for &node in nodes.iter().filter(|_| !is_skipped) {
             match cluster.command(node, &[b"ACL", b"LIST"]) {
-                Ok(reply) => copies.push(UserList::of_reply(&reply)),
+                Ok(reply) => {
+                    copies.push(UserList::of_reply(&reply));
+                    homes.extend(cluster.ask(node, &["AUTOPILOT", "HOME"]));
+                }
                 // A cluster with a node of an earlier version has no users.
                 Err(AskError::Refused(text)) if text.contains("unknown command") => {
                     copies.push(UserList::default());
@@ -56,29 +64,55 @@ impl UserSource {
         if let Some(error) = refusal.filter(|_| copies.is_empty()) {
             return Err(failed(format!("backup failed: cannot read the users: {error}")));
         }
-        Ok(Self { is_skipped, table: None, may_miss_changes: copies.len() < nodes.len(), copies })
+        let has_no_second_home = !homes.is_empty() && homes.iter().all(|home| home == "1");
+        let may_miss_changes = copies.len() < nodes.len();
+        Ok(Self { is_skipped, has_no_second_home, may_miss_changes, copies, ..Self::default() })
     }
 
-    /// Starts with the copy of the local node.
-    pub(super) fn of_node(users: &Users) -> Self {
-        let copies = Vec::from_iter(users.is_confirmed().then(|| UserList::of(users)));
-        Self { copies, may_miss_changes: true, ..Self::default() }
+    /// Starts a scheduled backup with the local node's copy and home group.
+    pub(super) fn of_node(users: &Users, home: Option<GroupId>) -> Self {
+        Self {
+            is_optional: true,
+            has_no_second_home: home.is_some_and(|home| home.number() == FIRST_HOME.number()),
+            copies: Vec::from_iter(users.is_confirmed().then(|| UserList::of(users))),
+            may_miss_changes: true,
+            ..Self::default()
+        }
     }
 
     /// Notes that the backup reads every group, so that it cannot miss a home group.
     pub(super) fn expect_all_groups(&mut self) {
         self.may_miss_changes = false;
+        // Until `add_group` sees one.
+        self.has_no_second_home = true;
     }
 
     /// Takes the table from a state with every write that was acknowledged before the backup.
     pub(super) fn add_group(&mut self, group: GroupId, kv: &mut Kv) {
-        let tables = self.table.take().into_iter().chain(table_of(group, kv));
-        self.table = tables.max_by_key(Table::version);
+        let is_second = group.number() == SECOND_HOME.number();
+        self.has_no_second_home &= !is_second;
+        let known =
+            if is_second || group == FIRST_HOME { &mut self.table } else { &mut self.recreated };
+        *known = known.take().into_iter().chain(table_of(group, kv)).max_by_key(Table::version);
     }
 
-    /// Returns the users, or fails if they could be out of date.
+    /// Returns the users to save. Fails if they are required and could be out of date.
     pub(super) fn users(&self) -> Result<UserList, BackupError> {
-        let why = match (&self.table, &self.copies[..]) {
+        match self.acknowledged() {
+            Err(_) if self.is_optional => Ok(UserList::default()),
+            result => result.map_err(|why| {
+                failed(format!(
+                    "cannot read the users from their home group, and {why}; reconnect the nodes, \
+                     or run `flaredb backup --skip-users`"
+                ))
+            }),
+        }
+    }
+
+    /// Returns the acknowledged users, or why the nodes' copies cannot replace the home group.
+    pub(super) fn acknowledged(&self) -> Result<UserList, &'static str> {
+        let recreated = self.recreated.as_ref().filter(|_| self.has_no_second_home);
+        let why = match (self.table.as_ref().or(recreated), &self.copies[..]) {
             _ if self.is_skipped => return Ok(UserList::default()),
             (Some(table), _) => {
                 let users = Users::new(None).with_table(table, Standing::Unconfirmed, false);
@@ -94,9 +128,6 @@ impl UserSource {
             }
             (None, _) => "another node may have a later copy",
         };
-        Err(failed(format!(
-            "cannot read the users from their home group, and {why}; reconnect the nodes, or run \
-             `flaredb backup --skip-users`"
-        )))
+        Err(why)
     }
 }
