@@ -1,11 +1,11 @@
 //! Groups the commands that restore a key into log entries of bounded size.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use crate::kv::hash;
 use crate::rdb::{Object, ObjectEntry, Value};
 use crate::resp::reply::put_command;
-use crate::slots::slot_of;
+use crate::slots::{crc16, slot_of};
 
 /// Limits of a chunk with several commands, which bound the time that it takes to apply.
 pub(super) const BYTES_MAX: usize = 256 << 10;
@@ -17,6 +17,8 @@ const STRING_PART_BYTES: usize = 15 << 10;
 /// The start of a key that its temporary name keeps, for its database and for ACL patterns.
 const KEPT_KEY_BYTES: usize = 42;
 
+/// How far the clock of a node may be ahead of the tool's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 /// Groups drop a session after an hour without use, so one is used for much less than that.
 const SESSION_AGE_MAX: Duration = Duration::from_secs(600);
 
@@ -25,9 +27,24 @@ const SESSION_AGE_MAX: Duration = Duration::from_secs(600);
 pub(super) fn temporary_name(key: &[u8]) -> Vec<u8> {
     let (slot, mut name) = (slot_of(key), key[..key.len().min(KEPT_KEY_BYTES)].to_vec());
     name.extend(format!(":restoring:{:016x}:", hash(0, key)).bytes());
-    let salted = |salt: u64| [&name, format!("{salt:x}").as_bytes()].concat();
-    let found = (0..u64::MAX).map(salted).find(|name| slot_of(name) == slot);
-    found.unwrap_or_else(|| unreachable!("the salts reach every slot"))
+    // Running the CRC backwards gives the last two bytes. One salt in 17 makes them alphanumeric.
+    let undo_shift = |crc: u16, _| (crc >> 1) ^ ((crc & 1) * 0x8810);
+    let wanted = (0..16).fold(slot, undo_shift);
+    let found = (0..u64::MAX).find_map(|salt| {
+        let salted = [&name, format!("{salt:x}").as_bytes()].concat();
+        let end = (crc16(&salted) ^ wanted).to_be_bytes();
+        end.iter().all(u8::is_ascii_alphanumeric).then(|| [&salted[..], &end].concat())
+    });
+    found.unwrap_or_else(|| unreachable!("the salts reach every CRC"))
+}
+
+/// Returns whether the TTL of the key, or of each of its fields, may have passed on the nodes.
+pub(super) fn may_have_expired(entry: &ObjectEntry) -> bool {
+    let latest = (UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_SKEW_MAX).as_millis();
+    let is_due = |deadline: Option<u64>| deadline.is_some_and(|at| u128::from(at) <= latest);
+    is_due(entry.deadline)
+        || matches!(&entry.object, Object::Basic(Value::Hash(fields))
+            if fields.iter().all(|field| is_due(field.deadline)))
 }
 
 /// Calls `add` with each command that replaces `key` with the value and the TTL of `entry`, for
@@ -80,12 +97,12 @@ pub(super) struct Chunk {
 
 impl Chunk {
     /// Returns the chunk that restores a whole key, if one suffices.
-    pub(super) fn whole(entry: &ObjectEntry) -> Option<Self> {
+    pub(super) fn whole(entry: &ObjectEntry, bytes_max: usize) -> Option<Self> {
         let mut chunk = Self::default();
         let add = |words: &[&[u8]]| {
-            chunk.has_room_for(words, BYTES_MAX).then(|| chunk.add(words)).ok_or(())
+            chunk.has_room_for(words, bytes_max).then(|| chunk.add(words)).ok_or(())
         };
-        for_each_command(entry, &entry.key, BYTES_MAX, add).ok().map(|()| chunk)
+        for_each_command(entry, &entry.key, bytes_max, add).ok().map(|()| chunk)
     }
 
     /// An empty chunk has room for any command.
@@ -122,4 +139,23 @@ impl Chunk {
 
 fn size(words: &[&[u8]]) -> usize {
     words.iter().map(|word| word.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_name_has_the_slot_of_its_key() {
+        for length in 0..2 * KEPT_KEY_BYTES {
+            for end in ["", "{", "}", "{}", "{tag}", "{}{tag}"] {
+                let key = "k".repeat(length) + end;
+                assert_eq!(
+                    slot_of(&temporary_name(key.as_bytes())),
+                    slot_of(key.as_bytes()),
+                    "{key}"
+                );
+            }
+        }
+    }
 }

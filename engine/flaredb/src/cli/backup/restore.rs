@@ -66,6 +66,12 @@ impl KeyCommands {
         Self { key: key.to_vec(), commands, count }
     }
 
+    fn delete(key: &[u8]) -> Self {
+        let mut unit = Self::new(key);
+        unit.add(&[b"DEL", key]);
+        unit
+    }
+
     fn string(key: &[u8], value: &[u8], deadline: Option<&[u8]>) -> Self {
         let mut unit = Self::new(key);
         match deadline {
@@ -75,14 +81,17 @@ impl KeyCommands {
         unit
     }
 
-    /// The key must not exist.
-    fn hash(key: &[u8], hash: &Object, deadline: Option<&[u8]>) -> Self {
+    /// Not atomic. Without `replace`, the key must not exist.
+    fn hash(key: &[u8], hash: &Object, deadline: Option<u64>, replace: bool) -> Self {
         let mut unit = Self::new(key);
+        if replace {
+            unit.add(&[b"DEL", key]);
+        }
         let Ok(()) = hash.for_each_command(key, |name, args| {
             unit.add(&[&[name.as_bytes()], args].concat());
             Ok::<_, Infallible>(())
         });
-        deadline.iter().for_each(|at| unit.add(&[b"PEXPIREAT", key, at]));
+        deadline.iter().for_each(|at| unit.add(&[b"PEXPIREAT", key, at.to_string().as_bytes()]));
         unit
     }
 }
@@ -142,7 +151,15 @@ impl Loader {
         let mut progress = Progress::new();
         for entry in Reader::new(input)?.objects() {
             let mut entry = entry?;
+            // An interrupted run may have begun a large key that has expired since.
+            let may_have_remnant = self.replace
+                && chunk::may_have_expired(&entry)
+                && filter.target(entry.db).is_some()
+                && Chunk::whole(&entry, chunk::SMALL_BYTES_MAX).is_none();
             if filter.apply(&mut entry).is_some() {
+                if may_have_remnant {
+                    self.delete(&chunk::temporary_name(&entry.key))?;
+                }
                 continue;
             }
             let deadline = entry.deadline.map(|at| at.to_string().into_bytes());
@@ -154,9 +171,10 @@ impl Loader {
                 hash @ Object::Basic(Value::Hash(_))
                     if !self.replace && key.len() <= REPEATED_KEY_BYTES_MAX =>
                 {
-                    Some(KeyCommands::hash(key, hash, deadline))
+                    Some(KeyCommands::hash(key, hash, entry.deadline, false))
                 }
-                _ => Chunk::whole(&entry).map(|chunk| KeyCommands::chunk(key, chunk, None)),
+                _ => Chunk::whole(&entry, chunk::BYTES_MAX)
+                    .map(|chunk| KeyCommands::chunk(key, chunk, None)),
             };
             match unit {
                 Some(unit) => {
@@ -177,67 +195,117 @@ impl Loader {
 
     /// Builds a key in chunks of `bytes_max`, and counts it. Its old value stays until the end.
     fn write_large(&mut self, entry: &ObjectEntry, bytes_max: usize) -> Result<(), BackupError> {
+        let name = chunk::temporary_name(&entry.key);
+        let mut result =
+            self.build(entry, &name, bytes_max).and_then(|()| self.rename(&name, entry));
+        if let Err(Stop::Rejected(why)) = &mut result {
+            if why.starts_with("NOPERM") {
+                // A denied EXEC may have left its transaction open.
+                self.connections.clear();
+            }
+            self.delete(&name)?;
+            if why.starts_with("OOM") && self.replace {
+                why.push_str(
+                    " Replacing a large key needs memory for both values; delete it first",
+                );
+            }
+        }
+        self.conclude(entry, result, bytes_max)
+    }
+
+    /// Writes the value of `entry` to the key `name`, which is deleted if it stays incomplete.
+    fn build(&mut self, entry: &ObjectEntry, name: &[u8], bytes_max: usize) -> Result<(), Stop> {
         // A session must not expire between two attempts at a chunk, so it is renewed only here.
         self.session.take_if(|session| session.is_old());
-        let name = chunk::temporary_name(&entry.key);
         let (mut chunk, mut written, mut progress) = (Chunk::default(), 0, Progress::new());
         let add = |words: &[&[u8]]| -> Result<(), Stop> {
             if !chunk.has_room_for(words, bytes_max) {
-                self.write_chunk(&name, std::mem::take(&mut chunk))?;
+                self.write_chunk(name, std::mem::take(&mut chunk))?;
                 written += 1;
                 progress.print(|| format!("restored {written} chunks of a large key so far"));
             }
             chunk.add(words);
             Ok(())
         };
-        // In the last chunk, it would also run after a command that has failed.
-        let mut rename = Chunk::default();
-        rename.add(&[b"RENAME", &name, &entry.key]);
-        let result = chunk::for_each_command(entry, &name, bytes_max, add)
-            .and_then(|()| self.write_chunk(&name, chunk))
-            .and_then(|()| match self.write_chunk(&name, rename) {
-                // It has expired meanwhile.
-                Err(Stop::Rejected(why)) if why == "ERR no such key" && expires(entry) => Ok(()),
-                result => result,
-            });
-        match result {
-            Ok(()) => self.restored.keys += 1,
-            Err(Stop::Failed(error)) => return Err(error),
-            Err(Stop::Rejected(why)) => {
-                let mut incomplete = KeyCommands::new(&name);
-                incomplete.add(&[b"DEL", &name]);
-                self.write(vec![incomplete])?;
-                self.retry_or_refuse(entry, &why, bytes_max)?;
-            }
+        let result = chunk::for_each_command(entry, name, bytes_max, add)
+            .and_then(|()| self.write_chunk(name, chunk));
+        if written > 0 && matches!(result, Err(Stop::Rejected(_))) {
+            self.delete(name).map_err(Stop::Failed)?;
         }
-        Ok(())
+        result
     }
 
-    /// Tries small chunks after a command that was too large. The nodes do not tell their limit.
-    fn retry_or_refuse(
+    /// A separate chunk: in the last one, RENAME would also run after a command that has failed.
+    fn rename(&mut self, name: &[u8], entry: &ObjectEntry) -> Result<(), Stop> {
+        let mut rename = Chunk::default();
+        rename.add(&[b"RENAME", name, &entry.key]);
+        match self.write_chunk(name, rename) {
+            Err(Stop::Rejected(why))
+                if why == "ERR no such key" && chunk::may_have_expired(entry) =>
+            {
+                if self.replace {
+                    self.write_one(KeyCommands::delete(&entry.key))
+                } else {
+                    Ok(())
+                }
+            }
+            result => result,
+        }
+    }
+
+    /// Deletes an incomplete key, if the cluster allows it.
+    fn delete(&mut self, key: &[u8]) -> Result<(), BackupError> {
+        self.write(vec![KeyCommands::delete(key)]).map(drop)
+    }
+
+    /// Counts a key as restored or refused, unless another way to write it remains.
+    fn conclude(
         &mut self,
         entry: &ObjectEntry,
-        why: &str,
+        mut result: Result<(), Stop>,
         bytes_max: usize,
     ) -> Result<(), BackupError> {
-        if why.starts_with("ERR command exceeds") && bytes_max > chunk::SMALL_BYTES_MAX {
-            return self.write_large(entry, chunk::SMALL_BYTES_MAX);
+        if let (Err(Stop::Rejected(why)), chunk::BYTES_MAX) = (&result, bytes_max) {
+            // The nodes do not tell their limit.
+            if why.starts_with("ERR command exceeds") {
+                return self.write_large(entry, chunk::SMALL_BYTES_MAX);
+            }
+            // Writing in place needs fewer permissions.
+            if why.starts_with("NOPERM") {
+                let ObjectEntry { key, object, deadline, .. } = entry;
+                if matches!(object, Object::Basic(Value::Hash(_))) {
+                    result =
+                        self.write_one(KeyCommands::hash(key, object, *deadline, self.replace));
+                } else if !matches!(object, Object::Basic(_))
+                    && Chunk::whole(entry, bytes_max).is_none()
+                {
+                    result = self.build(entry, key, bytes_max);
+                }
+            }
         }
-        self.restored.refuse(&entry.key, why);
+        match result {
+            Ok(()) => self.restored.keys += 1,
+            Err(Stop::Rejected(why)) => self.restored.refuse(&entry.key, &why),
+            Err(Stop::Failed(error)) => return Err(error),
+        }
         Ok(())
     }
 
     /// Applies a chunk exactly once.
     fn write_chunk(&mut self, key: &[u8], chunk: Chunk) -> Result<(), Stop> {
         if self.session.is_none() {
-            self.session = Some(self.open_session().map_err(Stop::Failed)?);
+            self.session = Some(self.open_session()?);
         }
         let unit = KeyCommands::chunk(key, chunk, self.session.as_mut());
+        self.write_one(unit)
+    }
+
+    fn write_one(&mut self, unit: KeyCommands) -> Result<(), Stop> {
         let rejection = self.write(vec![unit]).map_err(Stop::Failed)?.pop();
         rejection.map_or(Ok(()), |(_, why)| Err(Stop::Rejected(why)))
     }
 
-    fn open_session(&mut self) -> Result<Session, BackupError> {
+    fn open_session(&mut self) -> Result<Session, Stop> {
         let until = Instant::now() + self.timeout;
         loop {
             let dialed = self.dialer.dial(self.nodes[0]);
@@ -247,8 +315,10 @@ impl Loader {
                 Ok(_) => "unexpected reply to FLARE.SESSION OPEN".to_owned(),
                 Err(error) => format!("node {} is unreachable: {error}", self.nodes[0]),
             };
-            if Instant::now() > until {
-                return Err(BackupError::Stuck { patience: self.timeout, why });
+            if why.starts_with("NOPERM") {
+                return Err(Stop::Rejected(why));
+            } else if Instant::now() > until {
+                return Err(Stop::Failed(BackupError::Stuck { patience: self.timeout, why }));
             }
             self.nodes.rotate_left(1);
             thread::sleep(RETRY_DELAY);
@@ -260,10 +330,8 @@ impl Loader {
         let (units, entries): (_, Vec<_>) = batch.into_iter().unzip();
         let rejected = BTreeMap::from_iter(self.write(units)?);
         for entry in entries {
-            match rejected.get(&entry.key) {
-                Some(why) => self.retry_or_refuse(&entry, why, chunk::BYTES_MAX)?,
-                None => self.restored.keys += 1,
-            }
+            let stop = rejected.get(&entry.key).cloned().map(Stop::Rejected);
+            self.conclude(&entry, stop.map_or(Ok(()), Err), chunk::BYTES_MAX)?;
         }
         Ok(())
     }
@@ -364,13 +432,6 @@ impl Loader {
     }
 }
 
-/// Returns whether the key, or each of its fields, has a TTL.
-fn expires(entry: &ObjectEntry) -> bool {
-    entry.deadline.is_some()
-        || matches!(&entry.object, Object::Basic(Value::Hash(fields))
-            if fields.iter().all(|field| field.deadline.is_some()))
-}
-
 /// Returns whether the same request may succeed after this error reply.
 pub(crate) fn is_retryable(error: &[u8]) -> bool {
     RETRYABLE.iter().any(|prefix| error.starts_with(prefix))
@@ -406,7 +467,7 @@ mod tests {
         };
         let fields: Vec<_> = (0..10).map(|n| field(n, 20_000)).collect();
         let hash = |fields| Object::Basic(Value::Hash(fields));
-        let unit = KeyCommands::hash(b"key", &hash(fields.clone()), Some(b"9"));
+        let unit = KeyCommands::hash(b"key", &hash(fields.clone()), Some(9), true);
         let (mut rest, mut words) = (&unit.commands[..], Vec::new());
         while let Some((Reply::Array(command), length)) = Reply::parse(rest).unwrap() {
             rest = &rest[length..];
@@ -417,7 +478,11 @@ mod tests {
         assert_eq!(sets.clone().count(), 4);
         assert_eq!(sets.map(|c| (c.len() - 2) / 2).sum::<usize>(), fields.len());
         let long = hash(vec![field(1, 200_000)]);
-        assert_eq!(KeyCommands::hash(b"key", &long, None).count, 1, "a field is not divided");
+        assert_eq!(
+            KeyCommands::hash(b"key", &long, None, false).count,
+            1,
+            "a field is not divided"
+        );
     }
 
     #[test]

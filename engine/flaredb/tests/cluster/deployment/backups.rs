@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixDatagram;
+use std::process::Stdio;
 use std::time::{Instant, UNIX_EPOCH};
 
 use test_support::ports;
@@ -148,4 +149,84 @@ fn backups_of_an_emptied_cluster_do_not_displace_the_last_one_with_keys() {
     let _node = site.start(flaredb(), &settings);
     wait_for("old backups are deleted", TIMEOUT, || !older.exists() && !empty.exists());
     assert!(last.exists());
+}
+
+#[test]
+fn the_schedule_saves_the_keys_while_the_home_of_the_users_has_no_quorum() {
+    let (mut cluster, site) = (Cluster::prepare("lost-home"), Site::new());
+    cluster.layout.groups = 2;
+    cluster.start_all();
+    let (node, dir) = (cluster.client(1), site.path("backups"));
+    let set_user = || ask(node, &["ACL", "SETUSER", "app", "on"]);
+    wait_for("a user is added", TIMEOUT, || set_user().is_ok_and(|reply| reply == text("OK")));
+    cluster.admin(1, "group merge 1 2").unwrap();
+    cluster.admin(1, "group remove-replica 1 2").unwrap();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    assert_eq!(client.read(&["SET", "key", "saved"], TIMEOUT), text("OK"));
+    cluster.process(1).terminate(TIMEOUT);
+    let mut command = cluster.command(1);
+    command.args(["--backup-interval", "2s", "--backup-keep", "1", "--backup-dir"]).arg(&dir);
+    cluster.run(1, command);
+    let files_with = |part: &str| {
+        let files = backups(&dir).into_iter().filter_map(|path| fs::read(path).ok());
+        Vec::from_iter(files.map(|bytes| bytes.escape_ascii().to_string().contains(part)))
+    };
+    wait_for("a backup with users", TIMEOUT, || dir.exists() && files_with("user app") == [true]);
+    cluster.kill(3);
+    wait_for("a backup without users", 3 * TIMEOUT, || files_with("user app").contains(&false));
+    cluster.process(1).terminate(TIMEOUT);
+    shows(&cluster.process(1).output(), "scheduled backup has no users");
+    assert_eq!([files_with("user app"), files_with("saved")], [[true, false], [true, true]]);
+}
+
+/// Restores a hash and a list with `--replace`. The tool starts before `deadline` is called.
+fn replace_large_keys(site: &Site, deadline: impl Fn() -> Option<u64>) {
+    let line = format!("restore - --replace --timeout 30s --at {}", site.client);
+    let mut tool = flaredb().args(line.split(' ')).stdin(Stdio::piped()).spawn().unwrap();
+    let mut file = flaredb::rdb::Writer::new(tool.stdin.take().unwrap(), 0).unwrap();
+    // This exceeds the pipe's buffer, so it waits for the tool.
+    file.hash(b"hash", 4, (0..4).map(|field| ([field], vec![b'v'; 100_000])), None).unwrap();
+    file.list(b"large", 2000, ["element"].repeat(2000), deadline()).unwrap();
+    drop(file.finish().unwrap());
+    assert!(tool.wait().unwrap().success());
+}
+
+#[test]
+fn a_large_key_that_expires_leaves_neither_the_old_value_nor_a_temporary_key() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    assert_eq!(site.call("SET large old"), text("OK"));
+    let mut monitor = site.connect();
+    assert_eq!(monitor.call(&["MONITOR"]).unwrap(), text("OK"));
+    replace_large_keys(&site, || UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().ok());
+    assert_eq!(site.call("EXISTS large"), Reply::Integer(0));
+
+    let name = std::iter::repeat_with(|| monitor.receive().unwrap())
+        .find_map(|line| {
+            line.text()
+                .split('"')
+                .find(|word| word.starts_with("large:restoring:"))
+                .map(str::to_owned)
+        })
+        .unwrap();
+    drop(monitor);
+    assert_eq!(site.call(&format!("RPUSH {name} element")), Reply::Integer(1));
+    replace_large_keys(&site, || Some(1));
+    assert_eq!(site.call(&format!("EXISTS {name}")), Reply::Integer(0));
+}
+
+#[test]
+fn a_restricted_user_restores_large_keys_in_place() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    for rules in ["-rename", "+rename resetkeys ~large ~hash"] {
+        assert_eq!(site.call("SET large old"), text("OK"));
+        let restrict = format!("ACL SETUSER default {rules}");
+        wait_for(rules, TIMEOUT, || site.call(&restrict) == text("OK"));
+        replace_large_keys(&site, || None);
+        assert_eq!(
+            ["LLEN large", "HLEN hash", "DBSIZE"].map(|it| site.call(it).integer()),
+            [2000, 4, 2]
+        );
+    }
 }
