@@ -43,7 +43,6 @@ pub mod cli;
 mod command;
 pub mod config;
 mod database;
-mod files;
 pub mod kv;
 mod placement;
 #[cfg(feature = "planted-bugs")]

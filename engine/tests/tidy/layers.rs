@@ -42,7 +42,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "slots",
             "spec",
             "resp",
-            "files",
             "sync",
             "plant",
         ],

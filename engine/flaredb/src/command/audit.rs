@@ -60,12 +60,7 @@ impl Record {
         let mut command = spec.name.to_ascii_uppercase().into_bytes();
         command.extend(arguments.flat_map(|it| b" ".iter().chain(it)).take(COMMAND_BYTES_MAX));
         let user = session.user().map(|user| user.name().to_vec()).unwrap_or_default();
-        Some(Self {
-            command,
-            user,
-            client: session.addr,
-            database: session.database().number().into(),
-        })
+        Some(Self { command, user, client: session.addr, database: session.database().number() })
     }
 
     pub(crate) fn log(&self) {

@@ -9,13 +9,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use engine::{Client, GroupId, NodeId, Pending, RequestError};
+use server_common::atomic_file;
 
 use super::home::HomeCreator;
 use super::periodic::Thread;
 use crate::acl::replication::{Cluster, Effects, Outcome, Replicator, Report, Stored};
 use crate::acl::{PasswordHash, Standing, Users};
 use crate::config::Config;
-use crate::files;
 use crate::kv::users::{Table, Update};
 use crate::kv::{Answer, USERS_VERSION, hash};
 use crate::register::home;
@@ -73,7 +73,7 @@ impl UserFile {
     fn store(&self, stored: &Stored) -> io::Result<()> {
         let mut bytes = postcard::to_extend(stored, vec![FORMAT]).map_err(io::Error::other)?;
         bytes.extend(self.checksum(&bytes));
-        files::replace(&self.directory.join(FILE), 0o600, &bytes)
+        atomic_file::replace(&self.directory.join(FILE), 0o600, &bytes)
     }
 
     /// Writes each state and reports the result. It has its own thread, because the disk may hang.

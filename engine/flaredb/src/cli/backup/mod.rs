@@ -38,13 +38,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use engine::{GroupId, NodeId, OfflineError};
+use server_common::atomic_file;
 
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
 use crate::cli::dial::{DialOptions, Dialer, STORED_KEYS};
 use crate::cli::load::duration;
 use crate::database::Database;
-use crate::files;
 use crate::rdb::RdbError;
 use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
@@ -315,7 +315,12 @@ fn write_atomically(
         out.flush()?;
         return Ok(saved);
     }
-    files::replace_with(path, FILE_MODE, |path, error| at_path(path)(error), |file| write(file))
+    atomic_file::replace_with(
+        path,
+        FILE_MODE,
+        |path, error| at_path(path)(error),
+        |file| write(file),
+    )
 }
 
 /// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.

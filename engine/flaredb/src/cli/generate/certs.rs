@@ -12,13 +12,13 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use server_common::address::{Address, NodeAddresses};
+use server_common::atomic_file;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, crypto};
 
 use crate::config::Sources;
-use crate::files;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The CA outlives several generations of node certificates.
@@ -166,6 +166,6 @@ fn open_key(path: &Path) -> Result<KeyPair> {
 
 /// Writes a file atomically, because a running node may be watching it.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
-    files::replace(path, mode, text.as_bytes())
+    atomic_file::replace(path, mode, text.as_bytes())
         .map_err(|error| format!("cannot write {}: {error}", path.display()).into())
 }

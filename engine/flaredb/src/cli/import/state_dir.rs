@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use server_common::atomic_file;
 
 use super::checkpoint::Checkpoint;
 use super::commands::quote;
 use super::error::{ImportError, Result, at_path};
-use crate::files;
 use crate::slots::SlotSet;
 
 pub(super) struct StateDir {
@@ -67,7 +67,7 @@ impl StateDir {
             }
         };
         let path = self.path.join("runs");
-        files::replace(&path, 0o600, runs.as_bytes()).map_err(at_path(&path))
+        atomic_file::replace(&path, 0o600, runs.as_bytes()).map_err(at_path(&path))
     }
 
     pub(super) fn users_path(&self) -> PathBuf {
@@ -85,7 +85,7 @@ impl StateDir {
 
     pub(super) fn set_users(&self, names: &[Vec<u8>]) -> Result<()> {
         let lines = Vec::from_iter(names.iter().flat_map(|name| name.iter().chain(b"\n")).copied());
-        files::replace(&self.users_path(), 0o600, &lines).map_err(at_path(&self.users_path()))
+        atomic_file::replace(&self.users_path(), 0o600, &lines).map_err(at_path(&self.users_path()))
     }
 
     /// Returns the existing spools, including those of other shards or imports.
