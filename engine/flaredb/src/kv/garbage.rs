@@ -29,8 +29,13 @@ impl Garbage {
     }
 
     #[cfg(test)]
-    pub(super) fn indexes(&self) -> (&[BTreeSet<(u64, u64)>], &[TtlIndex]) {
-        (&self.indexes, &self.ttl_indexes)
+    pub(super) fn indexes(&self) -> &[BTreeSet<(u64, u64)>] {
+        &self.indexes
+    }
+
+    #[cfg(test)]
+    pub(super) fn ttl_indexes(&self) -> &[TtlIndex] {
+        &self.ttl_indexes
     }
 
     pub(super) fn free_step(&mut self) {

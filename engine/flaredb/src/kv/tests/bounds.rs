@@ -101,9 +101,9 @@ fn what_was_cleared_is_freed_as_fast_as_more_comes() {
         kv.partitions[0].garbage_segments()
     );
     assert!(
-        kv.partitions[0].garbage.indexes().0.len() <= 4,
+        kv.partitions[0].garbage.indexes().len() <= 4,
         "{} indexes are left",
-        kv.partitions[0].garbage.indexes().0.len()
+        kv.partitions[0].garbage.indexes().len()
     );
 }
 

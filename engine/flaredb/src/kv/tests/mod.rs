@@ -152,7 +152,7 @@ fn clearing_leaves_nothing_and_frees_in_steps() {
     one(&mut kv, Write::Clear.encode(1));
     assert_eq!(kv.digest(), empty_digest);
     assert!(
-        kv.partitions[0].garbage_segments() > 0 && !kv.partitions[0].garbage.indexes().0.is_empty()
+        kv.partitions[0].garbage_segments() > 0 && !kv.partitions[0].garbage.indexes().is_empty()
     );
     for _ in 0..200 {
         one(&mut kv, Write::AdvanceClock.encode(1));

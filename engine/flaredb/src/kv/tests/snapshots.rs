@@ -178,7 +178,7 @@ fn what_is_not_installed_is_not_published_and_what_gave_way_is_freed_in_parts() 
         (
             copy.partitions[0].table.len(),
             copy.partitions[0].deadlines.len(),
-            copy.partitions[0].garbage.indexes().0.len()
+            copy.partitions[0].garbage.indexes().len()
         ),
         (0, 0, 0)
     );

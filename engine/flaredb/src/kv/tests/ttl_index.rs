@@ -45,8 +45,12 @@ fn fields_that_come_many_at_once_are_buried_as_fast() {
         one(&mut kv, expiring(b"h", 1000, 3000 + turn));
         one(&mut kv, Write::Clear.encode(3000 + turn));
     }
-    let left: usize =
-        kv.partitions[0].garbage.indexes().1.iter().map(crate::kv::ttl_index::TtlIndex::len).sum();
+    let left: usize = kv.partitions[0]
+        .garbage
+        .ttl_indexes()
+        .iter()
+        .map(crate::kv::ttl_index::TtlIndex::len)
+        .sum();
     assert!(left <= 3000, "{left} places in indexes are left");
 }
 
