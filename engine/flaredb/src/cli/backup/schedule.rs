@@ -18,7 +18,6 @@ use super::user_source::UserSource;
 use super::write_atomically;
 use crate::config::Config;
 use crate::rdb::FieldTtl;
-use crate::register::home;
 use crate::server::node::Node;
 use crate::server::periodic::{Periodic, Thread};
 use crate::slots::SlotMap;
@@ -145,7 +144,7 @@ impl Schedule {
             result => result,
         };
         let cut = cut.map_err(|error| format!("no consistent cut: {error}"))?;
-        let mut users = UserSource::of_node(&self.server.users(), home(self.link.client.view()));
+        let mut users = UserSource::of_node(&self.server.users());
         if !is_partial {
             users.expect_all_groups();
         }

@@ -31,9 +31,6 @@ pub(super) struct UserSource {
     /// Whether the keys are saved even if the users are unknown.
     is_optional: bool,
     table: Option<Table>,
-    /// The table of a later generation of group 1, which a second home supersedes.
-    recreated: Option<Table>,
-    has_no_second_home: bool,
     /// The confirmed copies of the nodes that replied.
     copies: Vec<UserList>,
     /// A node that did not reply may have acknowledged a change.
@@ -44,13 +41,9 @@ impl UserSource {
     /// Starts with the copies of all reachable nodes, unless the users are to be skipped.
     pub(super) fn of_cluster(cluster: &mut Cluster, is_skipped: bool) -> Result<Self, BackupError> {
         let (nodes, mut copies, mut refusal) = (cluster.nodes(), Vec::new(), None);
-        let mut homes = Vec::new();
         for &node in nodes.iter().filter(|_| !is_skipped) {
             match cluster.command(node, &[b"ACL", b"LIST"]) {
-                Ok(reply) => {
-                    copies.push(UserList::of_reply(&reply));
-                    homes.extend(cluster.ask(node, &["AUTOPILOT", "HOME"]));
-                }
+                Ok(reply) => copies.push(UserList::of_reply(&reply)),
                 // A cluster with a node of an earlier version has no users.
                 Err(AskError::Refused(text)) if text.contains("unknown command") => {
                     copies.push(UserList::default());
@@ -64,16 +57,14 @@ impl UserSource {
         if let Some(error) = refusal.filter(|_| copies.is_empty()) {
             return Err(failed(format!("backup failed: cannot read the users: {error}")));
         }
-        let has_no_second_home = !homes.is_empty() && homes.iter().all(|home| home == "1");
         let may_miss_changes = copies.len() < nodes.len();
-        Ok(Self { is_skipped, has_no_second_home, may_miss_changes, copies, ..Self::default() })
+        Ok(Self { is_skipped, may_miss_changes, copies, ..Self::default() })
     }
 
-    /// Starts a scheduled backup with the local node's copy and home group.
-    pub(super) fn of_node(users: &Users, home: Option<GroupId>) -> Self {
+    /// Starts a scheduled backup with the local node's copy.
+    pub(super) fn of_node(users: &Users) -> Self {
         Self {
             is_optional: true,
-            has_no_second_home: home.is_some_and(|home| home.number() == FIRST_HOME.number()),
             copies: Vec::from_iter(users.is_confirmed().then(|| UserList::of(users))),
             may_miss_changes: true,
             ..Self::default()
@@ -83,17 +74,15 @@ impl UserSource {
     /// Notes that the backup reads every group, so that it cannot miss a home group.
     pub(super) fn expect_all_groups(&mut self) {
         self.may_miss_changes = false;
-        // Until `add_group` sees one.
-        self.has_no_second_home = true;
     }
 
     /// Takes the table from a state with every write that was acknowledged before the backup.
     pub(super) fn add_group(&mut self, group: GroupId, kv: &mut Kv) {
-        let is_second = group.number() == SECOND_HOME.number();
-        self.has_no_second_home &= !is_second;
-        let known =
-            if is_second || group == FIRST_HOME { &mut self.table } else { &mut self.recreated };
-        *known = known.take().into_iter().chain(table_of(group, kv)).max_by_key(Table::version);
+        // A second home may have superseded a later generation of group 1.
+        if group == FIRST_HOME || group.number() == SECOND_HOME.number() {
+            let tables = self.table.take().into_iter().chain(table_of(group, kv));
+            self.table = tables.max_by_key(Table::version);
+        }
     }
 
     /// Returns the users to save. Fails if they are required and could be out of date.
@@ -111,8 +100,7 @@ impl UserSource {
 
     /// Returns the acknowledged users, or why the nodes' copies cannot replace the home group.
     pub(super) fn acknowledged(&self) -> Result<UserList, &'static str> {
-        let recreated = self.recreated.as_ref().filter(|_| self.has_no_second_home);
-        let why = match (self.table.as_ref().or(recreated), &self.copies[..]) {
+        let why = match (&self.table, &self.copies[..]) {
             _ if self.is_skipped => return Ok(UserList::default()),
             (Some(table), _) => {
                 let users = Users::new(None).with_table(table, Standing::Unconfirmed, false);

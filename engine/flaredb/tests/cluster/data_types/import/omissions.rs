@@ -57,7 +57,7 @@ fn users_are_imported_or_named() {
     source.run("ACL DELUSER revoked");
     let output = target.expect("--cut-over", 0, "imported user `shop`");
     for name in ["default", "disabled", "open"] {
-        assert!(output.contains(&format!("skipped user `{name}`: ")), "{output}");
+        assert!(output.contains(&["skipped user `", name, "`: "].concat()), "{output}");
     }
     assert!(output.ends_with("skipped 3 users\n") && import.output().contains("user `shop`"));
     assert_eq!(own(&target), before);
