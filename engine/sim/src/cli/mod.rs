@@ -131,6 +131,8 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         Some(Bug::Autopilot(plant)) => scenario.autopilot_plant = Some(plant),
         None => {}
     }
+    // Without scripts, few batches have several members.
+    scenario.scripts |= scenario.reshard_plant == Some(ReshardPlant::BatchRepliesSwapped);
     scenario.transactions |= bug.is_some_and(Bug::needs_transactions);
     scenario
 }

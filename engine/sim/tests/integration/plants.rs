@@ -154,6 +154,8 @@ fn transaction_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.reshard_plant = Some(plant);
+        // Without scripts, few batches have several members.
+        scenario.scripts = plant == ReshardPlant::BatchRepliesSwapped;
         seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
     }
 }
