@@ -103,9 +103,9 @@ impl DiskMachines {
     }
 
     /// Queues a [`Job::Create`], if the state machines are on disk.
-    pub(super) fn create(&mut self, group: GroupId, log_end: Option<Index>) {
+    pub(super) fn create(&mut self, group: GroupId, is_new_group: bool) {
         if self.is_enabled {
-            self.enqueue(group).jobs.push_back(Job::Create { log_end });
+            self.enqueue(group).jobs.push_back(Job::Create { is_new_group });
         }
     }
 

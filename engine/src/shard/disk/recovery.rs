@@ -77,9 +77,8 @@ impl<S: Storage> Shard<S> {
             return self.disk.restore(group, recovery.snapshot);
         }
         let Some(summary) = recovery.summary else {
-            // The replica runs without a snapshot, so its log begins at the first entry.
-            let end = self.raft.replica(group).map_or(Index(0), |it| it.storage().last_index());
-            return self.disk.create(group, Some(end));
+            // The log begins at the first entry, and `match_log` has checked its end.
+            return self.disk.create(group, false);
         };
         replica.machine = summary;
         let term = self.raft.replica(group).and_then(|core| core.term_at(recovery.applied));

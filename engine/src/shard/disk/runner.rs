@@ -90,7 +90,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 if Plant::DestroyWithoutReplacement.is_enabled() {
                     runner.destroy()?;
                 }
-                Ok(DiskRecovery::without_checkpoint(Index(0)))
+                Ok(DiskRecovery::without_checkpoint(runner.probe_applied_index()?))
             }
             None => runner.open_new(),
         })
@@ -217,8 +217,10 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             }
             Job::ExportChunks(serial) => return Ok(Some(Output::Chunks(serial, self.chunks()?))),
             Job::Restore(meta) => return self.replace(&meta).map(|()| Some(Output::Restored)),
-            Job::Create { log_end } => {
-                log_end.map_or(Ok(()), |end| self.check_covered_by_log(end))?;
+            Job::Create { is_new_group } => {
+                if is_new_group {
+                    self.check_empty()?;
+                }
                 self.replace(&SnapshotMeta::default())?;
             }
             Job::BeginExport => self.export = Some(Box::new(self.opened()?.snapshot()?.fuse())),
@@ -277,13 +279,13 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         Ok(())
     }
 
-    /// Fails if the stored state has entries after `end`.
-    fn check_covered_by_log(&mut self, end: Index) -> MachineResult {
+    /// Fails if the stored state has applied an entry.
+    fn check_empty(&mut self) -> MachineResult {
         let found = match self.files.read_checkpoint()? {
             Some(bytes) => self.open_at_checkpoint(&bytes)?,
             None => DiskRecovery::without_checkpoint(self.probe_applied_index()?),
         };
-        Ok(found.check_log_end(end)?)
+        Ok(found.check_log_end(Index(0))?)
     }
 
     fn chunks(&mut self) -> MachineResult<Vec<Vec<u8>>> {

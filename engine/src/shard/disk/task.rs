@@ -13,10 +13,10 @@ use crate::api::state_machine::StateMachine;
 /// An operation on a state machine. Reads and exports have a serial number.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Replaces any earlier state with an empty one. With `log_end`, the local log is the only
-    /// known replacement, so the job fails if that state has later entries.
+    /// Replaces any earlier state with an empty one. A new group has no replica that could
+    /// supply that state again, so its job fails if there is one.
     Create {
-        log_end: Option<Index>,
+        is_new_group: bool,
     },
     Apply(Vec<Entry>),
     Read(u64, Bytes),

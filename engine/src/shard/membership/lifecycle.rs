@@ -88,8 +88,7 @@ impl<S: Storage> Shard<S> {
             let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
             return Err((why, acks));
         }
-        // A new group has no leader that could replace a state whose WAL was lost.
-        self.disk.create(group, matches!(record, Record::Created { .. }).then_some(Index(0)));
+        self.disk.create(group, matches!(record, Record::Created { .. }));
         self.cancel_rebuild(group);
         self.record(record, acks, io);
         tracing::info!(%group, "replica created");

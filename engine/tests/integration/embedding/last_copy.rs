@@ -79,12 +79,17 @@ impl DiskStateMachine for Counter {
 
 /// Starts `GROUP` on some nodes. The databases are indexed by node.
 fn start(nodes: u64) -> (Cluster, [Database; 4]) {
+    start_with_repair(nodes, false)
+}
+
+fn start_with_repair(nodes: u64, auto_repair: bool) -> (Cluster, [Database; 4]) {
     let (databases, dir) = (<[Database; 4]>::default(), data_dir());
     let shared = databases.clone();
     let build = move |config: EngineConfig| {
         let database = shared[config.node.0 as usize].clone();
         let config = EngineConfig { segment_bytes: 1 << 20, snapshot_log_bytes: 1 << 20, ..config };
-        Engine::builder(config).disk_state_machine(database).balance_leaders(false)
+        let builder = Engine::builder(config).disk_state_machine(database);
+        builder.balance_leaders(false).auto_repair(auto_repair)
     };
     let cluster =
         Cluster { nodes: TestCluster::new(dir.path(), nodes, 1, build).unwrap(), _dir: dir };
@@ -170,9 +175,7 @@ fn only_a_log_that_covers_a_state_replaces_it() {
 
     fs::remove_file(&checkpoint).unwrap();
     database.set(GROUP, (Index(1000), 900));
-    cluster.start(1);
-    assert!(cluster.client(1).read_stale(GROUP, "").wait().is_err());
-    cluster.stop(1);
+    assert_starts_without_replica(&mut cluster, 1);
     assert_eq!(database.get(GROUP).1, 900);
 
     fs::remove_dir_all(cluster.data(1).join("state")).unwrap();
@@ -185,6 +188,20 @@ fn only_a_log_that_covers_a_state_replaces_it() {
     database.set(GROUP, row);
     cluster.start(1);
     assert_eq!(count(&cluster.client(1)), 3);
+}
+
+#[test]
+fn a_state_that_lacks_its_checkpoint_and_is_ahead_of_its_log_is_repaired() {
+    let (mut cluster, [.., database]) = start_with_repair(3, true);
+    count_to(&cluster.client(1), 3);
+    wait_for("the follower", || database.get(GROUP).1 == 3);
+    cluster.stop(3);
+    fs::remove_file(cluster.data(3).join(CHECKPOINT)).unwrap();
+    database.set(GROUP, (Index(1000), 900));
+    cluster.start(3);
+    wait_for("the repair", || database.get(GROUP).1 == 3);
+    cluster.make_leader(3, GROUP);
+    assert_eq!(count(&cluster.client(3)), 3);
 }
 
 #[test]
