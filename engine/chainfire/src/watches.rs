@@ -97,9 +97,7 @@ impl Watches {
     /// Removes a stream and its watches.
     pub(crate) fn close(&mut self, stream: u64) {
         self.streams.remove(&stream);
-        let of_stream = self.watches.range((stream, i64::MIN)..=(stream, i64::MAX));
-        let ids: Vec<_> = of_stream.map(|(id, _)| *id).collect();
-        ids.into_iter().for_each(|id| self.remove(id));
+        self.ids_of(stream).into_iter().for_each(|id| self.remove((stream, id)));
     }
 
     /// Adds a watch starting at revision `from`, which may be in the future.
@@ -154,6 +152,10 @@ impl Watches {
         if !self.streams.get_mut(&stream).is_some_and(|it| std::mem::take(&mut it.is_unchecked)) {
             return Vec::new();
         }
+        self.ids_of(stream)
+    }
+
+    fn ids_of(&self, stream: u64) -> Vec<i64> {
         self.watches.range((stream, i64::MIN)..=(stream, i64::MAX)).map(|(id, _)| id.1).collect()
     }
 

@@ -37,6 +37,8 @@ pub(crate) struct Authenticator {
     enabled: Arc<AtomicBool>,
     /// Whether this member has learned, since its start, if authentication is enabled.
     is_confirmed: AtomicBool,
+    /// The leader and a majority have answered the last comparison.
+    has_quorum: AtomicBool,
     comparison: watch::Sender<Comparison>,
     started: Instant,
     token_ttl: Duration,
@@ -64,6 +66,7 @@ impl Authenticator {
         Self {
             enabled,
             is_confirmed: AtomicBool::new(false),
+            has_quorum: AtomicBool::new(true),
             comparison: watch::Sender::new(Comparison::default()),
             started: Instant::now(),
             token_ttl,
@@ -185,9 +188,17 @@ impl Shared {
                 self.ask_peers(&read, own);
             }
             let deadline = changes.borrow_and_update().wait_until(&read, Instant::now());
-            let Some(deadline) = deadline else { return Ok(comparison.borrow().required()) };
+            let Some(deadline) = deadline else { break };
             let _ = tokio::time::timeout_at(deadline.into(), changes.changed()).await;
         }
+        let has_quorum = comparison.borrow().has_quorum(&read);
+        if self.authenticator.has_quorum.swap(has_quorum, Ordering::Relaxed) && !has_quorum {
+            tracing::warn!(
+                "the leader or a majority does not answer; local reads are checked against this \
+                 member's users, which may be out of date"
+            );
+        }
+        Ok(comparison.borrow().required())
     }
 
     /// Starts the queries that `read` needs. They outlive it.

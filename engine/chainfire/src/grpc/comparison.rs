@@ -77,14 +77,24 @@ impl Comparison {
         }
     }
 
+    fn unanswered(&self, read: &Read) -> impl Iterator<Item = NodeId> {
+        read.peers.iter().copied().filter(|id| !read.accepts(self.peer(*id).answered))
+    }
+
+    /// Returns whether the leader and a majority have answered for `read`.
+    pub(super) fn has_quorum(&self, read: &Read) -> bool {
+        2 * self.unanswered(read).count() < read.voters
+            && self.unanswered(read).all(|id| Some(id) != read.leader)
+    }
+
     /// Returns when to check `read` again, unless a query ends first. Returns `None` once the
     /// leader and a majority have answered, or all others are unreachable or silent.
     pub(super) fn wait_until(&self, read: &Read, now: Instant) -> Option<Instant> {
-        let open = || read.peers.iter().filter(|id| !read.accepts(self.peer(**id).answered));
-        if 2 * open().count() < read.voters && open().all(|id| Some(*id) != read.leader) {
+        if self.has_quorum(read) {
             return None;
         }
-        let awaited = open().map(|id| self.peer(*id)).filter(|peer| !read.accepts(peer.finished));
+        let unanswered = self.unanswered(read).map(|id| self.peer(id));
+        let awaited = unanswered.filter(|peer| !read.accepts(peer.finished));
         let deadlines = awaited.map(|peer| peer.asked.map_or(now, |asked| asked + QUERY_TIMEOUT));
         deadlines.filter(|deadline| now <= *deadline).min()
     }

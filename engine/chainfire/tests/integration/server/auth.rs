@@ -24,7 +24,12 @@ const PASSWORD: &str = "a clear password";
 const ANONYMOUS: &str = "etcdserver: user name is empty";
 const INVALID: &str = "etcdserver: invalid auth token";
 const BEHIND: &str = "has not applied the latest change";
+const UNANSWERED: &str = "the leader or a majority does not answer";
 const DENIED: &str = "etcdserver: permission denied";
+
+fn head_with_token(path: &str, token: &str) -> String {
+    format!("POST /v3/{path} HTTP/1.0\r\ntoken: {token}")
+}
 
 impl Cluster {
     /// Repeats a call while it fails for lack of a leader.
@@ -98,7 +103,7 @@ impl Cluster {
 
     /// Returns the error of the first serializable read that a member answers, unless it is served.
     fn local_read_error(&self, member: usize, token: &str) -> Option<String> {
-        let head = format!("POST /v3/kv/range HTTP/1.0\r\ntoken: {token}");
+        let head = head_with_token("kv/range", token);
         let (range, mut error) = (json!({ "key": base64("key"), "serializable": true }), None);
         wait("the member answers", || {
             error = self.post(member, &head, &range).err();
@@ -222,11 +227,11 @@ async fn snapshot_and_keep_alive_streams_end_when_their_user_is_deleted() {
 }
 
 /// Repeats a scenario until its first read after a revocation is refused. A slow machine can make
-/// the member give up on its peers and serve it. The scenario then returns how long that took.
-fn until_refused(scenario: fn() -> Result<(), Duration>) {
+/// the member give up on its peers and serve it. The scenario then returns the member's log.
+fn until_refused(scenario: fn() -> Result<(), String>) {
     for _ in 0..5 {
-        let Err(waited) = scenario() else { return };
-        assert!(waited >= Duration::from_secs(1), "served before any peer could time out");
+        let Err(log) = scenario() else { return };
+        assert!(log.contains(UNANSWERED), "served although the peers have answered: {log}");
     }
     panic!("the deleted user is always served");
 }
@@ -238,13 +243,10 @@ fn follower_whose_disk_hangs_refuses_a_deleted_user_and_can_be_diagnosed() {
         let Some(mut disk) = cluster.start_with_hanging_disk() else { return Ok(()) };
         let root = cluster.login(0, "root");
         let token = cluster.delete_app([0, 2], |_| disk.hang());
-        let asked = Instant::now();
-        let error = cluster.local_read_error(2, &token).ok_or_else(|| asked.elapsed())?;
+        let error = cluster.local_read_error(2, &token).ok_or_else(|| cluster.log(2))?;
         assert!(error.contains(BEHIND), "{error}");
 
-        let call = |path: &str| {
-            cluster.post(2, &format!("POST /v3/{path} HTTP/1.0\r\ntoken: {root}"), &json!({}))
-        };
+        let call = |path: &str| cluster.post(2, &head_with_token(path, &root), &json!({}));
         for path in ["maintenance/status", "maintenance/alarm", "cluster/member/list"] {
             call(path).unwrap();
             assert_eq!(cluster.call(2, path, &json!({})), Err(ANONYMOUS.to_owned()));
@@ -272,6 +274,7 @@ fn follower_serves_while_its_peers_are_silent_and_then_learns_of_a_deleted_user(
         waitpid(Some(peer), WaitOptions::UNTRACED).unwrap();
     }
     (0..3).for_each(|_| assert_eq!(cluster.local_read_error(2, &token), None));
+    wait("the member logs it", || cluster.log(2).contains(UNANSWERED));
     for peer in peers {
         kill_process(peer, Signal::CONT).unwrap();
     }
@@ -291,9 +294,8 @@ fn restarted_members_refuse_a_deleted_user() {
         // The first has no quorum, and the second has missed the deletion.
         cluster.boot(leader);
         cluster.local_read_error(leader, &token).unwrap();
-        let booted = Instant::now();
         cluster.boot(stale);
-        cluster.local_read_error(stale, &token).map(drop).ok_or_else(|| booted.elapsed())
+        cluster.local_read_error(stale, &token).map(drop).ok_or_else(|| cluster.log(stale))
     });
 }
 
@@ -322,8 +324,7 @@ fn destructive_request_leaves_one_line_with_its_user_and_client() {
     ];
     cluster.call_as(0, &root, "kv/deleterange", json!({ "key": base64("key") })).unwrap();
     for (count, (path, request, command)) in (1..).zip(requests) {
-        let result =
-            cluster.post(0, &format!("POST /v3/{path} HTTP/1.0\r\ntoken: {root}"), &request);
+        let result = cluster.post(0, &head_with_token(path, &root), &request);
         let (log, outcome) = (cluster.log(0), result.err().unwrap_or("ok".to_owned()));
         let lines = Vec::from_iter(log.lines().filter(|it| it.contains("\"root\" client=127.")));
         assert_eq!(lines.len(), count, "{path}");
@@ -337,8 +338,7 @@ fn destructive_request_leaves_one_line_with_its_user_and_client() {
 fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
     let mut cluster = Cluster::start(ChainFire, 1, "");
     cluster.enable("app");
-    let head =
-        format!("POST /v3/maintenance/snapshot HTTP/1.0\r\ntoken: {}", cluster.login(0, "root"));
+    let head = head_with_token("maintenance/snapshot", &cluster.login(0, "root"));
     assert_eq!(cluster.http(0, &head, "{}").0, 200);
     let token = cluster.login(0, "app");
     cluster.kill(0);
@@ -367,8 +367,7 @@ fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
 fn a_member_without_a_quorum_does_not_back_up_its_users() {
     let mut cluster = Cluster::start(ChainFire, 2, "");
     cluster.enable("app");
-    let head =
-        format!("POST /v3/maintenance/snapshot HTTP/1.0\r\ntoken: {}", cluster.login(0, "root"));
+    let head = head_with_token("maintenance/snapshot", &cluster.login(0, "root"));
     wait("a backup", || cluster.http(0, &head, "{}").1.contains("blob"));
     cluster.kill(1);
     let (_, body) = cluster.http(0, &head, "{}");
