@@ -167,16 +167,20 @@ fn deleting_the_newest_segments_never_loses_a_batch_silently() {
 
 #[test]
 fn garbage_is_never_believed() {
-    let mut rng = Rng(7);
-    for _ in 0..100 {
+    let (mut rng, mut recovered) = (Rng(7), 0);
+    for round in 0..200 {
         let mut world = simulate(rng.next());
+        // Heavy corruption is nearly always refused.
+        let places_max = if round % 2 == 0 { 40 } else { 2 };
         for file in world.disk.files.values_mut() {
-            for _ in 0..rng.below(40) {
+            for _ in 0..rng.below(places_max) {
                 damage(&mut rng, file);
             }
         }
-        // Any result is fine, but there must be no panic, endless loop or allocation sized by a
-        // corrupt length.
-        let _ = world.disk.recover();
+        if let Ok(survey) = world.disk.recover() {
+            world.check_prefix(&survey);
+            recovered += 1;
+        }
     }
+    assert!((20..180).contains(&recovered), "{recovered} of 200 were recovered");
 }

@@ -83,7 +83,6 @@ const SAVED: [&[u8]; 4] = [
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
-    /// It ends, and it does not panic.
     #[test]
     fn a_damaged_file_is_read_up_to_its_damage(
         which in 0..SAVED.len(),
@@ -93,7 +92,12 @@ proptest! {
         for (place, byte) in changes {
             *place.get_mut(&mut file[9..]) = byte;
         }
-        let _ = read(&file);
+        let intact = file.iter().zip(SAVED[which]).take_while(|(new, old)| new == old).count();
+        let keys = |file| Vec::from_iter(Reader::new(file).unwrap().map_while(Result::ok));
+        prop_assert!(keys(&file[..]).starts_with(&keys(&file[..intact])));
+        // A checksum of zero is not verified.
+        let may_lack_checksum = file.windows(9).any(|bytes| bytes == [255, 0, 0, 0, 0, 0, 0, 0, 0]);
+        prop_assert!(read(&file).is_err() || intact == file.len() || may_lack_checksum);
     }
 }
 

@@ -374,13 +374,18 @@ impl World {
         let expected = last.map_or(0, |batch| batch.batch_seq);
         assert_eq!(survey.tail.batch_seq, expected, "the longest valid prefix");
         assert!(expected >= self.acked(), "acknowledged batches are lost");
-        self.units.retain(|(mark, _)| *mark <= expected);
-        self.expected_state = Model::of(self.units.iter().map(|(_, unit)| unit));
-        self.expected_state.check(&survey, &self.disk);
+        self.check_prefix(&survey);
         self.tally.anchored += u64::from(survey.anchor.is_some());
         let gap = survey.segments.first().is_some_and(|first| first.0 > 1);
         self.tally.with_gaps += u64::from(gap);
         survey
+    }
+
+    /// Checks that `survey` has exactly the appends up to its last batch.
+    pub fn check_prefix(&mut self, survey: &Survey) {
+        self.units.retain(|(mark, _)| *mark <= survey.tail.batch_seq);
+        self.expected_state = Model::of(self.units.iter().map(|(_, unit)| unit));
+        self.expected_state.check(survey, &self.disk);
     }
 
     /// Restarts the node on the current disk.
