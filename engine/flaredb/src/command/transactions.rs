@@ -135,6 +135,7 @@ fn watch(call: &mut Call<'_>) -> CommandResult {
     }
     let bytes = call.args.from(1).map(|key| key.len() + Watched::KEY_OVERHEAD).sum::<usize>();
     if call.session.watched.bytes + bytes > WATCHED_BYTES_MAX {
+        call.session.watched.is_refused = true;
         return Err(CommandError::MANY_WATCHED);
     }
     let keys = call.args.from(1).map(<[u8]>::to_vec).collect();

@@ -81,15 +81,14 @@ impl Connection {
     pub(super) fn forward(&mut self, op: Op, values: usize, context: &mut ProtocolContext<'_>) {
         let (keys, mut slots) = Envelope::of_op(&op).slots();
         if slots.len() > 1 && keys > KEYS_MAX {
-            self.watching = None;
+            self.abandon_watching();
             return self.refuse(&CommandError::MANY_KEYS, context);
         }
         if slots.is_empty() {
             slots.push(0);
         }
         if self.order.has_fences() && self.refuse_if_fenced(&self.groups_of(&slots), context) {
-            self.watching = None;
-            return;
+            return self.abandon_watching();
         }
         let (shape, writes) = (Shape::of(&op, keys), matches!(op, Op::Write(_)));
         let command = Command { ticket: self.ticket(), op, slots, shape };

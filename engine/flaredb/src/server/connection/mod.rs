@@ -369,7 +369,7 @@ impl Protocol for Connection {
         }
         self.resume_pubsub(context);
         self.order.end_fences(self.front, self.unparsed);
-        self.session.watched.is_refused &= self.unparsed > 0;
+        self.session.watched.is_refused &= self.unparsed > 0 || !self.queue.is_empty();
         self.advance(context);
         self.finish_draining();
         self.refresh_routes();

@@ -123,6 +123,12 @@ impl Connection {
         self.session.watched = Watched::default();
     }
 
+    /// Call it when the current command is refused. If that is WATCH, its transaction must fail.
+    pub(super) fn abandon_watching(&mut self) {
+        let effect = self.watching.take().map(|pending| pending.effect);
+        self.session.watched.is_refused |= matches!(effect, Some(Effect::Watch(_)));
+    }
+
     /// The slots by which a command is routed: its own, and those of the transaction that it joins
     /// or executes.
     #[inline]
