@@ -164,6 +164,8 @@ pub(crate) enum UserPlant {
     EarlierWriteCounted,
     /// A node keeps the logins that it accepted while it was cut off.
     CutOffLoginsKept,
+    /// A node keeps serving while the core that receives the reports waits for its disk.
+    BlockedCoreIgnored,
 }
 
 macro_rules! impl_is_enabled {

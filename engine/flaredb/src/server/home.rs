@@ -23,7 +23,7 @@ pub(super) struct HomeCreator {
     client: Client,
     /// Returns whether every voter has a replica.
     attempt: Option<JoinHandle<bool>>,
-    /// A change has needed the group since it was last seen complete.
+    /// The group was needed since it was last seen complete.
     is_unchecked: bool,
 }
 
@@ -32,7 +32,7 @@ impl HomeCreator {
         Self { client, attempt: None, is_unchecked: false }
     }
 
-    /// Creates the group while a change needs it, and then keeps trying until it is complete.
+    /// Creates the group while it is needed, and then keeps trying until it is complete.
     pub(super) fn poll(&mut self, is_needed: bool) {
         if let Some(attempt) = self.attempt.take_if(|it| it.is_finished()) {
             self.is_unchecked = !attempt.join().unwrap_or(false);

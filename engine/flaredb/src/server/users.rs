@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
-use engine::{Client, GroupId, NodeId, Pending, RequestError};
+use engine::{Client, GroupId, LogSync, NodeId, Pending, RequestError};
 use server_common::atomic_file;
 
 use super::home::HomeCreator;
@@ -154,7 +154,9 @@ impl Replication {
                     replicator.outcome(decode(outcome), &cluster, now_ms);
                 }
                 replicator.poll(&cluster, now_ms, &mut io);
-                home_creator.poll(replicator.needs_home());
+                // A home group whose creation was interrupted has no leader to confirm the users.
+                let is_unconfirmed = replicator.current().1 == Standing::Unconfirmed;
+                home_creator.poll(replicator.needs_home() || is_unconfirmed && cluster.has_home);
                 pause = Duration::from_millis(replicator.pause_ms());
             }
         })
@@ -197,7 +199,18 @@ impl Io {
         let is_outside = self.is_joining
             && !self.server.users().is_confirmed()
             && !view.groups().iter().any(|group| group.replicas.contains(&view.node()));
-        Cluster { peers, connected, has_outdated, connections, is_outside, has_home, applied }
+        let sync = view.shards().first().map(|shard| LogSync::name_of(shard.wal_sync.read()));
+        let may_block = sync == Some(LogSync::Blocking.name());
+        Cluster {
+            peers,
+            connected,
+            has_outdated,
+            connections,
+            is_outside,
+            has_home,
+            applied,
+            may_block,
+        }
     }
 }
 

@@ -65,8 +65,10 @@ pub(crate) fn ask(stream: &mut TcpStream, words: &str) -> Reply {
 pub(crate) fn wait_until_ready(stream: &mut TcpStream) {
     let started = Instant::now();
     let is_ok = |reply| matches!(reply, Reply::Bulk(text) if text.starts_with(b"cluster_state:ok"));
-    while !is_ok(ask(stream, "CLUSTER INFO")) {
-        assert!(started.elapsed() < PATIENCE, "it never has leaders");
+    // An unknown user gets LOADING until the users are confirmed. Unlike GET, AUTH does not wait.
+    let is_loading = |reply| matches!(reply, Reply::Error(text) if text.starts_with(b"LOADING"));
+    while !is_ok(ask(stream, "CLUSTER INFO")) || is_loading(ask(stream, "AUTH unknown password")) {
+        assert!(started.elapsed() < PATIENCE, "the node lacks leaders or confirmed users");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -10,6 +10,7 @@
 //! - Any other node is unconfirmed after a start, until it has proof that its copy is current.
 //! - A node enforces a table as soon as it has it, and stores it in the background.
 
+mod batch;
 mod durability;
 #[cfg(test)]
 mod simulation;
@@ -20,22 +21,18 @@ use std::sync::{Arc, OnceLock};
 use engine::{ConnectionWaker, NodeId};
 use serde::{Deserialize, Serialize};
 
+use self::batch::Batch;
 use self::durability::Durability;
 use super::{Change, ChangeResult, PasswordHash, Standing};
 use crate::kv::users::{Table, Update, Version};
 use crate::plant::UserPlant;
 
-/// How long a change waits for the home group without progress, and then for the other nodes.
-const TIMEOUT_MS: u64 = 5000;
-/// How long the reply to a change waits for the disks of a minority.
-const SLOW_DISK_MS: u64 = 500;
 /// The interval of the reports that make up for lost ones.
 const REPORT_MS: u64 = 1000;
+/// After this long without a report, core 0 may be blocked. A change waits longer for such a node.
+const SILENCE_MS: u64 = 3000;
 /// The pause before the table is read again after a failure.
 const RETRY_MS: u64 = 50;
-
-const NO_HOME: &str =
-    "no group can hold the users; if group 1 was removed, start all nodes and retry";
 
 /// What a node knows about the existence of users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,11 +110,19 @@ pub(crate) struct Cluster {
     pub(crate) has_home: bool,
     /// The latest version that a local replica has applied.
     pub(crate) applied: Version,
+    /// Core 0 writes its WAL with blocking I/O. While its disk hangs, it receives no reports, and
+    /// the other cores keep serving.
+    pub(crate) may_block: bool,
 }
 
 impl Cluster {
     fn has_majority(&self) -> bool {
-        2 * (self.connected.len() + 1) > self.peers.len() + 1
+        self.is_majority_with(self.connected.len())
+    }
+
+    /// Whether this node and that many peers are a majority.
+    fn is_majority_with(&self, peers: usize) -> bool {
+        2 * (peers + 1) > self.peers.len() + 1
     }
 }
 
@@ -140,22 +145,6 @@ pub(crate) trait Effects {
     fn request(&mut self, update: Option<&Update>);
 }
 
-/// The changes that are committed together.
-#[derive(Debug, Default)]
-struct Batch {
-    proposals: Vec<Arc<Proposal>>,
-    /// Their results if `update` is applied.
-    results: Vec<ChangeResult>,
-    update: Option<Update>,
-    is_due: bool,
-    may_be_applied: bool,
-    /// Set once the results are final: the version that the peers must report.
-    committed: Option<Version>,
-    /// Why it is not committed yet.
-    obstacle: String,
-    deadline_ms: u64,
-}
-
 /// A node's side of the protocol. Call [`Replicator::poll`] after each input, and periodically.
 #[derive(Debug)]
 pub(crate) struct Replicator {
@@ -172,6 +161,8 @@ pub(crate) struct Replicator {
     /// The last report of each peer since a connection was last opened, without its table.
     reports: BTreeMap<NodeId, Report>,
     connections: u64,
+    /// The first poll since the last report.
+    silent_since_ms: Option<u64>,
     /// The peers that are owed a report, and whether they lack the table.
     replies: BTreeMap<NodeId, bool>,
     queued: Vec<Arc<Proposal>>,
@@ -200,6 +191,7 @@ impl Replicator {
             enforced: None,
             reports: BTreeMap::new(),
             connections: 0,
+            silent_since_ms: None,
             replies: BTreeMap::new(),
             queued: Vec::new(),
             batch: None,
@@ -232,11 +224,6 @@ impl Replicator {
         self.queued.push(proposal);
     }
 
-    /// Whether a change waits for the home group.
-    pub(crate) fn needs_home(&self) -> bool {
-        self.batch.as_ref().is_some_and(|batch| batch.committed.is_none())
-    }
-
     /// Takes the result of [`Effects::store`].
     pub(crate) fn stored(&mut self, is_durable: bool, now_ms: u64) {
         self.durability.end_write(is_durable, now_ms);
@@ -246,6 +233,7 @@ impl Replicator {
     }
 
     pub(crate) fn receive(&mut self, from: NodeId, mut report: Report) {
+        self.silent_since_ms = None;
         if report.phase == Phase::Users {
             self.note_users(report.version);
         }
@@ -259,21 +247,13 @@ impl Replicator {
 
     pub(crate) fn outcome(&mut self, outcome: Outcome, cluster: &Cluster, now_ms: u64) {
         (self.is_in_flight, self.next_read_ms) = (false, now_ms + RETRY_MS);
-        match (outcome, &mut self.batch) {
-            (Outcome::Table(home), _) => {
-                self.adopt(home.clone());
-                self.was_cut_off = false;
-                // A group without a table may have lost it, or may be a new home.
-                self.is_confirmed |= home.version().is_set() || self.has_heard_majority(cluster);
-                if let Some(mut batch) = self.batch.take() {
-                    self.advance(&mut batch, &home, cluster, now_ms);
-                    self.batch = Some(batch);
-                }
-            }
-            (Outcome::Sent, Some(batch)) => (batch.may_be_applied, self.next_read_ms) = (true, 0),
-            (Outcome::Failed(cause), Some(batch)) => batch.obstacle = cause,
-            (_, None) => {}
+        if let Outcome::Table(home) = &outcome {
+            self.adopt(home.clone());
+            self.was_cut_off = false;
+            // A group without a table may have lost it, or may be a new home.
+            self.is_confirmed |= home.version().is_set() || self.has_heard_majority(cluster);
         }
+        self.continue_batch(outcome, cluster, now_ms);
     }
 
     pub(crate) fn poll(&mut self, cluster: &Cluster, now_ms: u64, effects: &mut impl Effects) {
@@ -286,6 +266,7 @@ impl Replicator {
             self.note_users(cluster.applied);
         }
         self.confirm_by_peers(cluster);
+        self.check_silence(cluster, now_ms);
         self.was_cut_off |= self.state.phase == Phase::Users && !cluster.has_majority();
         let is_blocked =
             self.durability.is_writing() && UserPlant::EnforcementAwaitsDisk.is_enabled();
@@ -343,7 +324,7 @@ impl Replicator {
     fn has_heard_majority(&self, cluster: &Cluster) -> bool {
         let heard = cluster.peers.iter().filter(|peer| self.reports.contains_key(peer)).count();
         // A joining node may not know the members yet.
-        2 * (heard + 1) > cluster.peers.len() + 1
+        cluster.is_majority_with(heard)
             && heard >= usize::from(cluster.is_outside)
             && self.reports.values().all(|report| report.version <= self.version())
     }
@@ -362,6 +343,17 @@ impl Replicator {
         }
     }
 
+    /// Withdraws the confirmation while a blocked core may keep a change from this node.
+    fn check_silence(&mut self, cluster: &Cluster, now_ms: u64) {
+        if !cluster.may_block || self.state.phase != Phase::Users || cluster.connected.is_empty() {
+            self.silent_since_ms = None;
+        } else if now_ms >= *self.silent_since_ms.get_or_insert(now_ms) + SILENCE_MS
+            && !UserPlant::BlockedCoreIgnored.is_enabled()
+        {
+            (self.is_confirmed, self.was_cut_off) = (false, true);
+        }
+    }
+
     fn send_reports(&mut self, to_all: bool, cluster: &Cluster, effects: &mut impl Effects) {
         let mut receivers = std::mem::take(&mut self.replies);
         for peer in cluster.connected.iter().filter(|_| to_all) {
@@ -373,115 +365,6 @@ impl Replicator {
             let table = is_behind.then(|| self.state.table.clone());
             let wants_reply = to_all || is_behind;
             effects.send(peer, &Report { phase, is_stored, version, wants_reply, table });
-        }
-    }
-
-    fn send_request(&mut self, cluster: &Cluster, now_ms: u64, effects: &mut impl Effects) {
-        if self.batch.is_none() && !self.queued.is_empty() {
-            let (proposals, deadline_ms) = (std::mem::take(&mut self.queued), now_ms + TIMEOUT_MS);
-            let obstacle = NO_HOME.into();
-            self.batch = Some(Batch { proposals, deadline_ms, obstacle, ..Batch::default() });
-            self.next_read_ms = 0;
-        }
-        let is_stale = self.state.phase == Phase::Users
-            && (!self.is_confirmed || cluster.applied > self.version())
-            || self.was_cut_off && cluster.has_majority();
-        let batch = self.batch.as_mut().filter(|batch| batch.committed.is_none());
-        let wants_table = (is_stale || batch.is_some()) && now_ms >= self.next_read_ms;
-        let update =
-            batch.and_then(|it| it.update.as_ref().filter(|_| std::mem::take(&mut it.is_due)));
-        if cluster.has_home && (update.is_some() || wants_table) {
-            effects.request(update);
-            self.is_in_flight = true;
-        }
-    }
-
-    /// Continues a batch with the table that the home group had after the batch's last request.
-    fn advance(&mut self, batch: &mut Batch, home: &Table, cluster: &Cluster, now_ms: u64) {
-        match &batch.update {
-            _ if batch.committed.is_some() => return,
-            Some(update) if self.state.table.includes(update) => {
-                return self.commit(batch, now_ms);
-            }
-            // Group 1 was created again, and its versions precede those of the table in use.
-            Some(update) if home.includes(update) => {
-                return (batch.obstacle, batch.deadline_ms) = (NO_HOME.into(), now_ms);
-            }
-            Some(_) if UserPlant::ResentWithNewId.is_enabled() => {}
-            // Of the copies of an update, at most one is applied.
-            Some(update) if home.accepts(update) => return batch.is_due = true,
-            // Another node was faster.
-            Some(_) => {
-                (batch.update, batch.may_be_applied) = (None, false);
-                batch.deadline_ms = now_ms + TIMEOUT_MS;
-            }
-            None => {}
-        }
-        if !self.is_confirmed {
-            return batch.obstacle = "this node cannot reach a majority of the nodes".into();
-        }
-        let mut new = self.state.table.clone();
-        let changes = batch.proposals.iter().map(|it| it.change.apply(&mut new, self.configured));
-        batch.results = changes.collect();
-        if new == self.state.table {
-            self.commit(batch, now_ms);
-        } else if let Err(node) = self.announce(cluster) {
-            batch.obstacle = format!(
-                "every node must record the first change, and node {node} is unreachable or \
-                 cannot write to its disk"
-            );
-        } else {
-            self.writer.1 += 1;
-            (batch.update, batch.is_due) = (Some(home.update_to(&new, self.writer)), true);
-            batch.obstacle = "the home group has not confirmed it".into();
-        }
-    }
-
-    /// Prepares the first update. Returns a node that has yet to store [`Phase::Users`].
-    fn announce(&mut self, cluster: &Cluster) -> Result<(), NodeId> {
-        if self.version().is_set() || UserPlant::FirstChangeUnannounced.is_enabled() {
-            self.note_users(Version::default());
-            return Ok(());
-        }
-        let find = |lacks: &dyn Fn(&NodeId) -> bool| cluster.peers.iter().copied().find(lacks);
-        find(&|peer| !cluster.connected.contains(peer)).map_or(Ok(()), Err)?;
-        self.note_users(Version::default());
-        let is_ready = |report: &Report| report.phase == Phase::Users && report.is_stored;
-        let own = (!self.durability.is_stored()).then_some(NodeId(self.writer.0));
-        own.or(find(&|peer| !self.reports.get(peer).is_some_and(is_ready))).map_or(Ok(()), Err)
-    }
-
-    fn commit(&mut self, batch: &mut Batch, now_ms: u64) {
-        (batch.committed, batch.deadline_ms) = (Some(self.version()), now_ms + TIMEOUT_MS);
-        self.next_report_ms = 0;
-    }
-
-    /// Replies once the connected nodes enforce and have stored the batch, or its time is over.
-    fn finish_batch(&mut self, cluster: &Cluster, now_ms: u64) {
-        let is_spread = |version: Version, waited_ms: u64| {
-            let reports = cluster.connected.iter().filter_map(|peer| self.reports.get(peer));
-            let current = reports.filter(|report| report.version >= version);
-            let stored = current.clone().filter(|report| report.is_stored).count()
-                + usize::from(self.durability.is_stored());
-            let nodes = cluster.connected.len() + 1;
-            let needed = if waited_ms < SLOW_DISK_MS { nodes } else { nodes / 2 + 1 };
-            current.count() + 1 == nodes && stored >= needed
-                || UserPlant::PeersNotAwaited.is_enabled()
-        };
-        let is_over = |batch: &mut Batch| {
-            let waited_ms = (now_ms + TIMEOUT_MS).saturating_sub(batch.deadline_ms);
-            now_ms >= batch.deadline_ms
-                || batch.committed.is_some_and(|it| is_spread(it, waited_ms))
-        };
-        let Some(batch) = self.batch.take_if(is_over) else { return };
-        let cause = batch.obstacle;
-        let error = match batch.may_be_applied {
-            true => format!("UNCERTAIN the users may or may not have been changed: {cause}"),
-            false => format!("CLUSTERDOWN the users were not changed: {cause}"),
-        };
-        let mut results = batch.results.into_iter().filter(|_| batch.committed.is_some());
-        for proposal in batch.proposals {
-            proposal.finish(results.next().unwrap_or_else(|| Err(error.clone())));
         }
     }
 }

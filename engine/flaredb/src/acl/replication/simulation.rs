@@ -1,8 +1,10 @@
 //! Runs replicators against a model of the home group, with lost and reordered messages, lost
-//! outcomes, late updates, full and hung disks, partitions, restarts and wiped nodes.
+//! outcomes, late updates, full and hung disks, blocked cores, partitions, restarts and
+//! wiped nodes.
 
 use engine::{GroupId, plant_switch};
 
+use super::batch::TIMEOUT_MS;
 use super::*;
 use crate::kv::hash;
 
@@ -15,6 +17,8 @@ struct Io {
     disk: Stored,
     is_full: bool,
     is_hung: bool,
+    /// It exchanges no reports, but stays connected and can read the table.
+    is_blocked: bool,
     /// The write in flight.
     write: Option<Stored>,
     is_cut_off: bool,
@@ -87,7 +91,16 @@ impl World {
         // Only node 0 has a replica.
         let applied = if node == 0 { self.home.version() } else { Version::default() };
         let connections = self.connections;
-        Cluster { peers, connected, connections, applied, has_home: true, ..Cluster::default() }
+        let (has_home, may_block) = (true, node == NODES - 1);
+        Cluster {
+            peers,
+            connected,
+            connections,
+            applied,
+            has_home,
+            may_block,
+            ..Cluster::default()
+        }
     }
 
     fn start(&mut self, node: usize) {
@@ -120,15 +133,33 @@ impl World {
             (4, _) => self.nodes[node].io.is_full = self.below(3) == 0,
             (21..=22, _) => self.nodes[node].io.is_hung = self.below(3) == 0,
             (fault @ 23..=27, _) => self.set_cut_off(node, fault == 23),
-            (5..=20, true) => {
-                let id = self.now_ms;
-                let change =
-                    Change::Set { name: id.to_le_bytes().into(), rules: vec!["()".into()] };
-                let proposal = Proposal::new(change, ConnectionWaker::default());
-                self.nodes[node].replicator.iter_mut().for_each(|it| it.propose(proposal.clone()));
-                self.open.push((node, id, self.now_ms, proposal));
-            }
+            (5..=20, true) => self.propose(node),
             _ => {}
+        }
+    }
+
+    fn propose(&mut self, node: usize) {
+        let id = self.now_ms;
+        let change = Change::Set { name: id.to_le_bytes().into(), rules: vec!["()".into()] };
+        let proposal = Proposal::new(change, ConnectionWaker::default());
+        self.nodes[node].replicator.iter_mut().for_each(|it| it.propose(proposal.clone()));
+        self.open.push((node, id, self.now_ms, proposal));
+    }
+
+    /// Makes a change while the last node is blocked.
+    fn change_while_blocked(&mut self) -> Result<(), &'static str> {
+        self.nodes[NODES - 1].io.is_blocked = true;
+        self.propose(0);
+        while !self.open.is_empty() {
+            self.step(false)?;
+        }
+        let io = &mut self.nodes[NODES - 1].io;
+        io.is_blocked = false;
+        match &io.enforced {
+            Some((table, Standing::Confirmed(_))) if *table != self.home => {
+                Err("a blocked node serves without an acknowledged change")
+            }
+            _ => Ok(()),
         }
     }
 
@@ -154,7 +185,8 @@ impl World {
         let cluster = self.cluster(node);
         let Some(mut replicator) = self.nodes[node].replicator.take() else { return Ok(()) };
         for (from, to, report) in std::mem::take(&mut self.messages) {
-            match (to == node).then(|| self.below(12)) {
+            let is_held = [from, to].iter().any(|it| self.nodes[*it].io.is_blocked);
+            match (to == node && !is_held).then(|| self.below(12)) {
                 Some(0) if is_faulty => {}
                 Some(0..8) => replicator.receive(NodeId(from as u64), report),
                 _ => self.messages.push((from, to, report)),
@@ -249,6 +281,10 @@ fn run(seed: u64) -> Result<usize, &'static str> {
         }
     }
     (0..600).try_for_each(|_| world.step(false))?;
+    if seed % 4 == 0 {
+        world.change_while_blocked()?;
+        (0..600).try_for_each(|_| world.step(false))?;
+    }
     let World { home, nodes, open, acknowledged, refused, .. } = &world;
     let is_current =
         |it: &Node| matches!(&it.io.enforced, Some((own, Standing::Confirmed(_))) if own == home);
@@ -280,6 +316,7 @@ fn planted_bugs_are_detected() {
         (UserPlant::EnforcementAwaitsDisk, "does not enforce"),
         (UserPlant::EarlierWriteCounted, "not on its disk"),
         (UserPlant::CutOffLoginsKept, "keeps the logins"),
+        (UserPlant::BlockedCoreIgnored, "a blocked node serves"),
     ] {
         plant_switch::set(Some(plant));
         let mut errors = SEEDS.filter_map(|seed| run(seed).err());

@@ -24,8 +24,8 @@ use crate::state::users::Input;
 const HOLD_MS: u64 = 1000;
 
 const UNCONFIRMED: CommandError = CommandError::of(
-    "CLUSTERDOWN this node has not confirmed the cluster's users since it started; it needs its \
-     peers, and the leader of the home group if there are users",
+    "CLUSTERDOWN this node has not confirmed the cluster's users; it needs its peers, and the \
+     leader of the home group if there are users",
 );
 const CHANGED: CommandError = CommandError::of(
     "NOPERM the permissions of this user have changed since MULTI; send the transaction again",

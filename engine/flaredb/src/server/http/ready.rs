@@ -54,7 +54,7 @@ fn observe(readiness: &mut Readiness, source: &Source) -> (Verdict, String) {
     let mut verdict = readiness.observe(&seen, Instant::now());
     if !source.server.users().is_confirmed() {
         verdict.is_ready = false;
-        verdict.reasons += "this node has not confirmed the cluster's users since it started\n";
+        verdict.reasons += "this node has not confirmed the cluster's users\n";
     }
     let text = body(slots, loading, &verdict.reasons);
     (verdict, text)

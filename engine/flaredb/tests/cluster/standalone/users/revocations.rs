@@ -118,3 +118,41 @@ fn a_follower_whose_disk_hangs_enforces_every_change() {
     retry(&mut local, "ACL DELUSER first").integer();
     assert_eq!(call(&mut admin, "ACL GETUSER first"), Reply::Nil);
 }
+
+#[test]
+fn no_core_serves_a_deleted_user_while_core_0_blocks_on_its_disk() {
+    let mut cluster = Cluster::prepare("users-blocked");
+    cluster.layout.cores = 2;
+    let Some(mut disk) = HangingDisk::mount(&cluster.data(3)) else { return };
+    (1..=2).for_each(|node| cluster.start_node(node));
+    let mut start = cluster.command(3);
+    start.env("FLAREDB_LOG_SYNC", "blocking");
+    cluster.run(3, start);
+    cluster.wait_until_ready();
+    let mut admin = connect(cluster.client(1));
+    set_user(&mut admin, &with_all_rights("u"));
+    ask(cluster.client(3), &["FLARE.ADMIN", "DRAIN", "ON"]).unwrap();
+    wait_for("node 3 leads no group", TIMEOUT, || {
+        cluster.groups(3).unwrap().values().all(|group| matches!(group.leader, 1 | 2))
+    });
+    let mut clients = [(); 16].map(|()| log_in(cluster.client(3), "u"));
+    clients.iter_mut().for_each(|client| assert_eq!(retry(client, "PUBLISH c m").integer(), 0));
+
+    disk.hang();
+    set_user(&mut admin, "first on");
+    retry(&mut admin, "ACL DELUSER u").integer();
+    let (sender, replies) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        for client in &mut clients {
+            let sender = sender.clone();
+            scope.spawn(move || sender.send(client.call(&["PUBLISH", "c", "m"]).ok()));
+        }
+        // The clients of core 0 get no reply until the disk recovers.
+        let first = replies.recv().unwrap();
+        drop((disk, sender));
+        for reply in first.into_iter().chain(replies.iter().flatten()) {
+            assert!(is_error(&reply, "not confirmed"), "{reply:?}");
+        }
+    });
+    assert!(clients.iter_mut().all(|client| client.is_closed_soon()));
+}
