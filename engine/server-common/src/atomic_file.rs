@@ -40,7 +40,9 @@ pub fn replace_with<T, E>(
     let result = write(&mut file).and_then(|written| {
         let renamed = file.sync_all().and_then(|()| check_name(&file, partial));
         let renamed = renamed.and_then(|()| fs::rename(partial, path));
-        renamed.and_then(|()| sync_parent(path)).map_err(|error| at_path(path, error))?;
+        renamed
+            .and_then(|()| sync(&path.with_file_name(".")))
+            .map_err(|error| at_path(path, error))?;
         Ok(written)
     });
     if result.is_err() && check_name(&file, partial).is_ok() {
@@ -69,12 +71,14 @@ fn check_name(file: &File, path: &Path) -> io::Result<()> {
     is_same.then_some(()).ok_or_else(|| io::Error::other(IN_USE))
 }
 
-/// A directory may be unreadable, and some network file systems cannot sync one.
-fn sync_parent(path: &Path) -> io::Result<()> {
-    match File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()) {
-        Err(error) if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) => {
-            Ok(())
-        }
-        result => result,
+/// Makes a file or a directory durable.
+///
+/// # Errors
+/// An I/O error, unless a directory is unreadable or its network file system cannot sync it.
+pub fn sync(path: &Path) -> io::Result<()> {
+    let synced = File::open(path).and_then(|file| file.sync_all());
+    match synced.as_ref().map_err(io::Error::kind) {
+        Err(PermissionDenied | InvalidInput | Unsupported) if path.is_dir() => Ok(()),
+        _ => synced,
     }
 }

@@ -68,13 +68,14 @@ impl<'a, 'f> CutOver<'a, 'f> {
         let skipped_users = result.inspect_err(|_| pause.iter().for_each(Pause::cancel))?;
         self.skipped.iter().for_each(|line| println!("{line}"));
         finish(self.follower.stop(), self.dir)?;
+        let Ok(pause_left) = pause.map(|pause| pause.check()).transpose() else {
+            users::roll_back(self.destination, self.dir)?;
+            self.dir.remove()?;
+            return Err(ImportError::Unverified("the pause ran out or the source failed"));
+        };
         self.dir.remove()?;
-        if let Some(pause) = pause {
-            let ended = |_| ImportError::Unverified("the pause ran out or the source failed");
-            println!(
-                "the source stays paused for another {} s",
-                pause.check().map_err(ended)?.as_secs()
-            );
+        if let Some(left) = pause_left {
+            println!("the source stays paused for another {} s", left.as_secs());
         }
         let counts = [(self.skipped.len() as u64, "keys"), (skipped_users.unwrap_or(0), "users")];
         let users = if skipped_users.is_none() { "; imported no users" } else { "" };

@@ -27,7 +27,7 @@ pub(super) fn run(
         let (spool, stage) = (Spool::open(dir.spool(slots))?, checkpoint.stage(shard));
         let why = match stage {
             _ if awaits_flush => "FlareDB still has the keys from before the import",
-            _ if spool.continues(stage) || belongs == Some(true) && spool.supersedes(stage) => {
+            _ if spool.is_applicable(stage, belongs == Some(true)) => {
                 spools.push((shard, spool));
                 continue;
             }
@@ -55,7 +55,18 @@ pub(super) fn run(
     }
     let filter = filter(database, destination)?;
     let mut applier = Applier::new(committer, filter, options.skip_unsupported);
-    for (shard, spool) in spools.into_iter().filter(|_| !was_finishing) {
+    for (shard, spool) in spools {
+        if was_finishing {
+            // The interrupted run may have stopped at a corrupt part.
+            if options.detach && spool.end().as_ref() != checkpoint.position(shard) {
+                gaps.push(format!(
+                    "slots {}: the spool is not fully applied",
+                    checkpoint.slots(shard)
+                ));
+                has_unused = true;
+            }
+            continue;
+        }
         match applier.drain(shard, spool) {
             Err(error @ (ImportError::Stream(_) | ImportError::Snapshot(_))) => {
                 if !options.allow_incomplete {

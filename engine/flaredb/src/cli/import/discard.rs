@@ -37,7 +37,7 @@ impl Discard {
         for (shard, slots) in checkpoint.shards().into_iter().enumerate() {
             let (path, stage) = (dir.spool(&slots), checkpoint.stage(shard));
             let spool = Spool::open(path.clone())?;
-            if spool.continues(stage) || is_own && spool.supersedes(stage) {
+            if spool.is_applicable(stage, is_own) {
                 found.spools.retain(|other| *other != path);
                 found.moved.extend((!shards.contains(&slots)).then_some((slots, path)));
             } else if let Some(position) = checkpoint.position(shard) {

@@ -79,7 +79,8 @@ pub(in crate::cli) enum ImportError {
     CutOver(String),
     #[error(
         "the import has ended, but {0} after the comparison. FlareDB lacks any writes that the \
-         source has accepted since. If there may be some, import again with --flush-target"
+         source has accepted since, and its users. Import again with --flush-target, or create \
+         the users if there were no writes"
     )]
     Unverified(&'static str),
 }

@@ -114,7 +114,8 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     let mut committer = Committer::new(Target::new(destination.clone()), unique_number());
     let stored = committer.read()?;
     let is_finishing = stored.as_ref().is_some_and(Checkpoint::is_finishing);
-    if !is_finishing && dir.belongs_to(committer.checkpoint())? == Some(true) {
+    // With --detach, the operator accepts an interrupted cut-over as it is.
+    if !(is_finishing && options.detach) && dir.belongs_to(committer.checkpoint())? == Some(true) {
         users::roll_back(&destination, &dir)?;
     }
     let Some((address, dialer)) = source.filter(|_| !is_finishing) else {

@@ -15,6 +15,8 @@ use crate::spec::WRITE;
 /// The version and the checksum that end every serialized payload.
 const EMPTY_DUMP_BYTES: usize = 10;
 
+const MOVED: &str = "writes to slots that are moving in the source, until its next snapshot";
+
 /// The effect of a command on the target.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -80,6 +82,7 @@ impl<'a> Rewriter<'a> {
                 Ok(())
             }
             b"function" => Err("functions are not supported".to_owned()),
+            _ if self.is_of_another_shard(name, words) => return Action::Skip(MOVED.to_owned()),
             _ => match (from, to, name, words) {
                 (_, None, ..) if self.filter.database().is_none() => Err(format!(
                     "it writes to database {written_db}; {}",
@@ -157,7 +160,15 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Appends a command, unless its key belongs to another shard, as during a slot migration.
+    /// Returns whether the command's slot has come from another shard. Their streams are not
+    /// ordered, so that shard's deletion of the key could undo the command.
+    fn is_of_another_shard(&self, name: &[u8], words: &Words<'_>) -> bool {
+        let spec = find(name.strip_suffix(b"-asking").unwrap_or(name));
+        let key = spec.and_then(|spec| spec.keys.positions(words.len(), &|at| words[at]).next());
+        key.is_some_and(|at| !self.slots.contains(slot_of(words[at])))
+    }
+
+    /// Appends a command, with its keys in their stored form.
     fn emit(
         &self,
         words: &Words<'_>,
@@ -173,11 +184,9 @@ impl<'a> Rewriter<'a> {
             ));
         }
         let keys = spec.keys.positions(words.len(), &|at| words[at]);
-        if keys.clone().next().is_none_or(|at| self.slots.contains(slot_of(words[at]))) {
-            let mut stored = Vec::from_iter(words.iter().map(|word| Cow::from(*word)));
-            keys.for_each(|at| stored[at] = database.qualify(words[at]));
-            out.add(&Vec::from_iter(stored.iter().map(|word| &**word)));
-        }
+        let mut stored = Vec::from_iter(words.iter().map(|word| Cow::from(*word)));
+        keys.for_each(|at| stored[at] = database.qualify(words[at]));
+        out.add(&Vec::from_iter(stored.iter().map(|word| &**word)));
         Ok(())
     }
 
@@ -290,6 +299,13 @@ mod tests {
     }
 
     #[test]
+    fn a_write_to_a_moving_slot_counts_as_skipped() {
+        for command in ["xgroup CREATE foreign g 0", "del foreign", "restore-asking foreign 0 v"] {
+            assert_eq!(rewrite(None, 0, command), format!("Skip({MOVED:?})"));
+        }
+    }
+
+    #[test]
     fn replicated_forms_become_commands_of_flaredb() {
         for (command, expected) in [
             ("set k px NX PXAT 5 IFEQ get", "set k px pxat @5"),
@@ -303,8 +319,6 @@ mod tests {
             ("xadd k MINID = 1-0 LIMIT 9 2-0 limit v", "xadd k MINID = 1-0 2-0 limit v"),
             ("xadd k 2 limit v f w", "xadd k 2 limit v f w"),
             ("xtrim k MAXLEN = 5 LIMIT 9", "xtrim k MAXLEN = 5"),
-            ("xgroup CREATE foreign g 0", ""),
-            ("del foreign", ""),
             ("function RESTORE vvcccccccc REPLACE", ""),
             ("publish channel text", ""),
             ("pfcount k", ""),

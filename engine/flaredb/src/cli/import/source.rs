@@ -62,10 +62,7 @@ impl Source {
 
     /// Sends a command on a new connection, and returns its reply as text.
     pub(super) fn ask(&self, addr: SocketAddr, words: &[&[u8]]) -> Result<String> {
-        match self.request(addr, words)? {
-            Reply::Error(text) => Err(failed(addr, String::from_utf8_lossy(&text))),
-            reply => Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()),
-        }
+        text_of(self.request(addr, words)?, addr)
     }
 
     /// Returns the slots of each shard, in ascending order. Together they are all slots.
@@ -162,10 +159,14 @@ impl Source {
 pub(super) fn read_history(connection: &mut Dialed, addr: SocketAddr) -> Result<History> {
     let reply = connection.tell(&[b"PING"]).and_then(|()| connection.ask(&[b"INFO"]));
     let reply = reply.map_err(|error| failed(addr, error))?;
-    if let Reply::Error(text) = &reply {
-        return Err(failed(addr, String::from_utf8_lossy(text)));
+    Ok(History::parse(&text_of(reply, addr)?))
+}
+
+fn text_of(reply: Reply, addr: SocketAddr) -> Result<String> {
+    match reply {
+        Reply::Error(text) => Err(failed(addr, String::from_utf8_lossy(&text))),
+        reply => Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()),
     }
-    Ok(History::parse(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default())))
 }
 
 /// Builds an error, with the flags and variables that apply to the source.

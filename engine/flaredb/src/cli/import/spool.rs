@@ -11,11 +11,12 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
-use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use server_common::atomic_file;
 
 use super::checkpoint::{Position, Stage};
 use super::error::{Result, at_path};
@@ -85,7 +86,7 @@ impl Spool {
     pub(super) fn resume(mut self, stage: &Stage) -> Result<Self> {
         fs::create_dir_all(&self.dir).map_err(at_path(&self.dir))?;
         match stage {
-            _ if self.continues(stage) || self.supersedes(stage) => {}
+            _ if self.is_applicable(stage, true) => {}
             Stage::Following { position, .. } => {
                 self.clear()?;
                 self.continue_at(position.clone())?;
@@ -100,6 +101,11 @@ impl Spool {
         Ok(self)
     }
 
+    /// Returns whether it can be applied in `stage`. `is_own` means that it is of the same import.
+    pub(super) fn is_applicable(&self, stage: &Stage, is_own: bool) -> bool {
+        self.continues(stage) || is_own && self.supersedes(stage)
+    }
+
     /// Returns whether it has the rest of the stream or the snapshot that `stage` names.
     pub(super) fn continues(&self, stage: &Stage) -> bool {
         match (stage, &self.snapshot) {
@@ -112,7 +118,7 @@ impl Spool {
     }
 
     /// Returns whether it can replace the keys of `stage`, provided that it is of the same import.
-    pub(super) fn supersedes(&self, stage: &Stage) -> bool {
+    fn supersedes(&self, stage: &Stage) -> bool {
         // A power failure can bring back a loaded snapshot, and cut off applied writes.
         let is_older = matches!((stage, self.end()), (Stage::Following { position, .. }, Some(end))
             if end.id() == position.id() && end.offset() < position.offset());
@@ -261,12 +267,8 @@ impl Spool {
 /// Makes a file or a directory durable.
 pub(super) fn sync(path: &Path) -> Result<()> {
     // The model creates thousands of segments.
-    let synced = File::open(path).and_then(|it| if cfg!(test) { Ok(()) } else { it.sync_all() });
-    match synced.as_ref().map_err(std::io::Error::kind) {
-        // A parent may be unreadable, and some network file systems cannot sync a directory.
-        Err(PermissionDenied | InvalidInput | Unsupported) if path.is_dir() => Ok(()),
-        _ => synced.map_err(at_path(path)),
-    }
+    let synced = if cfg!(test) { fs::metadata(path).map(drop) } else { atomic_file::sync(path) };
+    synced.map_err(at_path(path))
 }
 
 fn remove(path: &Path) -> Result<()> {

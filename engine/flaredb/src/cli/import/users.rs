@@ -1,7 +1,7 @@
 //! Copies the source's ACL users, which replication does not carry.
 //!
 //! They are copied only at the cut-over, so a user that the source revokes before it never exists
-//! in the target. If the cut-over fails, the next run deletes them. No other user is changed.
+//! in the target. If the cut-over fails, it or the next run deletes them. No other user is changed.
 
 use std::collections::BTreeMap;
 use std::thread;

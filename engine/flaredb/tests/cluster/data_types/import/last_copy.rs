@@ -138,6 +138,23 @@ fn detach_reports_and_keeps_a_half_received_snapshot() {
 }
 
 #[test]
+fn a_repeated_detach_keeps_a_corrupt_spool() {
+    let started = spool_snapshot("import-corrupt", "SET timed 1 EX 9000");
+    let Some((mut source, mut target)) = started else { return };
+    source.kill();
+    let mut paths = paths_in(target.dir.path()).into_iter();
+    let segment = paths.find(|it| it.extension() == Some("stream".as_ref())).unwrap();
+    fs::write(&segment, [fs::read(&segment).unwrap(), b"*corrupt\r\n".into()].concat()).unwrap();
+    target.expect("--detach", 1, "--allow-incomplete");
+    // This interrupts the import while it restores the expiry times.
+    target.ask("ACL SETUSER default -pexpireat");
+    target.expect("--detach --allow-incomplete", 1, "restoring expiry times");
+    target.ask("ACL SETUSER default +pexpireat");
+    target.expect("--detach --allow-incomplete", 0, "may lack keys and writes");
+    assert!(segment.exists());
+}
+
+#[test]
 fn a_source_that_restarts_empty_deletes_nothing() {
     let Some(mut source) = Source::start("--repl-backlog-size 16kb") else { return };
     let mut target = Target::start_single("import-empty", &source);

@@ -1,7 +1,7 @@
 //! The import names every key and user that it leaves behind.
 
-use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Lines};
+use std::process::{Child, Stdio};
 
 use super::harness::{Source, Target, call, connect};
 use crate::support::resp::Reply;
@@ -76,20 +76,44 @@ fn users_are_imported_or_named() {
     assert!(target.expect("--cut-over", 0, "refuses ACL LIST").ends_with("imported no users\n"));
 }
 
+/// Starts a cut-over that stalls after creating the user `deleted`, until its output is read.
+fn cut_over_until_users(
+    source: &Source,
+    target: &Target,
+    flags: &str,
+) -> (Child, Lines<impl BufRead + use<>>) {
+    // The lines about these users fill the pipe.
+    source.run(&String::from_iter((0..2000).map(|n| format!("ACL SETUSER open{n} on nopass,"))));
+    let mut command = target.command(flags);
+    let mut import = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(import.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap() == "imported user `deleted`"));
+    (import, lines)
+}
+
+#[test]
+fn an_unverified_cut_over_deletes_its_users() {
+    let Some(mut source) = Source::start("") else { return };
+    let target = Target::start_single("import-unverified", &source);
+    source.run("SET a 1,ACL SETUSER deleted on >old");
+    let (mut import, output) =
+        cut_over_until_users(&source, &target, "--cut-over --pause-source 10m");
+    source.kill();
+    output.for_each(drop);
+    assert!(!import.wait().unwrap().success());
+    assert_eq!(target.ask("DBSIZE"), Reply::Integer(1), "the import has not ended");
+    assert_eq!(target.ask("ACL GETUSER deleted"), Reply::Nil);
+}
+
 #[test]
 fn a_failed_cut_over_leaves_no_revoked_user() {
     let Some(source) = Source::start("") else { return };
     let mut target = Target::start_single("import-revoked", &source);
     target.ask("ACL SETUSER admin off");
     source.run("ACL SETUSER admin,ACL SETUSER changed on >old,ACL SETUSER deleted on >old");
-    // The lines about these users fill the pipe, so the cut-over cannot end.
-    source.run(&String::from_iter((0..2000).map(|n| format!("ACL SETUSER open{n} on nopass,"))));
-    let mut command = target.command("--cut-over");
-    let mut import = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut lines = BufReader::new(import.stdout.take().unwrap()).lines();
-    let is_created = lines.any(|line| line.unwrap() == "imported user `deleted`");
+    let (mut import, _output) = cut_over_until_users(&source, &target, "--cut-over");
     import.kill().unwrap();
-    assert!(!import.wait().unwrap().success() && is_created);
+    assert!(!import.wait().unwrap().success());
 
     source.run("ACL DELUSER admin deleted,ACL SETUSER changed resetpass >new");
     target.expect("--cut-over", 0, "cut-over complete");
