@@ -53,7 +53,8 @@ impl Change {
             let mut commands = words(inner).filter(|word| matches!(word, [b'+' | b'-', ..]));
             commands.try_for_each(&check).map_err(|cause| invalid(rule, cause))?;
         }
-        let bytes = rules.iter().map(Vec::len).sum::<usize>();
+        // A restore sends `reset` in front of the largest rules.
+        let bytes = rules.iter().filter(|rule| *rule != b"reset").map(Vec::len).sum::<usize>();
         if bytes > USER_BYTES_MAX || rules.iter().flat_map(|it| words(it)).count() > RULES_MAX {
             return Err(too_large());
         }

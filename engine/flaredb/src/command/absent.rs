@@ -41,7 +41,8 @@ const SUBCOMMANDS: &[(&str, &str)] = &[
 /// The ACL categories of absent commands, including those of the modules that come with Redis 8.
 const CATEGORIES: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
 
-fn is_listed(name: &[u8], names: &str) -> bool {
+/// Whether `name` is one of the space-separated `names`, ignoring case.
+pub(super) fn is_listed(name: &[u8], names: &str) -> bool {
     names.split(' ').any(|listed| name.eq_ignore_ascii_case(listed.as_bytes()))
 }
 

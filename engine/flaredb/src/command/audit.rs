@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::Spec;
+use super::absent::is_listed;
 use super::session::Session;
 use crate::resp::Args;
 
@@ -13,9 +14,7 @@ const CUT_ADMIN_STEP: [u8; 8] = 11u64.to_le_bytes();
 
 /// Returns how many words of a command are logged, or `None` if it is not destructive.
 fn logged_words(spec: &Spec, args: &Args<'_>) -> Option<usize> {
-    let is = |at, names: &str| {
-        names.split(' ').any(|it| args.at(at).eq_ignore_ascii_case(it.as_bytes()))
-    };
+    let is = |at, names: &str| is_listed(args.at(at), names);
     let is_destructive = match spec.name {
         "flushall" | "flushdb" => true,
         // The rules may hold passwords.

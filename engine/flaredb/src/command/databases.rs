@@ -6,9 +6,9 @@ use bytes::Bytes;
 use engine::NodeView;
 
 use super::session::Session;
-use super::{Call, CommandError, CommandResult, Role, Spec};
+use super::{Call, CommandError, CommandResult, ENTRY_TOO_LARGE, Role, Spec};
 use crate::config::tuning::Tunable;
-use crate::config::{COMPUTED_BYTES_MAX, ENTRY_BYTES_MAX, RESTORE_ROOM_BYTES};
+use crate::config::{COMPUTED_BYTES_MAX, RESTORE_ROOM_BYTES};
 use crate::database::{Database, PREFIX_BYTES};
 use crate::kv::{DATABASES_VERSION, Write};
 use crate::resp::number::parse_i64;
@@ -49,11 +49,10 @@ impl Limits {
 impl Call<'_> {
     /// Refuses a write of elements that is too close to the largest log entry to be restored.
     pub(super) fn restorable(&self, entry: Bytes) -> Result<Bytes, CommandError> {
-        let reserved = ENTRY_BYTES_MAX - RESTORE_ROOM_BYTES + 1..=ENTRY_BYTES_MAX;
+        let bytes_max = self.server().entry_bytes_max();
+        let reserved = bytes_max - RESTORE_ROOM_BYTES + 1..=bytes_max;
         if reserved.contains(&entry.len()) && !self.session.has_stored_keys() {
-            return Err(CommandError::of(
-                "ERR command exceeds the maximum log entry size; split it into smaller commands",
-            ));
+            return Err(CommandError::of(ENTRY_TOO_LARGE));
         }
         Ok(entry)
     }

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use engine::Op;
 
-use super::{Action, Call, CommandError, CommandResult, Spec, Transform, collections};
+use super::{
+    Action, Call, CommandError, CommandResult, FIELD_DEADLINE_MAX, Spec, Transform, collections,
+};
 use crate::command::session::Transaction;
 use crate::kv::entry::{
     ExpireIf, FieldAnswer, HashSet, Life, Presence, SetAnswer, Step, delete, hash_expire, hash_set,
@@ -12,6 +14,7 @@ use crate::kv::entry::{
 use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Object, Value, parse_object};
+use crate::resp::Limits;
 use crate::spec::{COLLECTIONS, DANGEROUS, DENY_OOM, Keys, Meta, READ, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -73,6 +76,9 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
                 .push(Write::Set { key, value, life: Life::Forever, presence, answer }.encode(now));
         }
         Object::Basic(Value::Hash(fields)) => {
+            if fields.iter().any(|field| field.deadline > Some(FIELD_DEADLINE_MAX)) {
+                return Err(CommandError::bad_expire(call.spec.name));
+            }
             // Each deadline is a step that names the key: known before they take the memory.
             let expiring = fields.iter().filter(|field| field.deadline.is_some()).count();
             if expiring * key.len() > Transaction::BYTES_MAX {
@@ -93,7 +99,7 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
             if matches!(&collection, Object::Stream(stream) if !stream.groups().is_empty()) {
                 collections::check_group_versions(call)?;
             }
-            add_collection(&mut steps, key, &collection, now)?;
+            add_collection(&mut steps, key, &collection, now, call.server().limits())?;
         }
     }
     if life != Life::Forever {
@@ -112,12 +118,17 @@ fn add_collection(
     key: &[u8],
     collection: &Object,
     now: u64,
+    limits: &Limits,
 ) -> Result<(), CommandError> {
     if let Object::Stream(stream) = collection {
         stream.omitted().map_or(Ok(()), |state| Err(CommandError::stream_state(state)))?;
     }
     let mut bytes = 0;
     collection.for_each_command(key, |name, args| {
+        // A restore from a backup sends a stream entry as one XADD.
+        if !limits.allows_command(args) {
+            return Err(CommandError::LONG_STREAM_ENTRY);
+        }
         let id = CommandId::named(name).unwrap_or_else(|| unreachable!("{name} is a command"));
         let step = Operation::encode(id, false, || 0, now, args.iter().copied());
         bytes += step.len();

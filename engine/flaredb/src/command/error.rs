@@ -7,6 +7,9 @@ use engine::NodeId;
 
 use crate::kv::{LONG_STRING, glob};
 
+pub(crate) const ENTRY_TOO_LARGE: &str =
+    "ERR command exceeds the maximum log entry size; split it into smaller commands";
+
 /// Arguments quoted in the error about an unknown command.
 const QUOTED_BYTES_MAX: usize = 128;
 
@@ -103,6 +106,7 @@ impl CommandError {
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
         LONG_RESTORE = "ERR RESTORE of this value exceeds the 4 MiB log entry limit; load it from \
             an RDB file with flaredb restore";
+        LONG_STREAM_ENTRY = "ERR a stream entry of this value is larger than XADD accepts";
         SELECT = "ERR SELECT is not allowed in cluster mode";
         MOVE = "ERR MOVE is not allowed in cluster mode";
         CLUSTER_DISABLED = "ERR This instance has cluster support disabled";

@@ -9,8 +9,8 @@ use crate::kv::query::{LifeUnit, hash_lives, hash_many};
 use crate::resp::number::parse_i64;
 use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
 
-/// Redis takes no deadline of a field behind this millisecond since 1970.
-const DEADLINE_MAX: u64 = (1 << 46) - 1;
+/// The latest Unix time in ms at which a field may expire, as in Redis.
+pub(crate) const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("hexpire", -6, Keys::FIRST, WRITE | FAST)
@@ -195,7 +195,7 @@ fn life(call: &Call<'_>, number: usize, timing: ExpiryUnit) -> Result<Life, Comm
     let given = u64::try_from(call.integer(number)?).map_err(|_| CommandError::NEGATIVE_EXPIRE)?;
     let from = if timing.absolute { 0 } else { call.now };
     let millis = given.checked_mul(timing.unit.unsigned_abs());
-    let fits = |millis: &u64| millis.checked_add(from).is_some_and(|at| at <= DEADLINE_MAX);
+    let fits = |millis: &u64| millis.checked_add(from).is_some_and(|at| at <= FIELD_DEADLINE_MAX);
     let millis = millis.filter(fits).ok_or_else(|| CommandError::bad_expire(call.spec.name))?;
     Ok(if timing.absolute { Life::At(millis as i64) } else { Life::In(millis as i64) })
 }

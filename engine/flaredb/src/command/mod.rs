@@ -51,7 +51,8 @@ use crate::resp::{Args, Writer};
 use crate::state::Server;
 use crate::state::scans::ScanPage;
 
-pub(crate) use error::CommandError;
+pub(crate) use error::{CommandError, ENTRY_TOO_LARGE};
+pub(crate) use fields::FIELD_DEADLINE_MAX;
 pub(crate) use lookup::{SPECS, find};
 pub(crate) use once::Once;
 pub(crate) use spec::{Category, Role, Spec};

@@ -49,6 +49,7 @@ impl Node {
         let access = Access::new(values.http_password.as_deref(), http_tls);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
+        server.set_segment_bytes(config.segment_bytes);
         prepare(&server);
         let users = users::Replication::load(&server, config);
         let cluster_id = config.cluster_id();

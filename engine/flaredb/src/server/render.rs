@@ -2,7 +2,7 @@
 
 use engine::{GroupId, NodeId, NodeView, Outcome, RequestError};
 
-use crate::command::{CommandError, Merge};
+use crate::command::{CommandError, ENTRY_TOO_LARGE, Merge};
 use crate::kv::{Answer, Items};
 use crate::resp::number::Decimal;
 use crate::resp::{Version, Writer};
@@ -14,8 +14,6 @@ use crate::state::topology::{Endpoint, remote_leader};
 const MALFORMED_REPLY: &str = "ERR internal error: malformed reply from the state machine";
 const STOPPED: &str = "CLUSTERDOWN Hash slot not served: this replica of its group has stopped";
 const REPLAYING: &str = "LOADING FlareDB is replaying the WAL for this hash slot; retry shortly";
-const TOO_LARGE: &str =
-    "ERR command exceeds the maximum log entry size; split it into smaller commands";
 
 /// The reply to a request for one group.
 pub(super) fn outcome(
@@ -116,7 +114,7 @@ pub(super) fn error(
         RequestError::Replaying => REPLAYING.to_owned(),
         RequestError::Refused(why) => format!("ERR {why}"),
         RequestError::Stopped => STOPPED.to_owned(),
-        RequestError::TooLarge => TOO_LARGE.to_owned(),
+        RequestError::TooLarge => ENTRY_TOO_LARGE.to_owned(),
         RequestError::TooNew { node } => format!(
             "ERR node {node} runs an older version that does not support this command; upgrade it \
              first"

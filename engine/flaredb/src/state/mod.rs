@@ -112,6 +112,8 @@ pub struct Server {
     settings: Settings,
     slots: SlotMap,
     limits: Limits,
+    /// Set if the size of the WAL's segments is known.
+    entry_bytes_max: OnceLock<usize>,
     doors: Vec<DoorCounters>,
     counters: Vec<metrics::Counters>,
     cores: Vec<per_core::PerCore>,
@@ -163,6 +165,7 @@ impl Server {
         Arc::new(Self {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
+            entry_bytes_max: OnceLock::new(),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
             counters: (0..settings.shards.max(1)).map(|_| metrics::Counters::default()).collect(),
             cores: (0..settings.shards.max(1)).map(|_| per_core::PerCore::default()).collect(),
@@ -197,6 +200,16 @@ impl Server {
     #[must_use]
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Returns the size of the largest log entry.
+    pub(crate) fn entry_bytes_max(&self) -> usize {
+        self.entry_bytes_max.get().copied().unwrap_or(crate::config::ENTRY_BYTES_MAX)
+    }
+
+    /// The engine limits an entry to a quarter of a segment.
+    pub(crate) fn set_segment_bytes(&self, bytes: u64) {
+        self.entry_bytes_max.get_or_init(|| crate::config::ENTRY_BYTES_MAX.min(bytes as usize / 4));
     }
 
     /// Returns the initial mapping of slots to groups. See [`Server::slot_table`] for the current

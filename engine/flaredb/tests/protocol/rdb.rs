@@ -6,9 +6,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 
-use flaredb::rdb::{Entry, Object, RdbError, Reader, Value, Writer, parse_payload, payload};
+use flaredb::Settings;
+use flaredb::rdb::{
+    Entry, Object, RdbError, Reader, StreamId, StreamMetadata, Value, Writer, parse_payload,
+    payload,
+};
 use flaredb::resp::reply::Reply;
 
+use crate::common::{Host, settings};
 use crate::redis_server::Redis;
 
 /// What the commands leave behind: databases, keys, values, and deadlines after an `@`.
@@ -230,4 +235,19 @@ fn redis_loads_what_is_written() {
     assert_eq!(redis.ask(&[b"HLEN", b"large"]), b":20000\r\n");
     let value = [&b"$100\r\n"[..], &[b'x'; 100], b"\r\n"].concat();
     assert_eq!(redis.ask(&[b"HGET", b"large", b"19999"]), value);
+}
+
+#[test]
+fn restore_refuses_what_a_backup_could_not_bring_back() {
+    let late = payload(|out| out.fading_hash(b"", &[(b"f", b"v", Some(1 << 46))], None));
+    let mut metadata = StreamMetadata::default();
+    (metadata.last_id, metadata.entries_added) = (StreamId::new(1, 0), 1);
+    let entry = (metadata.last_id, std::iter::repeat_n((&b""[..], &b""[..]), 530_000));
+    let wide = payload(|out| out.stream(b"", 1, [entry], metadata, None));
+    let mut host = Host::with(Settings { value_bytes_max: 3 << 20, ..settings(1) });
+    let mut client = host.connect();
+    for (value, error) in [(late, "invalid expire time"), (wide, "larger than XADD accepts")] {
+        let reply = client.raw(&mut host, &[b"RESTORE", b"k", b"0", &value.unwrap()]);
+        assert!(String::from_utf8_lossy(&reply).contains(error), "{}", reply.escape_ascii());
+    }
 }

@@ -11,6 +11,7 @@ mod directory;
 mod format;
 mod input;
 mod owners;
+mod replies;
 mod restore;
 mod salvage;
 mod save;
@@ -21,7 +22,7 @@ mod users;
 mod validate;
 
 pub(crate) use destination::Destination;
-pub(crate) use restore::{is_retryable, leader_in};
+pub(crate) use replies::{is_retryable, leader_in};
 pub use salvage::{SalvageOptions, salvage};
 pub(crate) use validate::{Contents, Filter};
 

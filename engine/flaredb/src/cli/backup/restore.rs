@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use engine::GroupId;
 
 use super::chunk::{self, Chunk, Session};
+use super::replies::{first_error, is_retryable, leader_in, may_write_in_place};
 use super::validate::Filter;
 use super::{BackupError, Progress, RestoreStats, owners};
 use crate::cli::admin::remote::Cluster;
@@ -29,10 +30,6 @@ const BATCH_BYTES: usize = 1 << 20;
 const REPEATED_KEY_BYTES_MAX: usize = 1024;
 /// Before keys are sent again that were not taken.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// Prefixes of error replies after which a key is retried.
-const RETRYABLE: [&[u8]; 6] =
-    [b"MOVED ", b"CLUSTERDOWN ", b"TRYAGAIN ", b"LOADING ", b"OVERLOADED ", b"UNCERTAIN "];
 
 /// A key that was rejected, and the error reply.
 type Rejection = (Vec<u8>, String);
@@ -270,8 +267,7 @@ impl Loader {
             if why.starts_with("ERR command exceeds") {
                 return self.write_large(entry, chunk::SMALL_BYTES_MAX);
             }
-            // Writing in place needs fewer permissions.
-            if why.starts_with("NOPERM") {
+            if may_write_in_place(why) {
                 let ObjectEntry { key, object, deadline, .. } = entry;
                 if matches!(object, Object::Basic(Value::Hash(_))) {
                     result =
@@ -432,27 +428,6 @@ impl Loader {
     }
 }
 
-/// Returns whether the same request may succeed after this error reply.
-pub(crate) fn is_retryable(error: &[u8]) -> bool {
-    RETRYABLE.iter().any(|prefix| error.starts_with(prefix))
-}
-
-/// Returns the text of an error reply, or of the first error in the reply to EXEC.
-fn first_error(reply: Reply) -> Option<Vec<u8>> {
-    match reply {
-        Reply::Error(text) => Some(text),
-        Reply::Array(replies) => replies.into_iter().find_map(first_error),
-        _ => None,
-    }
-}
-
-/// Where to go, as `MOVED 3999 10.0.0.1:7000` says it. IPv6 addresses have no brackets there.
-pub(crate) fn leader_in(refusal: &str) -> Option<SocketAddr> {
-    let (_, addr) = refusal.strip_prefix("MOVED ")?.split_once(' ')?;
-    let (ip, port) = addr.rsplit_once(':')?;
-    Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -483,14 +458,5 @@ mod tests {
             1,
             "a field is not divided"
         );
-    }
-
-    #[test]
-    fn leaders_are_understood_on_either_kind_of_network() {
-        for addr in ["10.0.0.1:7000", "[::1]:7000"] {
-            let plain = addr.replace(['[', ']'], "");
-            assert_eq!(leader_in(&format!("MOVED 3999 {plain}")), addr.parse().ok());
-        }
-        assert_eq!(leader_in("CLUSTERDOWN The cluster is down"), None);
     }
 }

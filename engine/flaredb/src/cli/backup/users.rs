@@ -12,8 +12,6 @@ use crate::cli::dial::Dialer;
 use crate::resp::reply::Reply;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The limit of ACL SETUSER on its rules.
-const RULE_BYTES_MAX: usize = 64 << 10;
 
 /// Lines like `user NAME RULES`, without that of an unchanged default user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,13 +77,7 @@ impl UserList {
         // The tool's own user may lose the permission to go on.
         new.sort_by_key(|(name, _)| *name == own);
         for (name, rules) in &new {
-            let mut words = vec![&b"ACL"[..], b"SETUSER", name, b"reset"];
-            // The largest rules leave no room for `reset`. Alone, it would lock the tool out.
-            if b"reset".len() + rules.concat().len() > RULE_BYTES_MAX && *name != own {
-                ask(&words)?;
-                words.pop();
-            }
-            ask(&[&words[..], rules].concat())?;
+            ask(&[&[&b"ACL"[..], b"SETUSER", name, b"reset"], &rules[..]].concat())?;
         }
         eprintln!("restored {} users", new.len());
         if !kept.is_empty() {

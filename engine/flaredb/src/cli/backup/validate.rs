@@ -7,14 +7,13 @@ use std::time::UNIX_EPOCH;
 
 use super::Progress;
 use super::users::UserList;
+use crate::command::FIELD_DEADLINE_MAX;
 use crate::config::{COMPUTED_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_ROOM_BYTES};
 use crate::database::Database;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
 
 /// The most bytes of a key that a report shows.
 const KEY_BYTES_SHOWN: usize = 1024;
-/// The latest expiry time that HPEXPIREAT takes, in the year 4199. RESTORE takes later ones.
-const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
 
 /// Why a key, or a part of it, is not restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

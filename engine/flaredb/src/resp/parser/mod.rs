@@ -47,6 +47,13 @@ impl Limits {
             command_bytes_max: COMMAND_BYTES_MAX.max(value_bytes_max.saturating_add(1 << 20)),
         }
     }
+
+    /// Whether these words are few and short enough to be sent as one command.
+    pub(crate) fn allows_command(&self, words: &[&[u8]]) -> bool {
+        let digits = |length: usize| length.max(1).ilog10() as usize + 1;
+        let bytes = words.iter().map(|word| "$\r\n\r\n".len() + digits(word.len()) + word.len());
+        words.len() <= self.arguments_max && bytes.sum::<usize>() <= self.command_bytes_max
+    }
 }
 
 /// Malformed RESP or an exceeded [`Limits`] value. The parser cannot continue.

@@ -181,6 +181,10 @@ fn the_schedule_saves_the_keys_while_the_home_of_the_users_has_no_quorum() {
 
 /// Restores a hash and a list with `--replace`. The tool starts before `deadline` is called.
 fn replace_large_keys(site: &Site, deadline: impl Fn() -> Option<u64>) {
+    assert!(try_replace_large_keys(site, deadline));
+}
+
+fn try_replace_large_keys(site: &Site, deadline: impl Fn() -> Option<u64>) -> bool {
     let line = format!("restore - --replace --timeout 30s --at {}", site.client);
     let mut tool = flaredb().args(line.split(' ')).stdin(Stdio::piped()).spawn().unwrap();
     let mut file = flaredb::rdb::Writer::new(tool.stdin.take().unwrap(), 0).unwrap();
@@ -188,7 +192,7 @@ fn replace_large_keys(site: &Site, deadline: impl Fn() -> Option<u64>) {
     file.hash(b"hash", 4, (0..4).map(|field| ([field], vec![b'v'; 100_000])), None).unwrap();
     file.list(b"large", 2000, ["element"].repeat(2000), deadline()).unwrap();
     drop(file.finish().unwrap());
-    assert!(tool.wait().unwrap().success());
+    tool.wait().unwrap().success()
 }
 
 #[test]
@@ -229,4 +233,16 @@ fn a_restricted_user_restores_large_keys_in_place() {
             [2000, 4, 2]
         );
     }
+}
+
+#[test]
+fn a_denied_replacement_leaves_the_old_value() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    let keys = ["hash", "large"];
+    keys.iter().for_each(|key| assert_eq!(site.call(&format!("SET {key} old")), text("OK")));
+    let restrict = "ACL SETUSER default -hset -pexpireat";
+    wait_for(restrict, TIMEOUT, || site.call(restrict) == text("OK"));
+    assert!(!try_replace_large_keys(&site, || Some(u64::MAX >> 20)));
+    assert_eq!(keys.map(|key| site.call(&format!("GET {key}"))), [text("old"), text("old")]);
 }

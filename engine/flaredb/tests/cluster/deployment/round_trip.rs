@@ -74,8 +74,7 @@ impl Generator {
     }
 
     fn write(&mut self, client: &mut Connection, line: &str) {
-        // Only the full size of a log entry leaves room for a restore; see LIMITS.md.
-        let most = if self.entry_max == 4 * MIB { self.entry_max } else { self.entry_max - 256 };
+        let most = self.entry_max;
         for round in 0..if line.contains("MANY") { 7 } else { 1 } {
             let mut reply = Reply::Nil;
             let is_accepted = (0..8).any(|step| {
