@@ -48,6 +48,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
+/// The directory that has layers of its own, and those from top to bottom.
+const KV: (&str, &[&str]) =
+    ("engine/flaredb/src/kv/", &["group", "partition", "storage", "format"]);
+
 /// Types with private fields, and the directory that holds all of their `impl` blocks.
 const OWNERS: &[(&str, &str)] = &[("Shard", PURE), ("Host", "engine/src/host/")];
 
@@ -183,6 +187,17 @@ fn violations(file: &str, text: &str) -> Vec<String> {
     source.scan(text.parse().unwrap(), &module);
 
     let mut found = Vec::new();
+    if let Some(layer) = module.get(2).filter(|_| file.starts_with(KV.0)) {
+        let Some(level) = KV.1.iter().position(|it| it == layer) else {
+            return vec![format!("{file} is in none of the layers {:?}", KV.1)];
+        };
+        let (inner, allowed) = (source.paths.iter(), &KV.1[level..]);
+        for path in inner.filter_map(|path| path.strip_prefix("crate::kv::")) {
+            if !is_under(path, allowed) {
+                found.push(format!("{file} uses kv::{path}; allowed are {allowed:?}"));
+            }
+        }
+    }
     for path in &source.paths {
         // A re-export of the crate root would hide the layer, so it is refused too.
         if path.strip_prefix("crate::").is_some_and(|rest| !is_under(rest, &layers[level..])) {
@@ -233,6 +248,22 @@ fn each_layer_rule_detects_a_violation() {
         ("shard/mod.rs", "pub(crate) struct Shard<S> { pub(crate) raft: S }", 1),
     ] {
         let found = violations(&format!("engine/src/{file}"), text);
+        assert_eq!(found.len(), expected, "{file}: {text}: {found:?}");
+    }
+}
+
+#[test]
+fn the_layers_of_kv_import_only_downward() {
+    for (file, text, expected) in [
+        ("mod.rs", "pub use group::Kv;", 0),
+        ("stray.rs", "", 1),
+        ("group/mod.rs", "use super::format::Write; pub(in crate::kv) use self::a::B;", 0),
+        ("group/batch.rs", "use crate::kv::Write;", 1),
+        ("partition/apply.rs", "use crate::kv::{group::Kv, storage::table::Table};", 1),
+        ("storage/mod.rs", "use super::partition::Partition;", 1),
+        ("format/codec.rs", "use crate::{kv::storage::time, state::Server};", 2),
+    ] {
+        let found = violations(&format!("{}{file}", KV.0), text);
         assert_eq!(found.len(), expected, "{file}: {text}: {found:?}");
     }
 }

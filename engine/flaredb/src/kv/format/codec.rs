@@ -1,0 +1,228 @@
+//! Encoding primitives for entries, queries and replies: integers, varints and byte strings.
+
+use bytes::Bytes;
+
+/// The version of entries and queries, which begin alike.
+pub(in crate::kv) const VERSION: u8 = 1;
+
+/// Version, operation and stamp.
+pub(in crate::kv) const HEADER_BYTES: usize = 10;
+
+/// Begins an entry or a query, with room for so many bytes of operands.
+pub(in crate::kv) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEADER_BYTES + operands);
+    out.push(VERSION);
+    out.push(operation);
+    out.extend_from_slice(&stamp.to_le_bytes());
+    out
+}
+
+/// One operand of an entry or a query. Numbers are little-endian.
+#[derive(Clone, Copy)]
+pub(in crate::kv) enum Operand<'a> {
+    Byte(u8),
+    Fixed(i64),
+    Varint(u64),
+    /// A byte string after its length.
+    Prefixed(&'a [u8]),
+    Raw(&'a [u8]),
+}
+
+/// Encodes an entry or a query in one allocation.
+#[inline(always)]
+pub(in crate::kv) fn encode(operation: u8, stamp: u64, operands: &[Operand<'_>]) -> Bytes {
+    start_with(operation, stamp, operands, 0).into()
+}
+
+/// Like [`start`], with the first operands written.
+#[inline(always)]
+fn start_with(operation: u8, stamp: u64, operands: &[Operand<'_>], room: usize) -> Vec<u8> {
+    let size = |operand: &Operand<'_>| match *operand {
+        Operand::Byte(_) => 1,
+        Operand::Fixed(_) => 8,
+        Operand::Varint(n) => (n | 1).ilog2() as usize / 7 + 1,
+        Operand::Prefixed(bytes) => bytes_size(bytes),
+        Operand::Raw(bytes) => bytes.len(),
+    };
+    let mut out = start(operation, stamp, room + operands.iter().map(size).sum::<usize>());
+    for operand in operands {
+        match *operand {
+            Operand::Byte(byte) => out.push(byte),
+            Operand::Fixed(n) => out.extend_from_slice(&n.to_le_bytes()),
+            Operand::Varint(n) => put_varint(&mut out, n),
+            Operand::Prefixed(bytes) => put_bytes(&mut out, bytes),
+            Operand::Raw(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+    out
+}
+
+/// Splits an entry or a query into its operation, stamp and operands.
+pub(in crate::kv) fn header(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
+    let ([VERSION, operation, stamp @ ..], operands) = bytes.split_first_chunk::<HEADER_BYTES>()?
+    else {
+        return None;
+    };
+    Some((*operation, u64::from_le_bytes(*stamp), operands))
+}
+
+/// Appends a value in the postcard format.
+pub(in crate::kv) fn put_value(out: &mut Vec<u8>, value: &impl serde::Serialize) {
+    let written = postcard::to_io(value, out);
+    assert!(written.is_ok(), "postcard cannot encode this type");
+}
+
+/// Reads the output of [`put_value`]. Also returns the bytes after it.
+pub(in crate::kv) fn take_value<T: serde::de::DeserializeOwned>(
+    bytes: &[u8],
+) -> Option<(T, &[u8])> {
+    postcard::take_from_bytes(bytes).ok()
+}
+
+/// Copies an entry or a query with another stamp. Other bytes are returned unchanged.
+pub(in crate::kv) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
+    let Some((operation, _, operands)) = header(&bytes) else { return bytes };
+    encode(operation, stamp, &[Operand::Raw(operands)])
+}
+
+/// An entry or a query whose operands end with byte strings; `head` is what stands before them.
+pub(in crate::kv) fn listing<'k>(
+    operation: u8,
+    stamp: u64,
+    head: &[Operand<'_>],
+    strings: impl Iterator<Item = &'k [u8]> + Clone,
+) -> Bytes {
+    let mut out = start_with(operation, stamp, head, strings.clone().map(bytes_size).sum());
+    strings.for_each(|bytes| put_bytes(&mut out, bytes));
+    out.into()
+}
+
+/// Appends a number in seven-bit groups, least significant first.
+pub(in crate::kv) fn put_varint(out: &mut Vec<u8>, n: u64) {
+    let mut rest = n;
+    while rest >= 0x80 {
+        out.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    out.push(rest as u8);
+}
+
+/// Appends a byte string with its length before it.
+pub(in crate::kv) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// An upper bound of what [`put_bytes`] appends, close for short strings.
+pub(in crate::kv) fn bytes_size(bytes: &[u8]) -> usize {
+    bytes.len() + if bytes.len() < 0x80 { 1 } else { 5 }
+}
+
+/// Reads the primitives back; none of its methods panics, whatever the bytes are.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kv) struct Reader<'a>(pub(in crate::kv) &'a [u8]);
+
+impl<'a> Reader<'a> {
+    pub(in crate::kv) fn u8(&mut self) -> Option<u8> {
+        let (first, rest) = self.0.split_first()?;
+        self.0 = rest;
+        Some(*first)
+    }
+
+    pub(in crate::kv) fn u64(&mut self) -> Option<u64> {
+        let (word, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(u64::from_le_bytes(*word))
+    }
+
+    pub(in crate::kv) fn i64(&mut self) -> Option<i64> {
+        self.u64().map(|word| word as i64)
+    }
+
+    #[inline]
+    pub(in crate::kv) fn varint(&mut self) -> Option<u64> {
+        match self.0 {
+            [0..0x80, ..] => self.u8().map(u64::from),
+            _ => self.long_varint(),
+        }
+    }
+
+    fn long_varint(&mut self) -> Option<u64> {
+        let mut n = 0u64;
+        for shift in (0..64).step_by(7) {
+            let byte = self.u8()?;
+            let bits = u64::from(byte & 0x7f);
+            if shift == 63 && bits > 1 {
+                return None;
+            }
+            n |= bits << shift;
+            if byte & 0x80 == 0 {
+                return Some(n);
+            }
+        }
+        None
+    }
+
+    #[inline]
+    pub(in crate::kv) fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.varint()?).ok()?;
+        let (bytes, rest) = self.0.split_at_checked(length)?;
+        self.0 = rest;
+        Some(bytes)
+    }
+
+    /// Everything that is left.
+    pub(in crate::kv) fn rest(&mut self) -> &'a [u8] {
+        std::mem::take(&mut self.0)
+    }
+
+    /// Whether nothing is left.
+    pub(in crate::kv) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// A list that takes up the rest: checked now, so that going through it cannot fail.
+    pub(in crate::kv) fn list(&mut self) -> Option<List<'a>> {
+        let bytes = self.rest();
+        let mut check = Reader(bytes);
+        let mut len = 0;
+        while !check.is_empty() {
+            check.bytes()?;
+            len += 1;
+        }
+        Some(List { bytes, len })
+    }
+}
+
+/// A borrowed list of length-prefixed byte strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct List<'a> {
+    bytes: &'a [u8],
+    len: usize,
+}
+
+impl<'a> List<'a> {
+    /// Returns the number of items.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns whether there are no items.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Iterates over the items.
+    pub fn iter(&self) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
+        let mut reader = Reader(self.bytes);
+        std::iter::from_fn(move || reader.bytes())
+    }
+
+    /// Iterates over the items, two at a time.
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let mut items = self.iter();
+        std::iter::from_fn(move || Some((items.next()?, items.next()?)))
+    }
+}

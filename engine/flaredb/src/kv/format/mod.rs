@@ -1,0 +1,22 @@
+//! The encodings of entries, queries, replies and records, and their command versions.
+
+pub(super) mod answer;
+pub(super) mod codec;
+pub(super) mod copy_flags;
+pub mod entry;
+pub(super) mod float;
+pub mod glob;
+pub(super) mod handoff_message;
+pub(super) mod hash;
+pub(super) mod kind;
+pub(crate) mod ordered;
+pub mod query;
+pub(super) mod record;
+pub(super) mod script_call;
+pub(super) mod versions;
+
+pub use answer::{Answer, Items};
+pub use codec::List;
+pub use entry::Write;
+pub(crate) use hash::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
+pub use query::Query;

@@ -1,0 +1,400 @@
+//! A key, its value and its deadline, packed into one allocation.
+//!
+//! Layout: a header byte (bit 0: has a deadline; bits 1..8: key length, or 127 if a 4-byte length
+//! follows), the optional deadline, the key, the value. The top bit of the 4-byte length marks the
+//! value as starting with a [`Head`]. A hash has that and perhaps its field order, and its
+//! fields are stored separately. For a collection, see `types/pages.rs`.
+//!
+//! Large records are shared with replies without copying. Later writes do not affect those replies.
+
+use bytes::Bytes;
+use engine::Prefetcher;
+
+use super::kind::Kind;
+
+/// The bytes between the header and page 0 of a collection.
+pub(in crate::kv) const PREFIX_BYTES: usize = 5;
+
+/// Precedes the order of a hash's fields. It is not the number of a type of collection.
+pub(in crate::kv) const ORDER_MARKER: u8 = 0xff;
+
+const LONG_KEY: usize = 127;
+const HASH: u32 = 1 << 31;
+
+/// What a processor fetches at once.
+const LINE_BYTES: usize = 64;
+/// Of a longer record the processor itself sees soon enough that it is read in order.
+const TOUCHED_LINES_MAX: usize = 8;
+
+/// Stands before a record that can be handed out, and says so to who gets it.
+pub(super) const SHARED: u8 = b'@';
+/// A record of so many bytes can be handed out: to copy a shorter one costs next to nothing.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+
+/// A key, its value and its optional deadline.
+#[derive(Clone, Debug)]
+pub(crate) struct Record(Memory);
+
+/// Where the bytes of a record are.
+#[derive(Clone, Debug)]
+enum Memory {
+    Own(Box<[u8]>),
+    /// Behind [`SHARED`].
+    Shared(Box<Bytes>),
+}
+
+const _: () = assert!(
+    size_of::<Record>() == size_of::<Box<[u8]>>(),
+    "Record must stay small: there is one per key"
+);
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        self.packed() == other.packed()
+    }
+}
+
+impl Eq for Record {}
+
+/// The header stored at the key of a hash or a collection. A collection's fields are its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// The hash's own number, under which its fields are.
+    pub(crate) hash: u64,
+    /// How many fields it has.
+    pub(crate) fields: u64,
+    /// How often it has changed.
+    pub(crate) version: u64,
+    /// Whether a field of it ever was to die.
+    pub(crate) has_ttl: bool,
+}
+
+impl Head {
+    pub(in crate::kv) const BYTES: usize = 24;
+    /// Above the number of fields.
+    const HAS_TTL: u64 = 1 << 63;
+
+    fn to_bytes(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
+        let fields = self.fields | if self.has_ttl { Self::HAS_TTL } else { 0 };
+        for (place, word) in [self.hash, fields, self.version].into_iter().enumerate() {
+            bytes[place * 8..place * 8 + 8].copy_from_slice(&word.to_le_bytes());
+        }
+        bytes
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let mut words = bytes
+            .chunks_exact(8)
+            .filter_map(|word| Some(u64::from_le_bytes(word.try_into().ok()?)));
+        let (hash, fields, version) = (words.next()?, words.next()?, words.next()?);
+        let has_ttl = fields & Self::HAS_TTL != 0;
+        Some(Self { hash, fields: fields & !Self::HAS_TTL, version, has_ttl })
+    }
+}
+
+impl Record {
+    /// A string. `tail` continues the value.
+    pub(crate) fn new(key: &[u8], value: &[u8], tail: &[u8], deadline: Option<u64>) -> Self {
+        Self::pack(key, value, tail, deadline, false)
+    }
+
+    /// A hash.
+    pub(crate) fn hash(key: &[u8], head: Head, deadline: Option<u64>) -> Self {
+        Self::pack(key, &head.to_bytes(), b"", deadline, true)
+    }
+
+    /// A collection, or a hash with its order. `inline` is the rest of the value.
+    pub(crate) fn collection(key: &[u8], head: Head, inline: &[u8], deadline: Option<u64>) -> Self {
+        Self::pack(key, &head.to_bytes(), inline, deadline, true)
+    }
+
+    /// The same value at another key, or with another deadline.
+    pub(crate) fn moved(&self, key: &[u8], deadline: Option<u64>) -> Self {
+        Self::pack(key, self.value(), b"", deadline, self.has_head())
+    }
+
+    fn pack(key: &[u8], value: &[u8], tail: &[u8], deadline: Option<u64>, hash: bool) -> Self {
+        let long = hash || key.len() >= LONG_KEY;
+        let header = 1 + if long { 4 } else { 0 } + if deadline.is_some() { 8 } else { 0 };
+        let length = header + key.len() + value.len() + tail.len();
+        let shared = is_shared(length, hash);
+        let mut bytes = Vec::with_capacity(length + usize::from(shared));
+        if shared {
+            bytes.push(SHARED);
+        }
+        let short = if long { LONG_KEY } else { key.len() };
+        bytes.push(u8::from(deadline.is_some()) | (short as u8) << 1);
+        if long {
+            let kind = if hash { HASH } else { 0 };
+            bytes.extend_from_slice(&(key.len() as u32 | kind).to_le_bytes());
+        }
+        if let Some(deadline) = deadline {
+            bytes.extend_from_slice(&deadline.to_le_bytes());
+        }
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        bytes.extend_from_slice(tail);
+        Self::of(bytes, shared)
+    }
+
+    fn of(bytes: Vec<u8>, shared: bool) -> Self {
+        Self(if shared {
+            Memory::Shared(Box::new(bytes.into()))
+        } else {
+            Memory::Own(bytes.into_boxed_slice())
+        })
+    }
+
+    /// A record as [`Record::packed`] gave it; `None` if no record looks like that.
+    pub(crate) fn from_packed(packed: &[u8]) -> Option<Self> {
+        let first = *packed.first()?;
+        let header = if usize::from(first >> 1) == LONG_KEY { 5 } else { 1 };
+        let fixed = header + usize::from(first & 1) * 8;
+        if packed.len() < fixed {
+            return None;
+        }
+        let (hash, (_, key, value)) = (has_head(packed), places(packed));
+        let long = header == 5 && value - key < LONG_KEY && !hash;
+        let sound = value <= packed.len() && !long;
+        if !sound || hash && !is_hash_or_collection(&packed[value..]) {
+            return None;
+        }
+        let shared = is_shared(packed.len(), hash);
+        let bytes = if shared { [&[SHARED], packed].concat() } else { packed.to_vec() };
+        Some(Self::of(bytes, shared))
+    }
+
+    /// The record as it is now, if it is long enough to be handed out.
+    pub(crate) fn shared(&self) -> Option<Bytes> {
+        match &self.0 {
+            Memory::Own(_) => None,
+            Memory::Shared(bytes) => Some(Bytes::clone(bytes)),
+        }
+    }
+
+    /// The value in what [`Record::shared`] gave, behind its first byte.
+    pub(super) fn value_in(packed: &[u8]) -> Option<&[u8]> {
+        let long = packed.len() >= SHARED_BYTES_MIN;
+        long.then(|| packed.get(places(packed).2..)).flatten()
+    }
+
+    /// Reads a little of each line of the cache, of the first ones of a long record.
+    pub(crate) fn touch(&self) -> u8 {
+        let lines = self.packed().iter().step_by(LINE_BYTES).take(TOUCHED_LINES_MAX);
+        // It begins anywhere in a line, so its end may lie in one more.
+        lines.chain(self.packed().last()).fold(0, |sum, byte| sum ^ byte)
+    }
+
+    /// Starts loading the lines that [`Record::touch`] reads.
+    pub(crate) fn prefetch(&self, cache: Prefetcher) {
+        let packed = self.packed();
+        cache.load(&packed[..packed.len().min(TOUCHED_LINES_MAX * LINE_BYTES)]);
+    }
+
+    /// The key.
+    #[inline(always)]
+    pub(crate) fn key(&self) -> &[u8] {
+        let packed = self.packed();
+        let (_, key, value) = places(packed);
+        &packed[key..value]
+    }
+
+    /// The value: a string, or the head of a hash.
+    pub(crate) fn value(&self) -> &[u8] {
+        let packed = self.packed();
+        &packed[places(packed).2..]
+    }
+
+    /// The type of the collection, unless the value is a string or a hash.
+    #[inline]
+    pub(crate) fn kind(&self) -> Option<Kind> {
+        self.has_head().then(|| Kind::from_number(*self.value().get(Head::BYTES)?)).flatten()
+    }
+
+    /// Resizes the value and returns it. The prefix is kept, and new bytes are zero.
+    pub(crate) fn resize_value(&mut self, len: usize) -> &mut [u8] {
+        if let Memory::Shared(_) = self.0 {
+            self.0 = Memory::Own(self.packed().into());
+        }
+        let Memory::Own(bytes) = &mut self.0 else { unreachable!("just copied") };
+        let start = places(bytes).2;
+        if bytes.len() != start + len {
+            let mut resized = std::mem::take(bytes).into_vec();
+            resized.reserve_exact((start + len).saturating_sub(resized.len()));
+            resized.resize(start + len, 0);
+            *bytes = resized.into_boxed_slice();
+        }
+        &mut bytes[start..]
+    }
+
+    /// Whether the value is a hash or a collection, not a string.
+    #[inline(always)]
+    pub(crate) fn has_head(&self) -> bool {
+        has_head(self.packed())
+    }
+
+    /// The header of the hash or collection; none if the value is a string.
+    #[inline]
+    pub(crate) fn head(&self) -> Option<Head> {
+        self.has_head().then(|| Head::from_bytes(self.value())).flatten()
+    }
+
+    /// Puts another head in place of the present one, if there is one.
+    pub(crate) fn set_head(&mut self, head: Head) {
+        if let (true, Memory::Own(bytes)) = (self.has_head(), &mut self.0) {
+            let start = places(bytes).2;
+            bytes[start..start + Head::BYTES].copy_from_slice(&head.to_bytes());
+        }
+    }
+
+    /// The millisecond after which the key is dead, if it ever dies.
+    #[inline(always)]
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        let packed = self.packed();
+        if packed[0] & 1 == 0 {
+            return None;
+        }
+        let start = places(packed).0;
+        <[u8; 8]>::try_from(&packed[start..start + 8]).ok().map(u64::from_le_bytes)
+    }
+
+    /// Whether it is alive at this time.
+    pub(crate) fn lives_at(&self, clock: u64) -> bool {
+        self.deadline().is_none_or(|deadline| deadline >= clock)
+    }
+
+    /// Puts a string and a deadline in place of the present ones if the record's size stays the
+    /// same and nobody else may hold it; says whether it did.
+    #[inline]
+    pub(crate) fn overwrite(&mut self, value: &[u8], deadline: Option<u64>) -> bool {
+        let Memory::Own(bytes) = &mut self.0 else { return false };
+        let (at, _, start) = places(bytes);
+        let fits = bytes.len() - start == value.len() && deadline.is_some() == (bytes[0] & 1 == 1);
+        if !fits || has_head(bytes) {
+            return false;
+        }
+        bytes[start..].copy_from_slice(value);
+        if let Some(deadline) = deadline {
+            bytes[at..at + 8].copy_from_slice(&deadline.to_le_bytes());
+        }
+        true
+    }
+
+    /// All bytes of the record: what the digest is taken of.
+    pub(crate) fn packed(&self) -> &[u8] {
+        match &self.0 {
+            Memory::Own(bytes) => bytes,
+            Memory::Shared(bytes) => &bytes[1..],
+        }
+    }
+}
+
+/// Whether a record of so many bytes can be handed out. A hash is not: its head changes in place.
+const fn is_shared(length: usize, hash: bool) -> bool {
+    length >= SHARED_BYTES_MIN && !hash
+}
+
+fn is_hash_or_collection(value: &[u8]) -> bool {
+    match value.get(Head::BYTES..) {
+        Some([ORDER_MARKER, order @ ..]) => order.len() % 4 == 0,
+        Some(inline @ [kind, ..]) => {
+            inline.len() >= PREFIX_BYTES && Kind::from_number(*kind).is_some()
+        }
+        rest => rest.is_some(),
+    }
+}
+
+/// The four bytes of a long key's length, and what they say of the value.
+#[inline]
+fn word(packed: &[u8]) -> u32 {
+    u32::from_le_bytes([packed[1], packed[2], packed[3], packed[4]])
+}
+
+#[inline(always)]
+fn has_head(packed: &[u8]) -> bool {
+    usize::from(packed[0] >> 1) == LONG_KEY && word(packed) & HASH != 0
+}
+
+/// Where the deadline starts, where the key starts and where the value starts.
+#[inline]
+fn places(packed: &[u8]) -> (usize, usize, usize) {
+    let first = packed[0];
+    let short = usize::from(first >> 1);
+    let (length, deadline) =
+        if short == LONG_KEY { ((word(packed) & !HASH) as usize, 5) } else { (short, 1) };
+    let key = deadline + usize::from(first & 1) * 8;
+    (deadline, key, key + length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gives_back_its_parts() {
+        for length in [0, 1, 126, 127, 128, 70_000] {
+            let key = vec![b'k'; length];
+            for deadline in [None, Some(0), Some(u64::MAX)] {
+                let record = Record::new(&key, b"val", b"ue", deadline);
+                assert_eq!(record.key(), &key[..]);
+                assert_eq!(record.value(), b"value");
+                assert_eq!(record.deadline(), deadline);
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_else_is_taken_for_a_record() {
+        let record = Record::new(&[b'k'; 200], b"value", b"", Some(9));
+        assert_eq!(Record::from_packed(record.packed()), Some(record.clone()));
+        for length in 0..1 + 4 + 8 + 200 {
+            assert_eq!(Record::from_packed(&record.packed()[..length]), None, "{length} bytes");
+        }
+        let short = [&[127 << 1][..], &5u32.to_le_bytes(), b"short"].concat();
+        assert_eq!(Record::from_packed(&short), None, "a short key has one form");
+    }
+
+    #[test]
+    fn a_hash_is_no_string_and_keeps_its_head_where_it_goes() {
+        let head = Head { hash: 7, fields: 2, version: 9, has_ttl: true };
+        let mut record = Record::hash(b"key", head, None);
+        assert!(!record.overwrite(&[0; Head::BYTES], None));
+        let moved = record.moved(b"another", Some(5));
+        assert_eq!(
+            (moved.key(), moved.deadline(), moved.head()),
+            (&b"another"[..], Some(5), Some(head))
+        );
+        record.set_head(Head { fields: 3, ..head });
+        assert_eq!(record.head().map(|head| head.fields), Some(3));
+        assert_eq!(Record::from_packed(record.packed()), Some(record.clone()));
+        assert_eq!(Record::from_packed(&record.packed()[..record.packed().len() - 1]), None);
+        assert_eq!(Record::new(b"key", &[0; Head::BYTES], b"", None).head(), None);
+    }
+
+    #[test]
+    fn a_long_record_is_handed_out_as_it_was() {
+        let value = vec![b'v'; SHARED_BYTES_MIN];
+        let mut record = Record::new(b"key", &value, b"", Some(5));
+        let shared = record.shared().unwrap();
+        assert_eq!(shared[0], SHARED);
+        assert_eq!(Record::value_in(&shared[1..]), Some(&value[..]));
+        assert!(!record.overwrite(&vec![b'w'; value.len()], Some(5)), "somebody holds it");
+        assert_eq!(Record::from_packed(record.packed()), Some(record));
+        assert_eq!(Record::new(b"key", b"short", b"", None).shared(), None);
+        let head = Head { hash: 1, fields: 2, version: 3, has_ttl: false };
+        let mut hash = Record::hash(&vec![b'k'; SHARED_BYTES_MIN], head, None);
+        hash.set_head(Head { fields: 9, ..head });
+        assert_eq!((hash.shared(), hash.head().map(|head| head.fields)), (None, Some(9)));
+    }
+
+    #[test]
+    fn overwrites_only_what_fits() {
+        let mut record = Record::new(b"key", b"one", b"", Some(5));
+        assert!(record.overwrite(b"two", Some(6)));
+        assert_eq!((record.value(), record.deadline()), (&b"two"[..], Some(6)));
+        assert!(!record.overwrite(b"four", Some(6)));
+        assert!(!record.overwrite(b"two", None));
+        assert_eq!(record, Record::new(b"key", b"two", b"", Some(6)));
+    }
+}

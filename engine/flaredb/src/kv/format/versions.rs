@@ -1,0 +1,49 @@
+//! Command versions. During a rolling upgrade, no replica may receive an entry that it cannot
+//! apply.
+//!
+//! The meaning of an entry never changes. New behaviour needs a new operation code at the end of
+//! its list and a higher [`COMMAND_VERSION`].
+
+/// The highest command version that this build can apply.
+pub const COMMAND_VERSION: u8 = 14;
+
+/// The command version that introduced slot handoffs.
+pub(crate) const HANDOFF_VERSION: u8 = 2;
+
+/// The command version that introduced transactions across slots.
+pub(crate) const TRANSACTION_VERSION: u8 = 3;
+
+/// The command version that introduced lists, sets, sorted sets, streams and scripts.
+pub(crate) const COLLECTION_VERSION: u8 = 5;
+
+/// The command version that introduced [checked entries](crate::kv::partition::checked).
+pub(crate) const CHECKED_VERSION: u8 = 6;
+
+/// The command version that introduced bounded handoff jobs.
+pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
+
+/// The command version that introduced the excerpts and checks of scripts, and transactions that
+/// run in place.
+pub(crate) const EXCERPT_VERSION: u8 = 7;
+
+/// The command version that introduced [metered transactions](crate::kv::partition::work).
+pub(crate) const WORK_VERSION: u8 = 8;
+
+/// The command version that introduced bulk changes of sets and sorted sets, with raised limits.
+pub(crate) const BULK_VERSION: u8 = 9;
+
+/// The command version that introduced handoffs of several partitions.
+pub(in crate::kv) const COMBINED_VERSION: u8 = 10;
+
+/// The command version that introduced the [user table](crate::kv::group::users).
+pub(crate) const USERS_VERSION: u8 = 11;
+
+/// The command version that introduced the consumer groups of streams.
+pub(crate) const GROUPS_VERSION: u8 = 12;
+
+/// The command version that introduced numbered databases, and the commands for bits, HyperLogLog,
+/// geospatial indexes and sorting.
+pub(crate) const DATABASES_VERSION: u8 = 13;
+
+/// The command version that introduced the [registration of watched keys](crate::kv::partition::watches).
+pub(crate) const WATCH_VERSION: u8 = 14;

@@ -1,0 +1,162 @@
+//! Merges requests into one transaction whose steps run in their order, and divides its reply.
+//!
+//! A command becomes one step, and a `MULTI` block its own steps. A batch is an ordinary
+//! transaction, so it needs no command version of its own. With slow commands it has a low
+//! [work limit](crate::kv::partition::work), so that they run one at a time if their values are large.
+
+use std::ops::Add;
+
+use bytes::Bytes;
+use engine::Op;
+
+use super::distributed::is_over_limit;
+use crate::kv::format::answer::ArrayWriter;
+use crate::kv::format::entry::{self, Step};
+use crate::kv::format::script_call::is_call;
+use crate::kv::format::{Answer, Query, Write};
+use crate::kv::partition::checked::{checked, may_reply_long};
+use crate::kv::partition::keys::Keys;
+use crate::kv::partition::request::{Decoded, Envelope, step_of};
+use crate::kv::partition::work::{BATCH_WORK_MAX, is_slow, metered};
+
+/// The limits of a batch. Within them, its replies exceed no limit unless they return stored data.
+const KEYS_MAX: usize = 2048;
+const BYTES_MAX: usize = 256 << 10;
+/// The limits of a batch of scripts. Each call contains its source.
+const SCRIPTS_MAX: usize = 256;
+const SCRIPT_BYTES_MAX: usize = 1 << 20;
+
+/// What decides whether requests can form a batch. The sum of two shapes is that of both requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shape {
+    requests: usize,
+    scripts: usize,
+    keys: usize,
+    bytes: usize,
+    writes: bool,
+    may_reply_long: bool,
+    is_slow: bool,
+}
+
+impl Shape {
+    /// Returns `None` unless the request has the same effect and reply among others as alone.
+    /// `keys` is the number of its keys.
+    pub(crate) fn of(op: &Op, keys: usize) -> Option<Self> {
+        let request = Envelope::of_op(op);
+        let mut shape = Self { requests: 1, keys, bytes: op.bytes(), ..Self::default() };
+        if request.has_session() || request.watched().next().is_some() {
+            return None;
+        } else if is_call(request.inner()) {
+            return Some(Self { scripts: 1, writes: true, ..shape });
+        }
+        for step in request.steps() {
+            shape.is_slow |= is_slow(Decoded::of(step).filter(|it| is_independent(*it))?);
+            shape.writes |= matches!(step, Step::Write(_));
+            shape.may_reply_long |= may_reply_long(step);
+        }
+        (keys > 0).then_some(shape)
+    }
+
+    /// Whether these requests can be one batch. Without [checked entries](crate::kv::partition::checked), a limit
+    /// could cut a reply after the writes have taken effect.
+    pub(crate) fn is_valid(self, supports_checked: bool) -> bool {
+        let is_within = match self.scripts {
+            0 => self.bytes <= BYTES_MAX && (supports_checked || !self.needs_check()),
+            n => n == self.requests && n <= SCRIPTS_MAX && self.bytes <= SCRIPT_BYTES_MAX,
+        };
+        is_within && self.keys <= KEYS_MAX
+    }
+
+    fn needs_check(self) -> bool {
+        self.writes && self.may_reply_long
+    }
+
+    pub(crate) fn writes(self) -> bool {
+        self.writes
+    }
+
+    pub(crate) fn has_scripts(self) -> bool {
+        self.scripts > 0
+    }
+}
+
+impl Add for Shape {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            requests: self.requests + other.requests,
+            scripts: self.scripts + other.scripts,
+            keys: self.keys + other.keys,
+            bytes: self.bytes + other.bytes,
+            writes: self.writes || other.writes,
+            may_reply_long: self.may_reply_long || other.may_reply_long,
+            is_slow: self.is_slow || other.is_slow,
+        }
+    }
+}
+
+/// Whether a command works on each of its keys separately, and uses no budget of its transaction.
+fn is_independent(command: Decoded<'_>) -> bool {
+    match command {
+        Decoded::Write(Write::SetRange { .. } | Write::Once { .. }) => false,
+        Decoded::Write(Write::Delete(_) | Write::SetMany { only_if_none: false, .. })
+        | Decoded::Query(Query::Many(_) | Query::Count(_))
+        | Decoded::Known(_) => true,
+        _ => matches!(command.keys(), Keys::One(_)),
+    }
+}
+
+/// The positions of the requests' answers in the reply to a batch.
+#[derive(Debug, Default)]
+pub(crate) struct Layout {
+    /// For each request, the number of its steps if it is a `MULTI` block.
+    blocks: Vec<Option<usize>>,
+    writes: bool,
+}
+
+/// Encodes the batch of `requests`, whose shapes add up to `shape`.
+pub(crate) fn merge<'a>(
+    requests: impl Iterator<Item = &'a Op>,
+    shape: Shape,
+    stamp: u64,
+    supports_metered: bool,
+) -> (Bytes, Layout) {
+    let (mut steps, mut blocks) = (Vec::new(), Vec::with_capacity(shape.requests));
+    for op in requests {
+        let block = Envelope::of_op(op).transaction().map(|(_, steps)| steps);
+        match block {
+            Some(block) => steps.extend(block.iter().map(<[u8]>::to_vec)),
+            None => steps.push(step_of(op).encode()),
+        }
+        blocks.push(block.map(|block| block.len()));
+    }
+    let entry = entry::transaction(stamp, std::iter::empty(), steps.iter().map(Vec::as_slice));
+    let layout = Layout { blocks, writes: shape.writes };
+    if shape.is_slow && supports_metered {
+        return (metered(&entry, BATCH_WORK_MAX), layout);
+    }
+    (if shape.needs_check() { checked(entry) } else { entry }, layout)
+}
+
+impl Layout {
+    /// Returns the reply to each request. `None` means that the batch has exceeded a limit and had
+    /// no effect, so that its requests may succeed separately.
+    pub(crate) fn split(&self, reply: &Bytes) -> Option<Vec<Bytes>> {
+        let Answer::Answers(all) = Answer::decode(reply)? else { return None };
+        if !self.writes && all.iter().flatten().any(is_over_limit) {
+            return None;
+        }
+        let mut answers = all.iter().flatten();
+        let replies = self.blocks.iter().map(|block| match block {
+            None => reply.slice_ref(answers.next().unwrap_or_default()),
+            Some(steps) => {
+                let mut own = Vec::new();
+                let mut array = ArrayWriter::answers(&mut own);
+                answers.by_ref().take(*steps).for_each(|answer| array.item(Some(answer)));
+                own.into()
+            }
+        });
+        Some(replies.collect())
+    }
+}

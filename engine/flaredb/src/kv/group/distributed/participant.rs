@@ -1,0 +1,466 @@
+//! Executes a group's part of a distributed transaction, and decides it at the coordinator.
+//!
+//! A vote is one of the bytes below. `READY` is followed by the answer to each probe, then by the
+//! date and image of each fetched key, then by the size from each trial. Work is a list of items:
+//! encoded steps, and the kinds below.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
+
+use super::fetch::Fetched;
+use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LONG};
+use super::probe::Decider;
+use super::trial::{ReplySizes, is_trial, work_limit_of};
+use crate::kv::format::answer::{ArrayWriter, REROUTE, error, failure, is_error};
+use crate::kv::format::codec::{Reader, bytes_size, header, put_bytes, put_varint, with_stamp};
+use crate::kv::format::entry;
+use crate::kv::format::entry::Step;
+use crate::kv::group::Kv;
+use crate::kv::partition::Partition;
+use crate::kv::partition::apply::{UNKNOWN_ENTRY, key_to_prefetch};
+use crate::kv::partition::checks::is_check;
+use crate::kv::partition::keys::Keys;
+use crate::kv::partition::read::TOO_LONG;
+use crate::kv::partition::request::Mutation;
+use crate::kv::partition::transaction::{
+    ABSENT, GROWTH_MAX, TAKEN, TOO_LARGE, is_same_version, is_write,
+};
+use crate::kv::partition::types::Operation;
+use crate::kv::partition::work::{TOO_MUCH_WORK, WorkMeter};
+use crate::kv::storage::table::LOOK_AHEAD;
+use crate::plant::Plant;
+use crate::slots::slot_of;
+
+const READY: u8 = 0;
+const CHANGED: u8 = 1;
+const OVERSIZED: u8 = 2;
+const OVER_WORK_LIMIT: u8 = 3;
+
+/// A key and its new image. Has no answer.
+const STORE: u8 = 0x80;
+/// The answer to a step that the coordinator has run.
+const ECHO: u8 = 0x81;
+/// A step that is one half of a move. Has no answer, and no limit may skip it.
+const HALF: u8 = 0x82;
+/// The entry of a probed pop or delivery. It takes nothing if its answer would be too long.
+const POP: u8 = 0x83;
+
+/// The size of all fetched values of a transaction.
+pub(super) const FETCHED_BYTES_MAX: usize = 4 << 20;
+/// The answers of one group. The rest of a message is for the errors that replace further ones.
+pub(super) const RESULT_BYTES_MAX: usize = 12 << 20;
+
+// Sessions cache this reply, so the text is replicated state and must not change.
+pub(super) const FETCHED_TOO_MUCH: &str = "ERR the values that move between slots exceed 4 MiB; \
+                                           nothing was changed. Give the keys one hash tag";
+
+/// The group that did not own a key, if the reply says that the request must be routed again.
+pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
+    Reader(reply.strip_prefix(&[REROUTE])?).varint().map(GroupId)
+}
+
+/// Whether a transaction had no effect, because it would have copied too much.
+pub(crate) fn has_fetched_too_much(reply: &[u8]) -> bool {
+    is_error(reply, FETCHED_TOO_MUCH)
+}
+
+pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
+    reply.push(REROUTE);
+    put_varint(reply, group.0);
+}
+
+/// The key of an item of work, if it is a common write.
+fn written_key(item: &[u8]) -> Option<&[u8]> {
+    if let Step::Write(entry) = Step::decode(item)? { key_to_prefetch(entry) } else { None }
+}
+
+/// Runs the steps of one transaction in one place, within the limits on replies and memory.
+#[derive(Debug, Default)]
+pub(super) struct Runner {
+    /// The size of the answers, and the expired hash fields that reads have passed.
+    read_bytes: usize,
+    grown_bytes: usize,
+    answer: Vec<u8>,
+}
+
+impl Runner {
+    pub(super) fn read_bytes(&self) -> usize {
+        self.read_bytes
+    }
+
+    /// Returns the answer to a step. A pinned key is seen at the time when it was checked.
+    pub(super) fn run(&mut self, partition: &mut Partition, step: &[u8]) -> &[u8] {
+        let (now, mut time, is_write) = (partition.clock.now, partition.clock.now, is_write(step));
+        self.answer.clear();
+        if is_write && self.grown_bytes > GROWTH_MAX {
+            error(&mut self.answer, TOO_LARGE);
+            return &self.answer;
+        }
+        if is_write || self.read_bytes <= RESULT_BYTES_MAX {
+            if partition.pins.limit(now) < now {
+                let pinned = |key| partition.pins.time_of(key).unwrap_or(now);
+                Keys::of_step(step).for_each(&mut |key| time = time.min(pinned(key)));
+            }
+            let before = partition.bytes();
+            partition.clock.now = time;
+            self.read_bytes += partition.fields_scanned(step).unwrap_or(0);
+            partition.step(step, &mut self.answer);
+            partition.clock.now = now;
+            self.grown_bytes += partition.bytes().saturating_sub(before);
+        }
+        self.read_bytes += self.answer.len();
+        // A write's answer is kept unless the error would be shorter.
+        if self.read_bytes > RESULT_BYTES_MAX && (!is_write || self.answer.len() > TAKEN.len()) {
+            self.answer.clear();
+            error(&mut self.answer, if is_write { TAKEN } else { READ_TOO_LONG });
+        }
+        &self.answer
+    }
+
+    /// Like [`Runner::run`], but fails if the transaction is over its work limit.
+    pub(super) fn run_metered(
+        &mut self,
+        partition: &mut Partition,
+        step: &[u8],
+        meter: &mut WorkMeter,
+    ) -> Result<&[u8], &'static str> {
+        let decoded = Step::decode(step).unwrap_or(Step::Known(b""));
+        meter.begin(partition, decoded)?;
+        let answer = self.run(partition, step);
+        meter.end(partition, decoded, answer.len());
+        Ok(answer)
+    }
+
+    fn pop(&mut self, partition: &mut Partition, key: &[u8], pop: Operation<'_>) -> &[u8] {
+        let now = partition.clock.now;
+        self.answer.clear();
+        partition.clock.now = partition.pins.time_of(key).unwrap_or(now).min(now);
+        let room = RESULT_BYTES_MAX.saturating_sub(self.read_bytes);
+        let apply =
+            |partition: &mut Partition, out: &mut Vec<u8>| pop.apply_within(partition, room, out);
+        partition.observe(Mutation::Collection(pop), &mut self.answer, &apply);
+        partition.clock.now = now;
+        if is_error(&self.answer, TOO_LONG) {
+            self.answer.clear();
+            error(&mut self.answer, READ_TOO_LONG);
+        }
+        self.read_bytes += self.answer.len();
+        &self.answer
+    }
+
+    /// Does one item of work in the partition that `locate` finds for its key. Returns its answer.
+    pub(super) fn work<'s, 'p>(
+        &'s mut self,
+        item: &'s [u8],
+        locate: impl FnOnce(&[u8]) -> Option<&'p mut Partition>,
+    ) -> Option<&'s [u8]> {
+        match item.split_first()? {
+            (&ECHO, answer) => Some(answer),
+            (&STORE, operands) => {
+                let mut reader = Reader(operands);
+                let key = reader.bytes()?;
+                locate(key)?.store_image(key, reader.rest(), 0);
+                None
+            }
+            (&HALF, step) => {
+                let (read, grown) = (self.read_bytes, std::mem::take(&mut self.grown_bytes));
+                self.run(locate(Keys::of_step(step).first()?)?, step);
+                (self.read_bytes, self.grown_bytes) = (read, self.grown_bytes + grown);
+                None
+            }
+            (&POP, entry) => {
+                let pop = Operation::of_request(entry)?;
+                let key = pop.keys().next()?;
+                Some(self.pop(locate(key)?, key, pop))
+            }
+            _ => Some(self.run(locate(Keys::of_step(item).first()?)?, item)),
+        }
+    }
+}
+
+impl Partition {
+    /// Keeps a locked key as it is now until the commit.
+    pub(super) fn pin_if_expiring(&mut self, key: &[u8]) {
+        let expires = self.live_record(key).is_some_and(|record| {
+            record.deadline().is_some() || record.head().is_some_and(|head| head.has_ttl)
+        });
+        if expires && !Plant::LockedKeyExpires.is_enabled() {
+            self.pins.add(key, self.clock.now);
+        }
+    }
+}
+
+/// The data of a group, while its [`Transactions`] are borrowed separately.
+pub(super) struct Data<'a>(pub(super) &'a mut Kv);
+
+impl Data<'_> {
+    fn partition_of(&mut self, key: &[u8]) -> Option<&mut Partition> {
+        self.0.owner(slot_of(key)).map(|index| &mut self.0.partitions[index])
+    }
+
+    /// Checks the watched keys, runs the probes, collects the fetched keys and runs the trials.
+    fn vote(&mut self, keys: &[&[u8]], input: &[u8]) -> Option<Vec<u8>> {
+        let (mut vote, mut trials) = (vec![READY], Vec::new());
+        let mut meter = WorkMeter::default();
+        for (key, version) in Reader(input).list()?.pairs() {
+            if is_trial(version) {
+                trials.push((key, version));
+                continue;
+            } else if let Some(work_max) = work_limit_of(version) {
+                meter = WorkMeter::new(Some(work_max));
+                continue;
+            } else if version == ONE_PARTITION {
+                self.0.is_one_partition(keys).then_some(())?;
+                continue;
+            }
+            let partition = self.partition_of(key)?;
+            let now = partition.clock.now;
+            if [FETCH_PRESENCE, FETCH_VALUE].contains(&version) {
+                let room = FETCHED_BYTES_MAX.saturating_sub(vote.len());
+                let image = match version {
+                    FETCH_VALUE => partition.image(key, now, 0, room),
+                    _ => Some(partition.placeholder(key)),
+                };
+                let Some(image) = image else { return Some(vec![OVERSIZED]) };
+                put_varint(&mut vote, partition.date_now());
+                put_bytes(&mut vote, &image);
+                continue;
+            }
+            // An encoded probe is longer than a version.
+            if let Some(Step::Read(probe)) =
+                Step::decode(version).filter(|_| version.len() > ABSENT.len())
+            {
+                let mut answer = Vec::new();
+                partition.answer_now(probe, &mut answer);
+                put_bytes(&mut vote, &answer);
+                if vote.len() > FETCHED_BYTES_MAX {
+                    return Some(vec![OVERSIZED]);
+                }
+            } else if is_check(version) {
+                if !partition.passes_check(key, version) {
+                    return Some(vec![CHANGED]);
+                }
+            } else if !is_same_version(version, partition.version(key)) {
+                return Some(vec![CHANGED]);
+            }
+            partition.pin_if_expiring(key);
+        }
+        let is_within = self.0.run_trials(&trials, meter, &mut vote);
+        Some(if is_within { vote } else { vec![OVER_WORK_LIMIT] })
+    }
+
+    /// Returns the work of each group, and the reply if the work cannot affect it. An error is the
+    /// text with which the transaction aborts.
+    fn divide(
+        &mut self,
+        plan: &Plan<'_>,
+        votes: &[Option<&[u8]>],
+    ) -> Result<(Vec<Bytes>, Option<Vec<u8>>), &'static str> {
+        if votes.contains(&Some(&[OVER_WORK_LIMIT])) {
+            return Err(TOO_MUCH_WORK);
+        }
+        let mut capacities = vec![0; votes.len()];
+        plan.steps.iter().for_each(|step| capacities[step.part] += bytes_size(&step.encoded));
+        let mut work = Vec::from_iter(capacities.into_iter().map(Vec::with_capacity));
+        let mut meter = WorkMeter::new(plan.work_max);
+        let (mut decider, mut fetched, rest) =
+            self.read_votes(plan, votes).ok_or(FETCHED_TOO_MUCH)?;
+        let mut sizes = ReplySizes::new(rest, votes.len());
+        let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
+        for step in &plan.steps {
+            let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
+                Some(fetched) => Some(
+                    runner.run_metered(fetched.partition(), &step.encoded, &mut meter)?.to_vec(),
+                ),
+                None => decider.decide(step).map(|(answer, halves)| {
+                    for (key, entry) in halves {
+                        let item = [&[HALF], &Step::Write(&entry).encode()[..]].concat();
+                        put_bytes(&mut work[plan.part_of(key)], &item);
+                    }
+                    answer
+                }),
+            };
+            sizes.add(plan, step, answer.as_deref());
+            let out = &mut work[plan.executor(step)];
+            let answer = match answer {
+                Some(answer) => {
+                    put_bytes(out, &[&[ECHO], &answer[..]].concat());
+                    Some(Cow::Owned(answer))
+                }
+                None => {
+                    match (step.probed, Step::decode(&step.encoded)) {
+                        (Some(_), Some(Step::Write(pop))) => {
+                            put_bytes(out, &[&[POP], pop].concat())
+                        }
+                        _ => put_bytes(out, &step.encoded),
+                    }
+                    step.is_blind.then_some(Cow::Borrowed(&b"+OK"[..]))
+                }
+            };
+            known = known.zip(answer).map(|(mut known, answer)| {
+                known.push(answer);
+                known
+            });
+        }
+        for (key, image) in fetched.iter_mut().flat_map(Fetched::changes) {
+            let mut item = vec![STORE];
+            put_bytes(&mut item, key);
+            item.extend_from_slice(&image);
+            put_bytes(&mut work[plan.part_of(key)], &item);
+        }
+        if let Some(refusal) = sizes.refusal(plan) {
+            return Err(refusal);
+        } else if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
+            return Err(FETCHED_TOO_MUCH);
+        }
+        if let Some((fetched, key)) = fetched.as_mut().zip(plan.first_key()) {
+            self.partition_of(key).into_iter().for_each(|it| it.adopt_events(fetched.partition()));
+        }
+        let reply = known.map(|all| plan.merge(&Vec::from_iter(all.iter().map(|a| Some(&a[..])))));
+        Ok((work.into_iter().map(Bytes::from).collect(), reply))
+    }
+
+    /// Also returns the rest of each vote. Returns `None` if the probed and fetched values are too
+    /// large.
+    fn read_votes<'p, 'v>(
+        &mut self,
+        plan: &Plan<'p>,
+        votes: &[Option<&'v [u8]>],
+    ) -> Option<(Decider<'v>, Option<Fetched<'p>>, Vec<Reader<'v>>)> {
+        if plan.fetched.is_empty() && plan.probes.is_empty() && plan.limit.is_none() {
+            return Some((Decider::new(Vec::new()), None, Vec::new()));
+        }
+        let votes = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
+        let mut votes: Vec<_> = votes.collect::<Option<_>>()?;
+        if votes.iter().map(|vote| vote.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
+            return None;
+        }
+        let answers = plan.probes.iter().map(|(key, _)| votes[plan.part_of(key)].bytes());
+        let decider = Decider::new(answers.collect::<Option<_>>()?);
+        if plan.fetched.is_empty() {
+            return Some((decider, None, votes));
+        }
+        let fetched = Fetched::new(plan, &mut votes, self.partition_of(plan.first_key()?)?)?;
+        Some((decider, Some(fetched), votes))
+    }
+
+    /// The partition that keeps the session of a plan, and the slot that locates it.
+    fn session_partition(&mut self, plan: &Plan<'_>) -> Option<(&mut Partition, u16)> {
+        let key = plan.first_key()?;
+        let partition = self.partition_of(key)?;
+        partition.track(|tracker| tracker.begin_entry(slot_of(key)));
+        Some((partition, slot_of(key)))
+    }
+
+    /// Caches the reply of a `FLARE.ONCE` transaction, and returns it.
+    fn conclude(&mut self, plan: &Plan<'_>, reply: Vec<u8>) -> Bytes {
+        let once = plan.once.filter(|_| !plan.blocks_on(&reply));
+        if let Some((once, (partition, slot))) = once.zip(self.session_partition(plan)) {
+            partition.finish_write(once, slot, &reply);
+        }
+        reply.into()
+    }
+}
+
+impl Participant for Data<'_> {
+    fn mailbox(&mut self) -> &mut Mailbox {
+        &mut self.0.mailbox
+    }
+
+    fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes> {
+        let serves = |slot| self.0.owner(slot).is_some() && !self.0.is_closing(slot);
+        let vote =
+            keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(keys, input)).flatten();
+        vote.map(Bytes::from).ok_or_else(|| {
+            let mut reply = Vec::new();
+            put_reroute(&mut reply, self.0.group);
+            reply.into()
+        })
+    }
+
+    fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
+        let Some(plan) = Plan::decode(plan) else { return Decision::abort(failure(UNKNOWN_ENTRY)) };
+        // A retry locks the same first key, so it gets here after the first attempt has ended.
+        if let Some((once, (partition, slot))) = plan.once.zip(self.session_partition(&plan)) {
+            let mut reply = Vec::new();
+            if !partition.is_new_write(once, slot, &mut reply) {
+                return Decision::abort(reply.into());
+            }
+        }
+        if votes.contains(&Some(&[CHANGED])) {
+            if plan.is_script() {
+                return Decision::abort(plan.changed_reply().into());
+            }
+            return Decision::abort(self.conclude(&plan, plan.changed_reply()));
+        }
+        match self.divide(&plan, votes) {
+            Err(text) => Decision::abort(self.conclude(&plan, failure(text).into())),
+            Ok((work, Some(reply))) => {
+                Decision::commit(work).with_reply(self.conclude(&plan, reply))
+            }
+            Ok((work, None))
+                if plan.once.is_some() && !Plant::OnceRetryBeginsAgain.is_enabled() =>
+            {
+                Decision::commit(work).keeping_own_locks()
+            }
+            Ok((work, None)) => Decision::commit(work),
+        }
+    }
+
+    fn commit(&mut self, work: &[u8]) -> Bytes {
+        let (mut result, mut runner) = (Vec::new(), Runner::default());
+        let mut answers = ArrayWriter::answers(&mut result);
+        self.0.partitions.iter_mut().for_each(|partition| partition.copied = 0);
+        let items = Reader(work).list().into_iter().flat_map(|list| list.iter());
+        let mut upcoming = items.clone();
+        for (nth, item) in items.enumerate() {
+            let kv = &mut *self.0;
+            if nth % LOOK_AHEAD == 0 {
+                kv.prefetch(upcoming.by_ref().take(LOOK_AHEAD).filter_map(written_key));
+            }
+            // A step that runs in place writes to several slots.
+            if let Some(writes) = kv.write_index.as_mut() {
+                Keys::of_step(item).for_each(&mut |key| writes.note_slot(slot_of(key)));
+            }
+            let answer = runner.work(item, move |key| {
+                let slot = slot_of(key);
+                let index = kv.owner(slot)?;
+                if let Some(writes) = kv.write_index.as_mut() {
+                    writes.note_slot(slot);
+                }
+                kv.partitions[index].track(|tracker| tracker.begin_entry(slot));
+                Some(&mut kv.partitions[index])
+            });
+            answer.into_iter().for_each(|answer| answers.item(Some(answer)));
+        }
+        result.into()
+    }
+
+    fn finish(&mut self, plan: &[u8], results: &[Option<&[u8]>]) -> Bytes {
+        let Some(plan) = Plan::decode(plan) else { return failure(UNKNOWN_ENTRY) };
+        self.conclude(&plan, plan.merge_results(results))
+    }
+
+    fn run(&mut self, command: &[u8]) -> Bytes {
+        let mut reply = Vec::new();
+        match header(command) {
+            Some((entry::LOGGED_READ, _, query)) => self.0.answer_logged(query, &mut reply),
+            Some((_, stamp, _)) => {
+                // After a long wait, its own stamp would look like that of a wrong clock.
+                let stamp = self.0.serving().map(Partition::date_now).min().unwrap_or(stamp);
+                self.0.execute(&with_stamp(command.to_vec().into(), stamp), &mut reply);
+            }
+            None => error(&mut reply, UNKNOWN_ENTRY),
+        }
+        reply.into()
+    }
+
+    fn unlocked(&mut self, key: &[u8]) {
+        self.0.note_unlocked(key);
+        if let Some(partition) = self.partition_of(key) {
+            partition.pins.remove(key);
+        }
+    }
+}

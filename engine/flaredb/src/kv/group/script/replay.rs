@@ -1,0 +1,127 @@
+//! Makes writes independent of when and where they are replayed.
+//!
+//! An effects entry may be applied later than it was evaluated, for example after waiting for a
+//! lock. Its keys are then unchanged, but the clock is not.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::kv::format::entry::{ExpireIf, FieldAnswer, Life, hash_expire};
+use crate::kv::format::ordered::{is_ordered, ordered};
+use crate::kv::format::{Answer, Write};
+use crate::kv::partition::Partition;
+use crate::kv::partition::types::{CommandId, ExactForm, Operation};
+use crate::resp::{Reader, Token};
+
+/// A condition that no expiry time meets.
+const NEVER: ExpireIf = ExpireIf(ExpireIf::NX | ExpireIf::XX);
+
+/// Returns the write that has exactly the effect which `entry` had with this answer at `unix_ms`,
+/// if `entry` might not. `is_copy` says that it ran on a copy, whose sets have another order.
+pub(super) fn exact_form(
+    entry: &[u8],
+    answer: &[u8],
+    unix_ms: u64,
+    is_copy: bool,
+) -> Option<Bytes> {
+    let Some((stamp, operation)) = Operation::of_entry(entry) else {
+        let exact = exact_expiry(Write::decode(entry)?.1, answer, unix_ms)?;
+        return Some(if is_ordered(entry) { ordered(exact) } else { exact });
+    };
+    let form = operation.command().exact_form?;
+    if matches!(form, ExactForm::WithTime) {
+        return Some(operation.with_time(unix_ms));
+    }
+    let Answer::Written(reply) = Answer::decode(answer)? else { return None };
+    let (args, returned) = (operation.args(), strings(reply));
+    let mut words = args.from(0).to_vec();
+    if matches!(form, ExactForm::WithReturnedId) {
+        let at = 1 + id_position(&words[1..]);
+        *words.get_mut(at)? = returned.first()?;
+        return Some(operation.with_words(stamp, &words));
+    }
+    let id = CommandId::named("srem").filter(|_| is_copy && !returned.is_empty())?;
+    Some(Operation::encode(id, false, || 0, stamp, [words[1]].into_iter().chain(returned)))
+}
+
+/// Whether the exact form of a write differs only in an ID or a time, and so suits any value.
+pub(super) fn suits_any_value(entry: &[u8]) -> bool {
+    let form = Operation::of_entry(entry).and_then(|(_, operation)| operation.command().exact_form);
+    matches!(form, Some(ExactForm::WithReturnedId | ExactForm::WithTime))
+}
+
+/// Makes an expiry time relative, so that it cannot pass before the script's later writes, and
+/// replaces its condition with the result.
+fn exact_expiry(mut write: Write<'_>, answer: &[u8], unix_ms: u64) -> Option<Bytes> {
+    let original = write;
+    let (Write::Set { life, .. }
+    | Write::Expire { life, .. }
+    | Write::GetExpire { life, .. }
+    | Write::HashSetFor { life, .. }
+    | Write::HashExpire { life, .. }) = &mut write
+    else {
+        return None;
+    };
+    if let Life::At(date) = *life {
+        *life = Life::In(date.saturating_sub_unsigned(unix_ms));
+    }
+    let is_set = |answer: &[u8]| matches!(Answer::decode(answer), Some(Answer::Integer(1..)));
+    match (&mut write, Answer::decode(answer)) {
+        (Write::Expire { when, .. }, _) if when.0 != 0 => {
+            *when = if is_set(answer) { ExpireIf::default() } else { NEVER };
+        }
+        (Write::HashExpire { key, fields, life, when, .. }, Some(Answer::Answers(results)))
+            if when.0 != 0 =>
+        {
+            let changed = fields.iter().zip(results.iter()).filter(|(_, r)| r.is_some_and(is_set));
+            let changed = Vec::from_iter(changed.map(|(field, _)| field)).into_iter();
+            return Some(hash_expire(0, key, changed, *life, ExpireIf(0), FieldAnswer::Fate));
+        }
+        _ => {}
+    }
+    (write != original).then(|| write.encode(0))
+}
+
+/// The position of the entry ID among the arguments of a valid XADD. No option looks like an ID.
+fn id_position(args: &[&[u8]]) -> usize {
+    let mut at = 1;
+    while let Some(word) = args.get(at).filter(|word| word.iter().all(u8::is_ascii_alphabetic)) {
+        let has_value = [&b"maxlen"[..], b"minid", b"limit"].map(|o| word.eq_ignore_ascii_case(o));
+        let has_sign = matches!(args.get(at + 1), Some(&(b"~" | b"=")));
+        at += 1 + usize::from(has_value.contains(&true)) + usize::from(has_sign);
+    }
+    at
+}
+
+/// The bulk strings of a RESP reply that is one, or a list of them.
+pub(super) fn strings(reply: &[u8]) -> Vec<&[u8]> {
+    let (mut reader, mut all) = (Reader::new(reply), Vec::new());
+    while let Ok(token) = reader.read() {
+        if let Token::Bulk(bytes) = token {
+            all.push(bytes);
+        }
+    }
+    all
+}
+
+/// The key to which a write gives an absolute expiry time, possibly that of a key in `dated`.
+pub(super) fn dated_key<'e>(entry: &'e [u8], dated: &BTreeSet<Vec<u8>>) -> Option<&'e [u8]> {
+    match Write::decode(entry)?.1 {
+        Write::Rename { key, to, .. } | Write::Copy { key, to, .. } => {
+            dated.contains(key).then_some(to)
+        }
+        Write::Set { key, life: Life::At(_), .. }
+        | Write::Expire { key, life: Life::At(_), .. }
+        | Write::GetExpire { key, life: Life::At(_) } => Some(key),
+        _ => None,
+    }
+}
+
+/// The write that gives such a key its exact expiry time after the script's other writes.
+pub(super) fn final_expiry(partition: &Partition, key: &[u8]) -> Option<Bytes> {
+    let clock = partition.clock;
+    let deadline = partition.record_at(key, clock.now)?.deadline().filter(|at| *at > clock.now)?;
+    let life = Life::At(i64::try_from(clock.date_of(deadline)).ok()?);
+    Some(Write::Expire { key, life, when: ExpireIf(ExpireIf::REPEATED) }.encode(0))
+}

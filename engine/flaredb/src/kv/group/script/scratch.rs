@@ -1,0 +1,237 @@
+//! Evaluates a request whose keys are in several slots, on copies of the keys.
+//!
+//! One read fetches the version and an excerpt of each key. Before command version 7 it fetches the
+//! DUMP payload instead. The effects entry then commits as a distributed transaction.
+
+use bytes::Bytes;
+use engine::NodeView;
+
+use super::Runner;
+use super::effects::{Effects, Versions};
+use super::needs::{Needs, Parts};
+use super::request::Request;
+use super::store::{Scope, Store};
+use crate::kv::format::entry::{self, Step};
+use crate::kv::format::query::{self, LifeUnit};
+use crate::kv::format::{Answer, Query, Write};
+use crate::kv::partition::Partition;
+use crate::kv::partition::excerpt::{Claim, EXCERPT_BYTES_MAX, Excerpt};
+use crate::kv::partition::image::image_fields;
+use crate::kv::partition::request::{Envelope, Mutation};
+use crate::kv::partition::transaction::restored;
+use crate::kv::partition::verdict::Verdict;
+
+/// The size of all DUMP payloads.
+const COPIED_BYTES_MAX: usize = 4 << 20;
+/// The elements, scores, field names and values of all copies.
+const COPIED_WORDS_MAX: usize = 50_000;
+/// The hash fields of all excerpts, each of which takes time to store.
+const COPIED_FIELDS_MAX: usize = 100_000;
+/// The size of the effects entry. The rest of a log entry is for the routes.
+const ENTRY_BYTES_MAX: usize = (4 << 20) - (64 << 10);
+
+/// Copies of some keys.
+#[derive(Debug)]
+pub(crate) struct Scratch {
+    partition: Partition,
+    versions: Versions,
+    /// Set if the copies are excerpts.
+    parts: Option<Parts>,
+}
+
+/// The result of an evaluation on copies.
+#[derive(Debug)]
+pub(crate) enum Evaluated {
+    /// There is nothing to commit.
+    Final(Verdict),
+    /// The effects entry. Only that of a request that has run to its end watches its keys.
+    Commit { entry: Bytes, is_watching: bool },
+}
+
+impl Evaluated {
+    /// Whether the result is right only if the copies were all current at one time.
+    pub(crate) fn needs_atomic_read(&self) -> bool {
+        !matches!(self, Self::Final(Verdict::NeedsKeys(_)) | Self::Commit { is_watching: true, .. })
+    }
+}
+
+impl Scratch {
+    /// Encodes the transaction that reads excerpts of `keys`. It may take locks if `is_logged`.
+    pub(crate) fn read(
+        keys: &[Vec<u8>],
+        needs: &Needs,
+        claim: Claim,
+        is_logged: bool,
+        stamp: u64,
+    ) -> Bytes {
+        let steps = keys.iter().flat_map(|key| {
+            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, claim, is_logged)]
+        });
+        transaction_of(steps, stamp)
+    }
+
+    /// Copies `keys` from the reply to [`Scratch::read`], which was sent at `unix_ms`.
+    ///
+    /// Returns `None` if the excerpts are too large.
+    pub(crate) fn load(
+        keys: &[Vec<u8>],
+        needs: &Needs,
+        reply: &[u8],
+        unix_ms: u64,
+    ) -> Option<Self> {
+        let (mut versions, mut excerpts, mut now) = (Versions::new(), Vec::new(), unix_ms);
+        let mut answers = answers_of(reply);
+        for key in keys {
+            versions.insert(key.clone(), version_of(answers.next()??)?);
+            let excerpt = Excerpt::of(answers.next()??)?;
+            // A key that its owner has reported is alive, even if this node's clock is ahead.
+            now = excerpt.expiry().map_or(now, |expiry| now.min(expiry.saturating_sub(1)));
+            excerpts.push(excerpt);
+        }
+        if excerpts.iter().map(|excerpt| excerpt.image.len()).sum::<usize>() > EXCERPT_BYTES_MAX
+            || excerpts.iter().map(|it| image_fields(it.image)).sum::<usize>() > COPIED_FIELDS_MAX
+        {
+            return None;
+        }
+        let (mut partition, mut parts) = (Partition::scratch(unix_ms, now), Parts::new(needs));
+        for (key, Excerpt { omitted, image }) in keys.iter().zip(excerpts) {
+            if !image.is_empty() {
+                partition.store_part(key, image, 0, omitted)?;
+            }
+            if omitted == 0 && image.len() <= needs.small_bytes() {
+                parts.add_small(key);
+            } else {
+                parts.add_large(&mut partition, key, (omitted > 0).then_some(needs));
+            }
+        }
+        Some(Self { partition, versions, parts: Some(parts) })
+    }
+
+    /// Encodes the transaction that reads the whole values of `keys`.
+    pub(crate) fn read_dumps(keys: &[Vec<u8>], stamp: u64) -> Bytes {
+        let steps = keys.iter().flat_map(|key| {
+            let unit = LifeUnit { millis: true, absolute: true };
+            let version = query::versions(stamp, [&key[..]].into_iter());
+            [version, Query::Life { key, unit }.encode(stamp), Query::Dump(key).encode(stamp)]
+        });
+        transaction_of(steps, stamp)
+    }
+
+    /// Like [`Scratch::load`], for [`Scratch::read_dumps`]. `restore` encodes the RESTORE of a key,
+    /// its expiry time or 0, and its payload.
+    pub(crate) fn load_dumps(
+        keys: &[Vec<u8>],
+        reply: &[u8],
+        unix_ms: u64,
+        mut restore: impl FnMut(&[u8], i64, &[u8]) -> Option<Bytes>,
+    ) -> Option<Self> {
+        let (mut versions, mut values, mut now) = (Versions::new(), Vec::new(), unix_ms);
+        let mut answers = answers_of(reply);
+        for key in keys {
+            versions.insert(key.clone(), version_of(answers.next()??)?);
+            let Answer::Integer(expiry) = answers.next()?? else { return None };
+            match answers.next()?? {
+                Answer::Nil => {}
+                Answer::Bulk(payload) => values.push((key, expiry.max(0), payload)),
+                _ => return None,
+            }
+            // A key that its owner has reported is alive, even if this node's clock is ahead.
+            now = u64::try_from(expiry).map_or(now, |expiry| now.min(expiry.saturating_sub(1)));
+        }
+        if values.iter().map(|(.., payload)| payload.len()).sum::<usize>() > COPIED_BYTES_MAX {
+            return None;
+        }
+        // Building the collections takes time in proportion to their elements.
+        let (mut writes, mut words) = (Vec::new(), 0);
+        for (key, expiry, payload) in values {
+            let write = restore(key, expiry, payload)?;
+            words += Envelope::of_entry(&write).steps().map(words_of).sum::<usize>();
+            writes.push(Some(write).filter(|_| words <= COPIED_WORDS_MAX)?);
+        }
+        let mut partition = Partition::scratch(unix_ms, now);
+        for write in writes {
+            let mut answer = Vec::new();
+            partition.write_speculatively(&write, &mut answer);
+            matches!(Answer::decode(&restored(answer.into()))?, Answer::Status(_)).then_some(())?;
+        }
+        Some(Self { partition, versions, parts: None })
+    }
+
+    /// Ends a request with an error, unless its session has the reply to an earlier attempt.
+    pub(crate) fn abort(
+        request: Request<'_>,
+        first_key: &[u8],
+        error: &str,
+        now: u64,
+    ) -> Evaluated {
+        let (verdict, once) = (Verdict::aborted(error), request.envelope().once());
+        let effects = Effects { first_key: Some(first_key.to_vec()), ..Effects::default() };
+        match once.and_then(|_| effects.entry(&verdict, request, now)) {
+            Some(entry) => Evaluated::Commit { entry, is_watching: false },
+            None => Evaluated::Final(verdict),
+        }
+    }
+
+    /// Runs a request. `first_key` is absent if no key of it is known yet. The effects entry may
+    /// have checks if `has_checks`. Also returns what another run would need of the keys.
+    pub(crate) fn evaluate(
+        mut self,
+        request: Request<'_>,
+        first_key: Option<&[u8]>,
+        has_checks: bool,
+        runner: &dyn Runner,
+        view: &NodeView,
+    ) -> (Evaluated, Option<Needs>) {
+        let scope = Scope::Copies(&self.versions);
+        let mut store = Store::new(&mut self.partition, scope, ENTRY_BYTES_MAX)
+            .with_parts(self.parts.as_mut(), has_checks);
+        first_key.into_iter().for_each(|key| store.locate_at(key));
+        let (verdict, once) = (store.evaluate(request, runner, view), request.envelope().once());
+        let (now, effects) = (store.unix_ms(), store.into_effects());
+        // A session may have the reply to an earlier attempt, which took another path.
+        let commits = match verdict {
+            Verdict::Done { .. } => !effects.writes.is_empty() || once.is_some(),
+            Verdict::Aborted { .. } => once.is_some(),
+            Verdict::NeedsKeys(_) => false,
+        };
+        let is_watching = matches!(verdict, Verdict::Done { .. });
+        let evaluated = match commits.then(|| effects.entry(&verdict, request, now)).flatten() {
+            Some(entry) => Evaluated::Commit { entry, is_watching },
+            None => Evaluated::Final(verdict),
+        };
+        (evaluated, self.parts.map(|parts| parts.into_needs(&self.partition)))
+    }
+}
+
+fn transaction_of(queries: impl Iterator<Item = Bytes>, stamp: u64) -> Bytes {
+    let steps = Vec::from_iter(queries.map(|query| Step::Read(&query).encode()));
+    entry::transaction(stamp, std::iter::empty(), steps.iter().map(Vec::as_slice))
+}
+
+/// The answers in the reply to a transaction. Any other reply has none.
+fn answers_of(reply: &[u8]) -> impl Iterator<Item = Option<Answer<'_>>> {
+    let all = match Answer::decode(reply) {
+        Some(Answer::Answers(all)) => Some(all.iter()),
+        _ => None,
+    };
+    all.into_iter().flatten().map(|answer| Answer::decode(answer?))
+}
+
+fn version_of(answer: Answer<'_>) -> Option<[u8; 8]> {
+    let Answer::Array(versions) = answer else { return None };
+    versions.iter().next()??.try_into().ok()
+}
+
+/// The number of elements, scores, field names and values that a step of RESTORE adds.
+fn words_of(step: Step<'_>) -> usize {
+    let Step::Write(entry) = step else { return 0 };
+    match Mutation::decode(entry) {
+        Some((_, Mutation::Collection(operation))) => operation.args().len(),
+        Some((
+            _,
+            Mutation::Write(Write::HashSet { pairs, .. })
+            | Mutation::Ordered(Write::HashSet { pairs, .. }),
+        )) => pairs.len(),
+        _ => 1,
+    }
+}

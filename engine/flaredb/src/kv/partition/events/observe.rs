@@ -1,0 +1,306 @@
+//! Derives the events of a write from its command, its reply, and its keys before and after it.
+
+use smallvec::SmallVec;
+
+use super::Classes;
+use crate::database::Database;
+use crate::kv::format::entry::{ExpireIf, FieldAnswer, Life, Presence, SetAnswer};
+use crate::kv::format::{Answer, Write};
+use crate::kv::partition::Partition;
+use crate::kv::partition::request::Mutation;
+use crate::kv::partition::types::{Family, Operation, first_token};
+use crate::resp::Token;
+
+/// The parts of a key that show whether a command has changed it. A string has none but its expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct State {
+    deadline: Option<u64>,
+    /// The ID and the version of a hash or collection.
+    version: Option<(u64, u64)>,
+    /// The fields of a hash, or the entries of a stream.
+    len: u64,
+    /// The consumers of the group that the command names.
+    consumers: u64,
+}
+
+/// A key of a command that has run.
+#[derive(Clone, Copy, Debug)]
+struct Key<'a> {
+    name: &'a [u8],
+    before: Option<State>,
+    after: Option<State>,
+}
+
+impl Key<'_> {
+    fn is_changed(self) -> bool {
+        self.before != self.after
+    }
+
+    fn is_deleted(self) -> bool {
+        self.before.is_some() && self.after.is_none()
+    }
+
+    /// Returns how a count has changed.
+    fn growth(self, count: impl Fn(State) -> u64) -> i64 {
+        self.after.map_or(0, &count) as i64 - self.before.map_or(0, &count) as i64
+    }
+}
+
+impl Partition {
+    /// Calls `apply` for a mutation, and records its events. The steps of a transaction have their
+    /// own.
+    #[inline(never)]
+    pub(in crate::kv) fn observe(
+        &mut self,
+        mutation: Mutation<'_>,
+        reply: &mut Vec<u8>,
+        apply: &dyn Fn(&mut Self, &mut Vec<u8>),
+    ) {
+        if self.events.is_none()
+            || matches!(
+                mutation,
+                Mutation::Checked(..)
+                    | Mutation::Write(Write::Transaction { .. } | Write::Once { .. })
+            )
+        {
+            return apply(self, reply);
+        }
+        let operation = if let Mutation::Collection(it) = mutation { Some(it) } else { None };
+        let group = operation.and_then(|operation| operation.consumer_group());
+        let mut keys = SmallVec::<[Key<'_>; 2]>::new();
+        mutation.keys().for_each(&mut |name| {
+            keys.push(Key { name, before: self.state_of(name, group), after: None });
+        });
+        let edits = |partition: &Self| partition.events.as_ref().map(|it| it.string_edits);
+        let (start, edits_before) = (reply.len(), edits(self));
+        apply(self, reply);
+        let reply = &reply[start..];
+        let mut seen = std::collections::BTreeSet::new();
+        let has_several = keys.len() > 1;
+        for key in &mut keys {
+            key.after = self.state_of(key.name, group);
+            // A key is created or deleted once, however often it is named.
+            let is_created_or_deleted = key.before.is_some() != key.after.is_some();
+            if is_created_or_deleted && has_several && !seen.insert(key.name) {
+                key.before = key.after;
+            } else if is_created_or_deleted && key.before.is_none() {
+                self.notify(Classes::NEW, "new", key.name);
+            }
+        }
+        match (mutation, Answer::decode(reply)) {
+            (_, None | Some(Answer::Error(_))) => {}
+            (Mutation::Collection(it), _) if it.id().family().kind().is_none() => {
+                self.observe_strings(it, &keys, edits(self) != edits_before);
+            }
+            (Mutation::Collection(it), _) => self.observe_collections(it, &keys, reply),
+            (Mutation::Write(write) | Mutation::Ordered(write), Some(answer)) => {
+                self.observe_write(write, &keys, answer);
+            }
+            (Mutation::Checked(..), _) => {}
+        }
+    }
+
+    fn state_of(&self, key: &[u8], group: Option<&[u8]>) -> Option<State> {
+        let record = self.live_record(key)?;
+        let (head, collection) = (record.head(), self.collection(record));
+        let (len, consumers) = match collection {
+            Some(collection) => collection.stream_counts(group).unwrap_or_default(),
+            None => (head.map_or(0, |head| head.fields), 0),
+        };
+        let version = head.map(|head| (head.hash, head.version));
+        Some(State { deadline: record.deadline(), version, len, consumers })
+    }
+
+    /// Records an event, followed by `del` if the command has emptied the key.
+    fn notify_change(&mut self, class: Classes, name: &str, key: Key<'_>) {
+        self.notify(class, name, key.name);
+        if key.is_deleted() {
+            self.notify(Classes::GENERIC, "del", key.name);
+        }
+    }
+
+    fn notify_deletions(&mut self, keys: &[Key<'_>]) {
+        for key in keys.iter().filter(|key| key.is_deleted()) {
+            self.notify(Classes::GENERIC, "del", key.name);
+        }
+    }
+
+    fn observe_write(&mut self, write: Write<'_>, keys: &[Key<'_>], answer: Answer<'_>) {
+        let Some(&key) = keys.first() else { return };
+        let is_refused = matches!(answer, Answer::Integer(0) | Answer::Nil);
+        let (class, name) = match write {
+            Write::Set { life, presence, answer: form, .. } => {
+                let is_set = match presence {
+                    Presence::Any => true,
+                    Presence::Absent => key.before.is_none(),
+                    Presence::Present => key.before.is_some(),
+                    Presence::Equal(old) if form == SetAnswer::Old => answer == Answer::Bulk(old),
+                    Presence::Equal(_) => !is_refused,
+                };
+                if !is_set {
+                    return;
+                } else if !life.is_timed() {
+                    (Classes::STRING, "set")
+                } else {
+                    self.notify(Classes::STRING, "set", key.name);
+                    return self.notify(Classes::GENERIC, "expire", key.name);
+                }
+            }
+            Write::SetMany { .. } if !is_refused => {
+                return keys.iter().for_each(|key| self.notify(Classes::STRING, "set", key.name));
+            }
+            Write::Add { .. } => (Classes::STRING, "incrby"),
+            Write::AddFloat { .. } => (Classes::STRING, "incrbyfloat"),
+            Write::Append { .. } => (Classes::STRING, "append"),
+            Write::SetRange { part: [_, ..], .. } => (Classes::STRING, "setrange"),
+            Write::Expire { when, .. } if when.has(ExpireIf::REPEATED) => return,
+            Write::Expire { life, .. } | Write::GetExpire { life, .. }
+                if !is_refused && key.after.is_some() && life.is_timed() =>
+            {
+                (Classes::GENERIC, "expire")
+            }
+            Write::Persist(_) | Write::GetExpire { .. }
+                if key.is_changed() && key.after.is_some() =>
+            {
+                (Classes::GENERIC, "persist")
+            }
+            Write::Rename { key: from, to, .. } if !is_refused && from != to => {
+                let is_move = Database::split(from).0 != Database::split(to).0;
+                let names =
+                    if is_move { ["move_from", "move_to"] } else { ["rename_from", "rename_to"] };
+                self.notify(Classes::GENERIC, names[0], from);
+                return self.notify(Classes::GENERIC, names[1], to);
+            }
+            Write::Copy { to, .. } if !is_refused => {
+                return self.notify(Classes::GENERIC, "copy_to", to);
+            }
+            Write::HashSetFor { life, .. } if !is_refused && life.is_timed() => {
+                self.notify(Classes::HASH, "hset", key.name);
+                (Classes::HASH, if self.is_past(life) { "hdel" } else { "hexpire" })
+            }
+            Write::HashSet { .. } | Write::HashSetFor { .. } if key.is_changed() => {
+                (Classes::HASH, "hset")
+            }
+            Write::HashAdd { .. } => (Classes::HASH, "hincrby"),
+            Write::HashAddFloat { .. } => (Classes::HASH, "hincrbyfloat"),
+            Write::HashRemove { .. } if !is_refused => (Classes::HASH, "hdel"),
+            Write::HashExpire { life, answer: form, .. }
+                if has_changed_field(key, form, answer) =>
+            {
+                let name = if life.is_timed() { "hexpire" } else { "hpersist" };
+                (Classes::HASH, if self.is_past(life) { "hdel" } else { name })
+            }
+            _ => return self.notify_deletions(keys),
+        };
+        self.notify_change(class, name, key);
+    }
+
+    fn is_past(&self, life: Life) -> bool {
+        self.deadline(life, None).is_some_and(|deadline| deadline <= self.clock.now)
+    }
+
+    fn observe_strings(&mut self, operation: Operation<'_>, keys: &[Key<'_>], is_edited: bool) {
+        let name = match operation.command().name {
+            _ if !is_edited => return self.notify_deletions(keys),
+            "msetex" => {
+                let has_expiry = operation.sets_expiry();
+                return keys.iter().for_each(|key| {
+                    if has_expiry {
+                        self.notify(Classes::GENERIC, "expire", key.name);
+                    }
+                    self.notify(Classes::STRING, "set", key.name);
+                });
+            }
+            "setbit" | "bitfield" => "setbit",
+            "bitop" => "set",
+            "pfadd" | "pfmerge" => "pfadd",
+            _ => return,
+        };
+        self.notify(Classes::STRING, name, keys[0].name);
+    }
+
+    fn observe_collections(&mut self, operation: Operation<'_>, keys: &[Key<'_>], reply: &[u8]) {
+        let (command, args) = (operation.command().name, operation.args());
+        let class = match operation.id().family() {
+            Family::List | Family::Sort => Classes::LIST,
+            Family::Set => Classes::SET,
+            Family::Stream => return self.observe_streams(operation, keys, reply),
+            _ => Classes::SORTED_SET,
+        };
+        let is_reported =
+            |key: &&Key<'_>| key.is_changed() || command == "ltrim" && key.after.is_some();
+        let Some(&key) = keys.iter().find(is_reported) else { return };
+        let choose = |at, word, [first, second]: [&'static str; 2]| {
+            if args.is(at, word) { first } else { second }
+        };
+        let after_keys = operation.key_positions().last().map_or(0, |last| last + 1);
+        let name = match command {
+            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+                let is_named = command.ends_with("move");
+                let push = if is_named { choose(4, "left", ["lpush", "rpush"]) } else { "lpush" };
+                let pop = if is_named { choose(3, "left", ["lpop", "rpop"]) } else { "rpop" };
+                self.notify(class, push, keys[1].name);
+                return self.notify_change(class, pop, keys[0]);
+            }
+            "smove" => {
+                self.notify_change(class, "srem", keys[0]);
+                if keys[1].is_changed() {
+                    self.notify(class, "sadd", keys[1].name);
+                }
+                return;
+            }
+            "lpushx" | "rpushx" => &command[..5],
+            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => &command[1..],
+            "lmpop" | "blmpop" => choose(after_keys, "left", ["lpop", "rpop"]),
+            "zmpop" | "bzmpop" => choose(after_keys, "min", ["zpopmin", "zpopmax"]),
+            "zincrby" => "zincr",
+            "zadd" if !matches!(first_token(reply), Some((Token::Integer(_), _))) => "zincr",
+            "geoadd" => "zadd",
+            "georadius" | "georadiusbymember" => "georadiusstore",
+            "sort" => "sortstore",
+            _ => command,
+        };
+        match name.ends_with("store") && key.is_deleted() {
+            true => self.notify(Classes::GENERIC, "del", key.name),
+            false => self.notify_change(class, name, key),
+        }
+    }
+
+    fn observe_streams(&mut self, operation: Operation<'_>, keys: &[Key<'_>], reply: &[u8]) {
+        let (command, args) = (operation.command().name, operation.args());
+        for &key in keys {
+            let (entries, consumers) = (key.growth(|it| it.len), key.growth(|it| it.consumers));
+            let is_subcommand = |name: &&str| args.is(1, &name["xgroup-".len()..]);
+            let name = match command {
+                "xadd" if key.is_changed() && entries < 1 => {
+                    self.notify(Classes::STREAM, command, key.name);
+                    Some("xtrim")
+                }
+                "xadd" if key.is_changed() => Some(command),
+                "xsetid" => Some(command),
+                "xtrim" if entries < 0 => Some(command),
+                "xdel" | "xdelex" | "xackdel" if entries < 0 => Some("xdel"),
+                "xgroup" if args.is(1, "delconsumer") => {
+                    (consumers < 0).then_some("xgroup-delconsumer")
+                }
+                _ if consumers > 0 => Some("xgroup-createconsumer"),
+                "xgroup" if !matches!(first_token(reply), Some((Token::Integer(0), _))) => {
+                    ["xgroup-create", "xgroup-setid", "xgroup-destroy"]
+                        .into_iter()
+                        .find(is_subcommand)
+                }
+                _ => None,
+            };
+            name.inspect(|name| self.notify(Classes::STREAM, name, key.name));
+        }
+    }
+}
+
+/// Whether a command of the HEXPIRE family has set or removed an expiry, or deleted a field.
+fn has_changed_field(key: Key<'_>, form: FieldAnswer, answer: Answer<'_>) -> bool {
+    let is_changed = |result| matches!(Answer::decode(result), Some(Answer::Integer(1..)));
+    match (form, answer) {
+        (FieldAnswer::Fate, Answer::Answers(all)) => all.iter().flatten().any(is_changed),
+        _ => key.before.map(|it| it.version) != key.after.map(|it| it.version),
+    }
+}

@@ -1,0 +1,26 @@
+//! Tells the leader when an idle group needs an entry to remove expired data.
+//!
+//! Every entry advances the group clock and removes some expired keys, fields and sessions. The
+//! leader proposes [`Write::AdvanceClock`](crate::kv::format::Write::AdvanceClock) if no client does.
+
+use super::Partition;
+
+/// How long after a deadline the entry is due, in milliseconds, so that one entry covers many keys.
+const BATCH_MS: u64 = 100;
+
+impl Partition {
+    /// Returns the Unix time in milliseconds from which an entry would free memory.
+    pub(in crate::kv) fn next_expiry(&self) -> Option<u64> {
+        if self.fields.has_garbage() {
+            return Some(0);
+        }
+        let records = self.deadlines.first().copied().into_iter();
+        let first = records.chain(self.fields.ttl_index.first()).map(|(at, _)| at).min();
+        // A transaction may delay their removal. The entry that ends it causes another call.
+        let first = first.filter(|at| *at < self.pins.limit(u64::MAX));
+        let all = [first, self.sessions.first_deadline(), self.watches.first_deadline()];
+        let deadline = all.into_iter().flatten().min()?;
+        let is_overdue = deadline < self.clock.now;
+        Some(if is_overdue { 0 } else { self.clock.date_of(deadline).saturating_add(BATCH_MS) })
+    }
+}

@@ -1,0 +1,88 @@
+//! Exports keys and values, for backups and DUMP.
+
+use std::io::{self, Write};
+
+use super::Partition;
+use super::read::ANSWER_BYTES_MAX;
+use super::types::Contents;
+use crate::kv::format::record::Record;
+use crate::kv::storage::fields::field;
+use crate::rdb::{Writer, payload};
+
+/// A string or a hash, borrowed from the state machine for export. [`Contents`] covers all types.
+pub enum Held<'a> {
+    /// A string.
+    String(&'a [u8]),
+    /// A hash: the field count and an iterator over names and values.
+    Hash(u64, Box<dyn Iterator<Item = (&'a [u8], &'a [u8])> + 'a>),
+    /// A hash that has or had field TTLs: names, values and expiry times in Unix milliseconds.
+    Fading(Vec<(&'a [u8], &'a [u8], Option<u64>)>),
+}
+
+impl Held<'_> {
+    /// Writes the value to an RDB file under `key`.
+    ///
+    /// # Errors
+    /// Returns any I/O error from the underlying writer.
+    pub fn write<W: Write>(
+        self,
+        writer: &mut Writer<W>,
+        key: &[u8],
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        match self {
+            Self::String(value) => writer.string(key, value, deadline),
+            Self::Hash(fields, pairs) => writer.hash(key, fields, pairs, deadline),
+            Self::Fading(fields) => writer.fading_hash(key, &fields, deadline),
+        }
+    }
+}
+
+impl Partition {
+    pub(in crate::kv) fn contents(
+        &self,
+        wanted: impl Fn(&Record) -> bool,
+    ) -> impl Iterator<Item = (&[u8], Option<u64>, Contents<'_>)> {
+        let now = self.clock.now;
+        self.table
+            .iter()
+            .filter(move |record| wanted(record) && self.is_live(record, now))
+            .map(move |record| (record.key(), self.date(record), self.value_of(record, now)))
+    }
+
+    fn date(&self, record: &Record) -> Option<u64> {
+        record.deadline().map(|at| self.clock.date_of(at))
+    }
+
+    fn value_of<'a>(&'a self, record: &'a Record, now: u64) -> Contents<'a> {
+        match self.collection(record) {
+            Some(collection) => collection.contents(),
+            None => Contents::Basic(self.held(record, now)),
+        }
+    }
+
+    /// The string or hash that a key holds at this time.
+    fn held<'a>(&'a self, record: &'a Record, now: u64) -> Held<'a> {
+        let Some(head) = record.head() else {
+            return Held::String(record.value());
+        };
+        let fields = self.listed_fields(record);
+        if head.has_ttl {
+            let live = fields.filter(|f| f.lives_at(now));
+            return Held::Fading(live.map(|f| (field(f), f.value(), self.date(f))).collect());
+        }
+        Held::Hash(head.fields, Box::new(fields.map(|f| (field(f), f.value()))))
+    }
+
+    /// What a key holds in Redis's own form; none if that is too long.
+    pub(super) fn dump(&self, record: &Record, now: u64) -> Option<Vec<u8>> {
+        let fields = record.head().into_iter().flat_map(|head| self.fields.of(head.hash));
+        let fits = |sum, size| Some(sum + size).filter(|sum| *sum <= ANSWER_BYTES_MAX);
+        fields.map(|field| field.packed().len()).try_fold(0, fits)?;
+        if self.collection(record).is_some_and(|it| !it.contents().fits_in(ANSWER_BYTES_MAX)) {
+            return None;
+        }
+        // To write to memory does not fail.
+        payload(|writer| self.value_of(record, now).write(writer, b"", None)).ok()
+    }
+}

@@ -1,0 +1,183 @@
+//! Images: the value and deadlines of a key, in a form that another partition can store.
+//!
+//! An absent key has an empty image. Any other starts with the key's deadline. A string follows as
+//! `0` and the value. A hash follows as `1` and the deadline, name and value of each field. A
+//! collection follows as `2`, its version as a varint, the length-prefixed rest of its key's value,
+//! and its pages in the form of fields. A hash that keeps its order follows as `3`, the
+//! length-prefixed rest of its key's value, and its fields.
+//! Deadlines are varints: Unix milliseconds plus one, or 0 for none.
+
+use std::sync::Arc;
+
+use super::field_order::order_of;
+use super::{Descriptor, Partition};
+use crate::kv::format::codec::{Reader, put_bytes, put_varint};
+use crate::kv::format::record::{Head, Record};
+use crate::kv::storage::fields::field;
+use crate::slots::{SlotRange, SlotSet};
+
+const STRING: u8 = 0;
+const HASH: u8 = 1;
+const COLLECTION: u8 = 2;
+const ORDERED_HASH: u8 = 3;
+/// Later than any deadline that a command can set.
+const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
+
+/// Returns the number of fields in the image of a hash, and 0 for any other image.
+pub(in crate::kv) fn image_fields(image: &[u8]) -> usize {
+    let mut reader = Reader(image);
+    match reader.varint().and_then(|_| reader.u8()) {
+        Some(HASH) => {}
+        Some(ORDERED_HASH) => _ = reader.bytes(),
+        _ => return 0,
+    }
+    std::iter::from_fn(|| Some((reader.varint()?, reader.bytes()?, reader.bytes()?))).count()
+}
+
+impl Partition {
+    /// Creates a partition that belongs to no group, with its clock at a date.
+    pub(in crate::kv) fn scratch(seed: u64, date: u64) -> Self {
+        let range = SlotRange { first: 0, last: 0 };
+        let descriptor = Descriptor::new(0, seed, range, SlotSet::from(range), 0);
+        let mut partition = Self::new(descriptor, Arc::default());
+        partition.clock.now = date;
+        partition
+    }
+
+    pub(in crate::kv) fn date_now(&self) -> u64 {
+        self.clock.date_of(self.clock.now)
+    }
+
+    pub(in crate::kv) fn live_record(&self, key: &[u8]) -> Option<&Record> {
+        self.record_at(key, self.clock.now)
+    }
+
+    /// Returns the image of a key at a time, with its deadlines moved by `shift` milliseconds.
+    /// Returns `None` if it exceeds `bytes_max`.
+    pub(in crate::kv) fn image(
+        &self,
+        key: &[u8],
+        time: u64,
+        shift: i64,
+        bytes_max: usize,
+    ) -> Option<Vec<u8>> {
+        let Some(record) = self.record_at(key, time) else {
+            return Some(Vec::new());
+        };
+        let fields = record.head().into_iter().flat_map(|head| self.fields.of(head.hash));
+        let fields = fields.filter(|record| record.lives_at(time));
+        self.image_of(record, record.value(), fields, shift, bytes_max)
+    }
+
+    /// Like [`Partition::image`], as if the key held `string`, or had only these fields or pages.
+    pub(in crate::kv) fn image_of<'r>(
+        &self,
+        record: &Record,
+        string: &[u8],
+        live_fields: impl Iterator<Item = &'r Record>,
+        shift: i64,
+        bytes_max: usize,
+    ) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        let date = |record: &Record| {
+            record.deadline().map_or(0, |at| {
+                self.clock.date_of(at).saturating_add_signed(shift).saturating_add(1)
+            })
+        };
+        put_varint(&mut out, date(record));
+        let Some(head) = record.head() else {
+            out.push(STRING);
+            return (out.len() + string.len() <= bytes_max).then(|| [&out, string].concat());
+        };
+        if record.kind().is_some() {
+            out.push(COLLECTION);
+            put_varint(&mut out, head.version);
+            put_bytes(&mut out, &record.value()[Head::BYTES..]);
+            if out.len() > bytes_max {
+                return None;
+            }
+        } else if order_of(record).is_some() {
+            out.push(ORDERED_HASH);
+            put_bytes(&mut out, &record.value()[Head::BYTES..]);
+        } else {
+            out.push(HASH);
+        }
+        let (mut fields, mut bytes) = (Vec::new(), out.len());
+        for record in live_fields {
+            bytes += field(record).len() + record.value().len() + 3;
+            if bytes > bytes_max {
+                return None;
+            }
+            fields.push(record);
+        }
+        // Replicas may store fields in different orders, and an image is replicated state.
+        fields.sort_unstable_by_key(|record| field(record));
+        for record in fields {
+            put_varint(&mut out, date(record));
+            put_bytes(&mut out, field(record));
+            put_bytes(&mut out, record.value());
+        }
+        Some(out)
+    }
+
+    /// Returns an image that shows only whether the key exists, and that no real value has.
+    pub(in crate::kv) fn placeholder(&self, key: &[u8]) -> Vec<u8> {
+        let mut out = Vec::new();
+        if self.live_record(key).is_some() {
+            put_varint(&mut out, PLACEHOLDER_DEADLINE);
+            out.push(STRING);
+        }
+        out
+    }
+
+    /// Replaces a key with an image whose deadlines are moved by `shift` milliseconds.
+    pub(in crate::kv) fn store_image(
+        &mut self,
+        key: &[u8],
+        image: &[u8],
+        shift: i64,
+    ) -> Option<()> {
+        self.store_part(key, image, shift, 0)
+    }
+
+    /// Like [`Partition::store_image`], for an image that lacks `omitted` fields or pages.
+    pub(in crate::kv) fn store_part(
+        &mut self,
+        key: &[u8],
+        image: &[u8],
+        shift: i64,
+        omitted: u64,
+    ) -> Option<()> {
+        let (place, clock) = (self.table.place(key), self.clock);
+        self.take(place, key);
+        // The transaction may have created the key and removed it again.
+        self.watches.note_write(place);
+        let time =
+            |date: u64| Some(clock.time_of(date.checked_sub(1)?.saturating_add_signed(shift)));
+        let mut reader = Reader(image);
+        let deadline = time(reader.varint()?);
+        let kind = reader.u8()?;
+        if kind == STRING {
+            self.put(key, reader.rest(), deadline);
+            return Some(());
+        }
+        let mut head = if kind == COLLECTION { self.new_collection() } else { self.new_hash() };
+        head.fields = omitted;
+        let mut inline = None;
+        if kind == COLLECTION {
+            (head.version, inline) = (reader.varint()?, Some(reader.bytes()?));
+        } else if kind == ORDERED_HASH {
+            inline = Some(reader.bytes()?);
+        }
+        while !reader.is_empty() {
+            let (deadline, name, value) =
+                (time(reader.varint()?), reader.bytes()?, reader.bytes()?);
+            head.fields += u64::from(self.put_field(head.hash, name, value, deadline));
+            head.has_ttl |= deadline.is_some();
+        }
+        if kind == COLLECTION || head.fields > 0 {
+            self.add(place, Record::collection(key, head, inline.unwrap_or_default(), deadline));
+        }
+        Some(())
+    }
+}
