@@ -6,8 +6,6 @@
 mod cold;
 #[path = "integration/damage.rs"]
 mod damage;
-#[path = "integration/full.rs"]
-mod full;
 #[path = "integration/inspect.rs"]
 mod inspect;
 #[path = "integration/kill.rs"]
@@ -23,16 +21,13 @@ mod space;
 
 mod common;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use raft_core::{GroupId, Index};
-use tempfile::TempDir;
+use raft_core::GroupId;
 use wal::inspect::{Files, Verdict, verify};
-use wal::{OpenError, WalConfig, blocking, uring};
+use wal::{WalConfig, blocking, uring};
 
-use common::{Driver, check, config, entry, fill, hard, test_dir};
+use common::{Driver, check, config, entry, fill, test_dir, write_and_read};
 
 fn open_uring(config: WalConfig) -> Driver {
     Driver::Ring(uring::Driver::open(config).unwrap().0)
@@ -70,68 +65,6 @@ fn a_wal_written_by_one_backend_opens_with_the_other() {
         let report = verify(&mut Files::open(dir.path()).unwrap()).unwrap();
         assert!(matches!(report.verdict, Verdict::Sound), "{report:?}");
     }
-}
-
-/// Writes a WAL, then reopens and reads it.
-fn write_and_read(dir: &Path) {
-    let mut log = open_blocking(config(dir));
-    fill(&mut log, 1, 1, 1..301, 2000);
-    let state = Some(hard(1, 2, 300));
-    let mark = log.wal_mut().append(GroupId(2), state, &[entry(2, 1, 1, 0)]).unwrap();
-    log.run_until(mark).unwrap();
-    drop(log);
-    for _ in 0..2 {
-        let (log, found) = blocking::Driver::open(config(dir)).unwrap();
-        assert_eq!(found.groups[&GroupId(2)].hard_state, hard(1, 2, 300));
-        assert_eq!(found.groups[&GroupId(1)].last.index, Index(300));
-        check(&log.wal().reader(), 1, &[1; 300], 2000);
-        log.close().unwrap();
-    }
-    let report = verify(&mut Files::open(dir).unwrap()).unwrap();
-    assert!(matches!(report.verdict, Verdict::Sound), "{report:?}");
-}
-
-#[test]
-fn a_wal_on_tmpfs_is_written_and_read_back() {
-    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
-    if !mounts.lines().any(|line| line.contains(" /dev/shm tmpfs ")) {
-        test_support::skip("/dev/shm is not a tmpfs");
-        return;
-    }
-    write_and_read(&TempDir::new_in("/dev/shm").unwrap().path().join("wal"));
-}
-
-/// A mounted file system without direct I/O, unmounted on drop.
-struct Ramfs(PathBuf);
-
-impl Ramfs {
-    fn mounted(point: &Path) -> Option<Self> {
-        let mut mount = Command::new("mount");
-        let mount = mount.args(["-t", "ramfs", "none"]).arg(point).stderr(Stdio::null());
-        let mounted = mount.status().is_ok_and(|status| status.success());
-        mounted.then(|| Self(point.to_owned()))
-    }
-}
-
-impl Drop for Ramfs {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.0).status();
-    }
-}
-
-#[test]
-fn a_file_system_without_direct_io_will_do() {
-    let dir = test_dir();
-    let Some(ramfs) = Ramfs::mounted(dir.path()) else {
-        test_support::skip("cannot mount a file system");
-        return;
-    };
-    let home = ramfs.0.join("wal");
-    let Err(uring::DriverError::Open(refused)) = uring::Driver::open(config(&home)) else {
-        panic!("the ring needs direct I/O")
-    };
-    assert!(matches!(refused, OpenError::NoDirectIo { .. }), "{refused}");
-    write_and_read(&home);
 }
 
 /// Makes `io_uring_setup` fail with `ENOSYS` on this thread and those that it spawns.

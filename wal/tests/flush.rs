@@ -4,8 +4,6 @@
 
 #[path = "integration/damage.rs"]
 mod damage;
-#[path = "integration/full.rs"]
-mod full;
 #[path = "integration/kill.rs"]
 mod kill;
 #[path = "integration/log.rs"]

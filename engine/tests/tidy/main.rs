@@ -308,6 +308,22 @@ fn only_test_support_skips_a_check() {
 }
 
 #[test]
+fn the_quick_tier_skips_nothing() {
+    // `skip`, and the helpers that call it.
+    let skipping =
+        ["test_support::skip", "test_support::find", "HangingDisk", "tools::", "Hosts::"];
+    let is_exempt = |path: &str| {
+        ["/tests/system/", "/tests/support/", "/tidy/", "/test-support/"]
+            .iter()
+            .any(|it| path.contains(it))
+    };
+    let mut tests = files(".rs");
+    tests.retain(|path, text| !is_exempt(path) && skipping.iter().any(|it| text.contains(it)));
+    let violation = |path| format!("{path}: move the test that can be skipped to tests/system");
+    assert_none(&tests.keys().map(violation).collect::<Vec<_>>());
+}
+
+#[test]
 fn every_crate_takes_the_workspace_lints() {
     let manifests = packages().into_iter().map(|package| package.manifest_path);
     let bare: Vec<_> = manifests

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
 use tempfile::TempDir;
-use wal::{LogReader, Recovered, SyncMethod, WalConfig};
+use wal::inspect::{Files, Verdict, verify};
+use wal::{LogReader, Recovered, SyncMethod, WalConfig, blocking};
 
 mod driver;
 
@@ -112,4 +113,23 @@ pub fn patch(path: &Path, offset: u64, change: impl FnOnce(&mut [u8]), len: usiz
 /// Flips one bit of a file.
 pub fn flip(path: &Path, offset: u64) {
     patch(path, offset, |bytes| bytes[0] ^= 0x10, 1);
+}
+
+/// Writes a WAL with blocking I/O, then reopens and reads it.
+pub fn write_and_read(dir: &Path) {
+    let mut log = Driver::Blocking(blocking::Driver::open(config(dir)).unwrap().0);
+    fill(&mut log, 1, 1, 1..301, 2000);
+    let state = Some(hard(1, 2, 300));
+    let mark = log.wal_mut().append(GroupId(2), state, &[entry(2, 1, 1, 0)]).unwrap();
+    log.run_until(mark).unwrap();
+    drop(log);
+    for _ in 0..2 {
+        let (log, found) = blocking::Driver::open(config(dir)).unwrap();
+        assert_eq!(found.groups[&GroupId(2)].hard_state, hard(1, 2, 300));
+        assert_eq!(found.groups[&GroupId(1)].last.index, Index(300));
+        check(&log.wal().reader(), 1, &[1; 300], 2000);
+        log.close().unwrap();
+    }
+    let report = verify(&mut Files::open(dir).unwrap()).unwrap();
+    assert!(matches!(report.verdict, Verdict::Sound), "{report:?}");
 }

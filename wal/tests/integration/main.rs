@@ -8,7 +8,6 @@ mod cold;
 mod common;
 mod crash;
 mod damage;
-mod full;
 mod fuzz_corpus;
 mod golden;
 mod growth;

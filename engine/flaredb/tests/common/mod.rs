@@ -8,7 +8,9 @@
     reason = "shared by tests that use parts of it"
 )]
 
+pub mod dump;
 pub mod mail;
+pub mod one_node;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::Reply;
 
-use crate::one_node::{address, ask, connect, start, wait_for_end};
+use crate::common::one_node::{address, ask, connect, start, wait_for_end};
 
 #[test]
 fn only_killed_and_idle_clients_are_disconnected() {

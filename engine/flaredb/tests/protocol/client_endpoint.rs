@@ -8,8 +8,8 @@ use flaredb::resp::reply::Reply;
 use flaredb::slots::slot_of;
 use test_support::ports::port_with;
 
-use crate::one_node;
-use crate::one_node::{ask, connect, wait_until_ready};
+use crate::common::one_node;
+use crate::common::one_node::{ask, connect, wait_until_ready};
 
 /// The first of two free ports in a row.
 fn two_ports() -> SocketAddr {

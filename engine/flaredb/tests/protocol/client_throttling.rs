@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::{Reply, put_command};
 
-use crate::one_node::{address, ask, connect, start, wait_until_ready};
+use crate::common::one_node::{address, ask, connect, start, wait_until_ready};
 
 const RATE: u64 = 1 << 20;
 

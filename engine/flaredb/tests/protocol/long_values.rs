@@ -7,7 +7,7 @@ use std::time::Duration;
 use flaredb::config::Partial;
 use flaredb::resp::reply::put_command;
 
-use crate::one_node::{address, connect, start, wait_until_ready};
+use crate::common::one_node::{address, connect, start, wait_until_ready};
 
 /// Around the lengths from which on values are shared, and leave in pieces.
 const LENGTHS: [usize; 7] = [5, 16_300, 16_384, 65_536, 65_537, 262_144, 1 << 20];

@@ -134,5 +134,5 @@ fn a_refused_watch_aborts_a_transaction_that_arrives_before_its_reply_is_written
     client.feed(host, format!("SET a 1\r\n*4\r\n$5\r\nWATCH\r\n{}", key.repeat(3)).as_bytes());
     let replies = String::from_utf8(client.send(host, b"MULTI\r\nINCR a\r\nEXEC\r\n")).unwrap();
     assert!(replies.contains("-EXECABORT"), "{replies}");
-    assert_eq!(run(&mut client, host, "GET a; MULTI; INCR a; EXEC; GET a"), "2");
+    assert_eq!(run(&mut client, host, "GET a; MULTI; INCR a; EXEC; GET a"), "'2'");
 }

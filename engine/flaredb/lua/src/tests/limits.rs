@@ -262,3 +262,17 @@ fn library_functions_accept_a_full_frame_of_arguments() {
         return 1";
     assert_eq!(eval(source), ":1");
 }
+
+/// After a call with open results, the top of the stack is below the end of the frame.
+#[test]
+fn a_collection_in_the_hook_keeps_the_registers_of_the_running_function() {
+    let locals = Vec::from_iter((1..=120).map(|n| format!("v{n}"))).join(",");
+    for count in (100..=1000).step_by(100) {
+        let source = format!(
+            "local keep, s, sum = {{}}, ('x'):rep(60000), 0 \
+             for i = 1, {count} do table.insert(keep, s:sub(i)) \
+             local {locals} v120 = i math.abs(i) sum = sum + v120 end return sum"
+        );
+        assert_eq!(eval(&source), format!(":{}", count * (count + 1) / 2));
+    }
+}

@@ -3,7 +3,6 @@
 mod fuzz;
 mod isolation;
 mod limits;
-mod memory;
 
 use std::time::Duration;
 

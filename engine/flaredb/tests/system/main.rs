@@ -1,4 +1,5 @@
-//! Tests of real `flaredb` processes: clusters under faults, the tools and client libraries.
+//! Tests of real `flaredb` processes: clusters under faults, the tools and client libraries. Also
+//! the comparisons with Redis.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -10,7 +11,10 @@ mod backup;
 mod bad_input;
 mod chaos;
 mod cli;
+mod client_tls;
 mod clients;
+#[path = "../common/mod.rs"]
+mod common;
 mod cores;
 mod corruption;
 mod counting;
@@ -27,6 +31,9 @@ mod limits;
 mod members;
 #[path = "../../../tests/support/moving_hosts.rs"]
 mod moving_hosts;
+mod rdb;
+mod redis_parity;
+mod redis_server;
 mod repair;
 mod reshard;
 mod reshard_admin;

@@ -3,6 +3,8 @@
 //! `LUA_FUZZ_SEEDS=FIRST..END` selects the generated scripts. `.ci/lua-memcheck` runs them under
 //! Valgrind.
 
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
 mod generator;
 
 use std::io::{BufRead, BufReader, Write};
@@ -10,13 +12,26 @@ use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use flaredb_lua::{Host, Limits, Outcome, Script, run};
 use tempfile::TempDir;
 
 use self::generator::Generator;
-use super::*;
+
+/// The generated scripts call no command.
+struct NoCommands;
+
+impl Host for NoCommands {
+    fn call(&mut self, args: &[&[u8]], _: bool, _: &mut Vec<u8>) {
+        panic!("unexpected command {args:?}");
+    }
+
+    fn is_permitted(&mut self, _: &[&[u8]]) -> Option<bool> {
+        None
+    }
+}
 
 /// A Redis process that listens only on a socket in its directory.
 struct Redis {
@@ -61,8 +76,8 @@ impl Drop for Redis {
 
 /// Returns the reply of Redis to a script that returns one line of text.
 fn expected_reply(redis: &mut BufReader<UnixStream>, source: &str) -> String {
-    let words = ["EVAL", source, "0"].map(|word| bulk(word.as_bytes()));
-    redis.get_mut().write_all(&[b"*3\r\n".to_vec(), words.concat()].concat()).unwrap();
+    let words = ["EVAL", source, "0"].map(|word| format!("${}\r\n{word}\r\n", word.len()));
+    redis.get_mut().write_all(format!("*3\r\n{}", words.concat()).as_bytes()).unwrap();
     let mut reply = String::new();
     redis.read_line(&mut reply).unwrap();
     assert!(reply.starts_with('$'), "{source}\nRedis refuses this script: {reply}");
@@ -84,36 +99,25 @@ fn generated_scripts_return_what_redis_returns() {
     let (mut redis, mut compared, mut aborted) = (redis.connect(), 0, 0);
     for seed in seeds() {
         let mut generator = Generator::new(seed);
-        let limits = Limits { memory: (1 + generator.below(2)) << 20, ..relaxed() };
+        let (memory, time) = ((1 + generator.below(2)) << 20, Duration::from_secs(60));
+        let limits = Limits { memory, time, ..Limits::default() };
         let room = (100 + generator.below(400)) << 10;
         let source = generator.script(limits.memory - room);
         let expected = expected_reply(&mut redis, &source);
         // A failed assertion of Lua ends the process, so the seed is printed first.
         println!("seed {seed}");
         // A new thread has a new interpreter, which makes the seed reproducible.
-        let run = || run_raw(&source, &[], false, &limits);
-        let (outcome, reply) = thread::scope(|scope| scope.spawn(run).join().unwrap());
-        if outcome == Outcome::Aborted && str_of(&reply).contains("memory limit") {
+        let (script, mut reply) = (Script::new(source.clone().into()), Vec::new());
+        let eval = || run(&script, &[], &[], false, 1, &limits, &mut NoCommands, &mut reply);
+        let outcome = thread::scope(|scope| scope.spawn(eval).join().unwrap());
+        let reply = String::from_utf8(reply).unwrap();
+        if outcome == Outcome::Aborted && reply.contains("memory limit") {
             aborted += 1;
         } else {
-            assert_eq!(str_of(&reply), expected, "{source}\nseed {seed}");
+            assert_eq!(reply, expected, "{source}\nseed {seed}");
             compared += 1;
         }
     }
     println!("{compared} scripts equal Redis, and {aborted} reached the memory limit");
     assert!(aborted <= compared + 10, "too few scripts stay within the limit");
-}
-
-/// After a call with open results, the top of the stack is below the end of the frame.
-#[test]
-fn a_collection_in_the_hook_keeps_the_registers_of_the_running_function() {
-    let locals = Vec::from_iter((1..=120).map(|n| format!("v{n}"))).join(",");
-    for count in (100..=1000).step_by(100) {
-        let source = format!(
-            "local keep, s, sum = {{}}, ('x'):rep(60000), 0 \
-             for i = 1, {count} do table.insert(keep, s:sub(i)) \
-             local {locals} v120 = i math.abs(i) sum = sum + v120 end return sum"
-        );
-        assert_eq!(eval(&source), format!(":{}", count * (count + 1) / 2));
-    }
 }

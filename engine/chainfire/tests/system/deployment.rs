@@ -1,6 +1,6 @@
 //! Runs single nodes as operators deploy them.
 
-#[path = "../../../../tests/support/restrictions.rs"]
+#[path = "../../../tests/support/restrictions.rs"]
 mod restrictions;
 
 use std::fs::{self, File};

@@ -2,7 +2,7 @@
 //! at the number of commands that succeeded, plus at most those whose fate their client does not
 //! know.
 //!
-//! `KILLS=50 cargo test --workspace --test cluster counting:: -- --nocapture` kills that often.
+//! `KILLS=50 cargo system counting:: -- --nocapture` kills that often.
 
 use std::collections::BTreeMap;
 use std::io::Read;

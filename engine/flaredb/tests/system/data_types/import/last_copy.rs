@@ -146,9 +146,11 @@ fn a_repeated_detach_keeps_a_corrupt_spool() {
     let segment = paths.find(|it| it.extension() == Some("stream".as_ref())).unwrap();
     fs::write(&segment, [fs::read(&segment).unwrap(), b"*corrupt\r\n".into()].concat()).unwrap();
     target.expect("--detach", 1, "--allow-incomplete");
-    // This interrupts the import while it restores the expiry times.
+    // The import waits for this permission, so it is killed before it ends.
     target.ask("ACL SETUSER default -pexpireat");
-    target.expect("--detach --allow-incomplete", 1, "restoring expiry times");
+    let mut import = target.import("--detach --allow-incomplete");
+    wait_for_output(&mut import, "restoring expiry times");
+    import.kill();
     target.ask("ACL SETUSER default +pexpireat");
     target.expect("--detach --allow-incomplete", 0, "may lack keys and writes");
     assert!(segment.exists());

@@ -1,4 +1,6 @@
-//! Tests that need the feature `server`.
+//! Tests of the `chainfire` server, with real sockets, disks, processes and etcd.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod addresses;
 mod auth;
@@ -16,7 +18,6 @@ mod hostile;
 #[allow(dead_code, reason = "partitions are not used here")]
 #[path = "../../../tests/support/hosts.rs"]
 mod hosts;
-mod kill;
 mod library;
 mod members;
 mod mirror;
@@ -27,3 +28,5 @@ mod resources;
 mod restarts;
 mod salvage;
 mod stalls;
+#[path = "../support/mod.rs"]
+mod support;

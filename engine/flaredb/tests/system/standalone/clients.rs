@@ -7,7 +7,7 @@ use super::{TIMEOUT, start};
 use crate::support::node::info_number;
 use crate::support::tools;
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/standalone");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/standalone");
 
 /// Runs a script that asserts the replies it gets, and prints the versions it used.
 fn run_script(command: &mut Command, script: &str, addr: SocketAddr) {

@@ -48,7 +48,7 @@ impl Repeat {
         let Self { seconds, seed } = self;
         format!(
             "FLAREDB_CHAOS_SECONDS={seconds} FLAREDB_CHAOS_SEED={seed} \
-             cargo test --workspace --test cluster chaos:: -- --nocapture"
+             cargo system chaos:: -- --nocapture"
         )
     }
 }

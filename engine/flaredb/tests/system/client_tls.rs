@@ -9,8 +9,8 @@ use flaredb::config::{ClientTlsEntry, Partial};
 use flaredb::node::Node;
 
 use crate::authority::Authority;
-use crate::one_node;
-use crate::one_node::{address, connect};
+use crate::common::one_node;
+use crate::common::one_node::{address, connect};
 
 /// An authority and a certificate that it signed, as files: `ca.pem`, `own.pem`, `own.key`.
 fn write_certificates(folder: &Path) {

@@ -77,7 +77,7 @@ impl Libraries {
 
     /// Starts `each` clients of each library and waits until they are connected.
     pub(crate) fn start(&self, each: usize, nodes: &[SocketAddr], faults: bool) -> Vec<Client> {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/reshard");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/reshard");
         let addresses: Vec<String> = nodes.iter().map(SocketAddr::to_string).collect();
         let start = |library| {
             let (program, script) = match library {

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, Index};
-use wal::{AppendError, Mark, WalConfig};
+use wal::{AppendError, Mark, Recovered, SyncMethod, WalConfig, blocking};
 
 use crate::common::{Driver, check, config, entry, test_dir};
 
@@ -33,10 +33,6 @@ impl Drop for Small {
     }
 }
 
-fn settings(dir: &Path) -> WalConfig {
-    WalConfig { segment_bytes: 4 << 20, ..config(dir) }
-}
-
 /// Appends from `next` on until the disk is full. Returns the next index and the last mark.
 fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
     let (start, mut last) = (Instant::now(), Mark(0));
@@ -53,8 +49,7 @@ fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
     }
 }
 
-#[test]
-fn a_disk_that_is_really_full_refuses_and_resumes() {
+fn refuses_and_resumes(sync: SyncMethod, open: fn(WalConfig) -> (Driver, Recovered)) {
     let dir = test_dir();
     let Some(small) = Small::mounted(dir.path()) else {
         test_support::skip("cannot mount a file system");
@@ -62,7 +57,8 @@ fn a_disk_that_is_really_full_refuses_and_resumes() {
     };
     let (ballast, home) = (small.0.join("ballast"), small.0.join("wal"));
     std::fs::write(&ballast, vec![1; 24 << 20]).unwrap();
-    let (mut log, _) = Driver::open(settings(&home)).unwrap();
+    let settings = WalConfig { segment_bytes: 4 << 20, ..config(&home).synced_by(sync) };
+    let (mut log, _) = open(settings.clone());
     let (next, last) = until_full(&mut log, 1);
     // Every accepted append can be written.
     log.run_until(last).unwrap();
@@ -75,7 +71,7 @@ fn a_disk_that_is_really_full_refuses_and_resumes() {
     let (end, last) = until_full(&mut log, next);
     log.run_until(last).unwrap();
     log.close().unwrap();
-    let (mut log, found) = Driver::open(settings(&home)).unwrap();
+    let (mut log, found) = open(settings);
     assert!(found.torn_tail.is_none() && end > next);
     check(&log.wal().reader(), 1, &vec![1; end as usize - 1], 60_000);
     // Purging frees space.
@@ -102,4 +98,22 @@ fn resumed(log: &mut Driver, next: u64) -> u64 {
         }
         log.turn(Duration::from_millis(1)).unwrap();
     }
+}
+
+#[test]
+fn a_full_disk_refuses_and_resumes_with_dsync() {
+    refuses_and_resumes(SyncMethod::Dsync, |config| Driver::open(config).unwrap());
+}
+
+#[test]
+fn a_full_disk_refuses_and_resumes_with_flushes() {
+    refuses_and_resumes(SyncMethod::Flush, |config| Driver::open(config).unwrap());
+}
+
+#[test]
+fn a_full_disk_refuses_and_resumes_with_blocking_io() {
+    refuses_and_resumes(SyncMethod::Dsync, |config| {
+        let (log, found) = blocking::Driver::open(config).unwrap();
+        (Driver::Blocking(log), found)
+    });
 }
