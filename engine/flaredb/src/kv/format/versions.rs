@@ -16,7 +16,7 @@ pub(crate) const TRANSACTION_VERSION: u8 = 3;
 /// The command version that introduced lists, sets, sorted sets, streams and scripts.
 pub(crate) const COLLECTION_VERSION: u8 = 5;
 
-/// The command version that introduced [checked entries](crate::kv::partition::checked).
+/// The command version that introduced checked entries.
 pub(crate) const CHECKED_VERSION: u8 = 6;
 
 /// The command version that introduced bounded handoff jobs.
@@ -26,7 +26,7 @@ pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
 /// run in place.
 pub(crate) const EXCERPT_VERSION: u8 = 7;
 
-/// The command version that introduced [metered transactions](crate::kv::partition::work).
+/// The command version that introduced metered transactions.
 pub(crate) const WORK_VERSION: u8 = 8;
 
 /// The command version that introduced bulk changes of sets and sorted sets, with raised limits.
@@ -35,7 +35,7 @@ pub(crate) const BULK_VERSION: u8 = 9;
 /// The command version that introduced handoffs of several partitions.
 pub(in crate::kv) const COMBINED_VERSION: u8 = 10;
 
-/// The command version that introduced the [user table](crate::kv::group::users).
+/// The command version that introduced the user table.
 pub(crate) const USERS_VERSION: u8 = 11;
 
 /// The command version that introduced the consumer groups of streams.
@@ -45,5 +45,5 @@ pub(crate) const GROUPS_VERSION: u8 = 12;
 /// geospatial indexes and sorting.
 pub(crate) const DATABASES_VERSION: u8 = 13;
 
-/// The command version that introduced the [registration of watched keys](crate::kv::partition::watches).
+/// The command version that introduced the registration of watched keys.
 pub(crate) const WATCH_VERSION: u8 = 14;

@@ -2,7 +2,7 @@
 //!
 //! A command becomes one step, and a `MULTI` block its own steps. A batch is an ordinary
 //! transaction, so it needs no command version of its own. With slow commands it has a low
-//! [work limit](crate::kv::partition::work), so that they run one at a time if their values are large.
+//! [work limit](crate::kv::work), so that they run one at a time if their values are large.
 
 use std::ops::Add;
 
@@ -57,8 +57,8 @@ impl Shape {
         (keys > 0).then_some(shape)
     }
 
-    /// Whether these requests can be one batch. Without [checked entries](crate::kv::partition::checked), a limit
-    /// could cut a reply after the writes have taken effect.
+    /// Whether these requests can be one batch. Without [checked entries](crate::kv::checked), a
+    /// limit could cut a reply after the writes have taken effect.
     pub(crate) fn is_valid(self, supports_checked: bool) -> bool {
         let is_within = match self.scripts {
             0 => self.bytes <= BYTES_MAX && (supports_checked || !self.needs_check()),

@@ -10,8 +10,8 @@ use crate::slots::SlotSet;
 use crate::sync::lock;
 
 impl Kv {
-    /// Applies a page of a flush to the partition of its first slot. Further partitions follow while
-    /// they fit in the page.
+    /// Applies a page of a flush to the partition of its first slot. Further partitions follow
+    /// while they fit in the page.
     pub(super) fn apply_flush(&mut self, data: &[u8], reply: &mut Vec<u8>) -> Option<()> {
         let (_, stamp, operands) = header(data)?;
         let (slots, inner) = take_value::<SlotSet>(operands)?;

@@ -3,7 +3,7 @@
 //! They have the operands of the plain entries and an operation code of command version 6. A plain
 //! entry replaces a reply that is too long with an error, although its writes may have removed the
 //! data. A checked entry runs under the undo journal, and is rolled back instead. Across slots it
-//! is [tried before the commit](crate::kv::group::distributed). A checked session write also records its slot.
+//! is tried before the commit. A checked session write also records its slot.
 
 use bytes::Bytes;
 
@@ -58,8 +58,8 @@ impl ReplyLimit {
     }
 }
 
-pub(in crate::kv) const TRANSACTION_TOO_LONG: &str = "ERR the replies of the transaction would exceed 32 \
-                                               MiB; nothing was changed. Ask for less at once";
+pub(in crate::kv) const TRANSACTION_TOO_LONG: &str = "ERR the replies of the transaction would \
+    exceed 32 MiB; nothing was changed. Ask for less at once";
 
 #[inline]
 pub(crate) fn is_checked(entry: &[u8]) -> bool {

@@ -1,7 +1,7 @@
 //! Tells the leader when an idle group needs an entry to remove expired data.
 //!
 //! Every entry advances the group clock and removes some expired keys, fields and sessions. The
-//! leader proposes [`Write::AdvanceClock`](crate::kv::format::Write::AdvanceClock) if no client does.
+//! leader proposes [`Write::AdvanceClock`](crate::kv::Write::AdvanceClock) if no client does.
 
 use super::Partition;
 

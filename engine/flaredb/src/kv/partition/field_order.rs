@@ -1,8 +1,8 @@
 //! The insertion order of the fields of small hashes, since command version 13.
 //!
 //! Each hash write has an *ordered* form with the same operands. A hash that such a write creates
-//! has more bytes after its header: [`ORDER_MARKER`], and a 4-byte fingerprint of each added name. Those
-//! of deleted fields stay until they are pruned. Fields without one are listed last.
+//! has more bytes after its header: [`ORDER_MARKER`], and a 4-byte fingerprint of each added name.
+//! Those of deleted fields stay until they are pruned. Fields without one are listed last.
 
 use smallvec::SmallVec;
 

@@ -120,7 +120,7 @@ pub(super) struct Partition {
     pub(super) added_fields: AddedFields,
     /// Set while keyspace events are recorded. They are not replicated.
     pub(super) events: Option<Box<Events>>,
-    /// The [work](crate::kv::partition::work) that commands have reported. Only differences are replicated.
+    /// The [`work`] that commands have reported. Only differences are replicated.
     pub(super) work: engine::Counter,
     pub(super) preparation: Option<Box<Preparation>>,
     pub(super) expired: u64,

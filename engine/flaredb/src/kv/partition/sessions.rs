@@ -36,15 +36,15 @@ pub(in crate::kv) const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Forgotten sessions freed with each entry.
 const FORGOTTEN_PER_ENTRY: usize = 8;
 
-pub(in crate::kv) const LOST: &str = "SESSIONLOST session expired (too old, or idle for an hour); this \
-    write may or may not have been applied earlier. Open a new session";
+pub(in crate::kv) const LOST: &str = "SESSIONLOST session expired (too old, or idle for an hour); \
+    this write may or may not have been applied earlier. Open a new session";
 pub(in crate::kv) const ACKNOWLEDGED: &str =
     "ERR this write was already applied and its reply acknowledged";
 /// Cached in the session, and therefore replicated state: this text must not change.
 pub(in crate::kv) const NOT_KEPT: &str =
     "ERR this write took effect, and its answer was too long to be kept";
-pub(in crate::kv) const FULL: &str = "ERR too many unacknowledged replies in this group (limit 16 MiB); \
-    acknowledge replies or close sessions";
+pub(in crate::kv) const FULL: &str = "ERR too many unacknowledged replies in this group (limit 16 \
+    MiB); acknowledge replies or close sessions";
 
 /// Builds a session ID from its creation time. `low` separates sessions of the same millisecond.
 #[must_use]

@@ -41,8 +41,8 @@ const UNMETERED_COPIES: usize = 2048;
 const SAMPLED_FIELDS_MAX: u64 = 10_000;
 
 // Sessions cache this reply, so the text is replicated state and must not change.
-pub(in crate::kv) const TOO_MUCH_WORK: &str = "ERR the transaction exceeds the limit on work or added \
-                                        memory; nothing was changed. Use smaller transactions";
+pub(in crate::kv) const TOO_MUCH_WORK: &str = "ERR the transaction exceeds the limit on work or \
+    added memory; nothing was changed. Use smaller transactions";
 
 /// The work of processing `bytes`.
 #[inline]

@@ -187,7 +187,7 @@ pub fn versions<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) ->
     listing(VERSIONS, stamp, &[], keys)
 }
 
-/// Like [`versions`], but the leader logs the query, which [registers](crate::kv::partition::watches) its keys.
+/// Like [`versions`], but the leader logs the query, which registers its keys.
 pub(crate) fn watch<'k>(stamp: u64, keys: impl Iterator<Item = &'k [u8]> + Clone) -> Bytes {
     listing(WATCH, stamp, &[], keys)
 }

@@ -9,7 +9,7 @@
 //! and the list of answers. It is `Changed` if the request must take locks instead.
 //!
 //! A second form of the query starts with a [limit](super::budget) on bytes and one on
-//! [work](crate::kv::partition::work), as varints. If the answers exceed the first, the reply is their size as
+//! [work](crate::kv::work), as varints. If the answers exceed the first, the reply is their size as
 //! an integer. That leaves out locked keys, whose values may be outdated.
 
 use bytes::Bytes;

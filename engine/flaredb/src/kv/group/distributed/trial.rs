@@ -5,7 +5,7 @@
 //! steps that will run, and aborts if a limit would cut the reply.
 //!
 //! A trial is one of the bytes below, followed by the step. Its part of the vote is a varint.
-//! The trials of a [metered](crate::kv::partition::work) transaction follow an item with its limit.
+//! The trials of a [metered](crate::kv::work) transaction follow an item with its limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

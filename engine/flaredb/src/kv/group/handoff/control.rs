@@ -13,7 +13,7 @@ use crate::kv::group::Kv;
 use crate::register::Register;
 use crate::slots::{SlotRange, SlotSet};
 
-/// A write that controls the handoffs of a group. Its reply is an [`Answer`](crate::kv::format::Answer):
+/// A write that controls the handoffs of a group. Its reply is an [`Answer`](crate::kv::Answer):
 /// the status `OK`, or an error if nothing has changed.
 ///
 /// Every node of the cluster must support command version 2.

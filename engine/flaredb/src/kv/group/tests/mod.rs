@@ -15,7 +15,6 @@ use crate::kv::format::query::{
 };
 use crate::kv::partition::sessions::session_number;
 use crate::kv::partition::{EXPIRED_PER_ADVANCE, EXPIRED_PER_ENTRY, WRONG_TYPE, garbage};
-use crate::kv::storage::table;
 use crate::resp::number;
 use crate::slots::slot_of;
 

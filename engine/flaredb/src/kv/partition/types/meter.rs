@@ -1,4 +1,4 @@
-//! Counts the [work](crate::kv::partition::work) of one collection command, and limits that of sets.
+//! Counts the [work](crate::kv::work) of one collection command, and limits that of sets.
 //!
 //! The limits apply before anything changes. They decide the outcome of log entries, so changing
 //! one needs a new command version.

@@ -37,7 +37,7 @@ struct Step {
     is_suspended: bool,
 }
 
-/// One [`Answer::Written`](crate::kv::format::Answer::Written) under construction.
+/// One [`Answer::Written`](crate::kv::Answer::Written) under construction.
 #[derive(Debug)]
 pub(crate) struct Reply<'a> {
     writer: Writer<'a>,

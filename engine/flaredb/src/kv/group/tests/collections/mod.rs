@@ -10,6 +10,7 @@ use super::snapshots::{drawn, restored};
 use super::*;
 use crate::kv::format::kind::Kind;
 use crate::kv::format::query::versions;
+use crate::kv::storage::table;
 
 /// Enough elements for two levels of pages.
 const ELEMENTS: u64 = 200;
