@@ -149,6 +149,20 @@ fn second_home(cluster: &Cluster, node: usize) -> Option<engine::GroupReport> {
 }
 
 #[test]
+fn a_restarted_node_completes_the_home_group_that_must_confirm_its_users() {
+    let mut cluster = start("users-unconfirmed");
+    set_user(&mut connect(cluster.client(1)), "kept on");
+    wait_until_stored(&cluster, 1, "kept");
+    cluster.admin(1, "group merge 1 2").unwrap();
+    cluster.admin(1, "group destroy 1 --yes").unwrap();
+    assert_eq!(call(&mut connect(cluster.client(1)), "FLARE.ADMIN CREATE 20000 1 2 3"), text("ok"));
+    cluster.kill(1);
+    cluster.start_node(1);
+    assert_eq!(list(&cluster, 1).list().len(), 2);
+    wait_for("node 2 has a replica", TIMEOUT, || second_home(&cluster, 2).is_some());
+}
+
+#[test]
 fn an_interrupted_creation_of_the_home_group_is_completed() {
     for created in [1, 2] {
         let cluster = start(&format!("users-partial-{created}"));
