@@ -20,12 +20,13 @@ use tempfile::TempDir;
 
 use self::generator::Generator;
 
-/// The generated scripts call no command.
-struct NoCommands;
+/// The generated scripts call only ECHO.
+struct Echo;
 
-impl Host for NoCommands {
-    fn call(&mut self, args: &[&[u8]], _: bool, _: &mut Vec<u8>) {
-        panic!("unexpected command {args:?}");
+impl Host for Echo {
+    fn call(&mut self, args: &[&[u8]], _: bool, reply: &mut Vec<u8>) {
+        let [b"echo", text] = args else { panic!("unexpected command {args:?}") };
+        reply.extend([format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat());
     }
 
     fn is_permitted(&mut self, _: &[&[u8]]) -> Option<bool> {
@@ -108,7 +109,7 @@ fn generated_scripts_return_what_redis_returns() {
         println!("seed {seed}");
         // A new thread has a new interpreter, which makes the seed reproducible.
         let (script, mut reply) = (Script::new(source.clone().into()), Vec::new());
-        let eval = || run(&script, &[], &[], false, 1, &limits, &mut NoCommands, &mut reply);
+        let eval = || run(&script, &[], &[], false, 1, &limits, &mut Echo, &mut reply);
         let outcome = thread::scope(|scope| scope.spawn(eval).join().unwrap());
         let reply = String::from_utf8(reply).unwrap();
         if outcome == Outcome::Aborted && reply.contains("memory limit") {

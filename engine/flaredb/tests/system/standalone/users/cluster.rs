@@ -151,8 +151,8 @@ fn second_home(cluster: &Cluster, node: usize) -> Option<engine::GroupReport> {
 #[test]
 fn a_restarted_node_completes_the_home_group_that_must_confirm_its_users() {
     let mut cluster = start("users-unconfirmed");
-    set_user(&mut connect(cluster.client(1)), "kept on");
-    wait_until_stored(&cluster, 1, "kept");
+    set_user(&mut connect(cluster.client(1)), "admin on >admin-secret +@all");
+    wait_until_stored(&cluster, 1, "admin");
     cluster.admin(1, "group merge 1 2").unwrap();
     cluster.admin(1, "group destroy 1 --yes").unwrap();
     assert_eq!(call(&mut connect(cluster.client(1)), "FLARE.ADMIN CREATE 20000 1 2 3"), text("ok"));
