@@ -1,5 +1,7 @@
 //! A revocation holds on nodes that were down, were cut off or cannot write to their disk.
 
+use std::time::Duration;
+
 use test_support::hanging_disk::HangingDisk;
 
 use super::{is_error, log_in, pipeline, retry, set_user, start_single, wait_until_stored};
@@ -119,40 +121,52 @@ fn a_follower_whose_disk_hangs_enforces_every_change() {
     assert_eq!(call(&mut admin, "ACL GETUSER first"), Reply::Nil);
 }
 
-#[test]
-fn no_core_serves_a_deleted_user_while_core_0_blocks_on_its_disk() {
-    let mut cluster = Cluster::prepare("users-blocked");
-    cluster.layout.cores = 2;
-    let Some(mut disk) = HangingDisk::mount(&cluster.data(3)) else { return };
+/// Returns false if core 2 has written to the disk too, so that no core could serve the user.
+fn delete_user_while_core_0_blocks() -> bool {
+    let mut cluster = Cluster::prepare("users-blocked").with_standalone();
+    // Group 1 and its users are on core 1, and the key `c` is on core 0.
+    cluster.layout.cores = 3;
+    let Some(mut disk) = HangingDisk::mount(&cluster.data(3)) else { return true };
     (1..=2).for_each(|node| cluster.start_node(node));
     let mut start = cluster.command(3);
     start.env("FLAREDB_LOG_SYNC", "blocking");
     cluster.run(3, start);
     cluster.wait_until_ready();
-    let mut admin = connect(cluster.client(1));
+    let mut admin = connect(cluster.standalone_addr(1));
     set_user(&mut admin, &with_all_rights("u"));
     ask(cluster.client(3), &["FLARE.ADMIN", "DRAIN", "ON"]).unwrap();
     wait_for("node 3 leads no group", TIMEOUT, || {
         cluster.groups(3).unwrap().values().all(|group| matches!(group.leader, 1 | 2))
     });
-    let mut clients = [(); 16].map(|()| log_in(cluster.client(3), "u"));
-    clients.iter_mut().for_each(|client| assert_eq!(retry(client, "PUBLISH c m").integer(), 0));
+    let mut clients = [(); 48].map(|()| log_in(cluster.client(3), "u"));
+    clients.iter_mut().for_each(|client| assert_eq!(retry(client, "ACL WHOAMI"), text("u")));
+    // Core 2 would block too if it had yet to finish the writes of the drain.
+    std::thread::sleep(Duration::from_secs(3));
 
     disk.hang();
+    assert_eq!(retry(&mut admin, "SET c 1"), text("OK"));
     set_user(&mut admin, "first on");
     retry(&mut admin, "ACL DELUSER u").integer();
-    let (sender, replies) = std::sync::mpsc::channel();
-    std::thread::scope(|scope| {
+    let (sender, pongs) = std::sync::mpsc::channel();
+    let has_replied = std::thread::scope(|scope| {
         for client in &mut clients {
             let sender = sender.clone();
-            scope.spawn(move || sender.send(client.call(&["PUBLISH", "c", "m"]).ok()));
+            scope.spawn(move || {
+                client.send(b"PING\r\nACL WHOAMI\r\n").unwrap();
+                sender.send(client.receive().ok()).unwrap();
+                assert_ne!(client.receive().ok(), Some(text("u")));
+            });
         }
-        // The clients of core 0 get no reply until the disk recovers.
-        let first = replies.recv().unwrap();
-        drop((disk, sender));
-        for reply in first.into_iter().chain(replies.iter().flatten()) {
-            assert!(is_error(&reply, "not confirmed"), "{reply:?}");
-        }
+        // The clients of the other cores get no reply until the disk recovers.
+        let first = pongs.recv_timeout(Duration::from_secs(5));
+        drop(disk);
+        first == Ok(Some(text("PONG")))
     });
     assert!(clients.iter_mut().all(|client| client.is_closed_soon()));
+    has_replied
+}
+
+#[test]
+fn no_core_serves_a_deleted_user_while_core_0_blocks_on_its_disk() {
+    assert!((0..10).any(|_| delete_user_while_core_0_blocks()), "core 2 never replies");
 }
