@@ -30,7 +30,7 @@ use self::message::{Command, Orders, Stamp};
 pub(crate) use self::message::{Report, Usage};
 use self::observer::ABSENT_MS;
 pub use self::record::{Move, Policy, Reason, Record, Reshard};
-use crate::kv::Answer;
+use crate::kv::{Answer, RELEASE_0_1_1};
 use crate::register::{AUTOPILOT_VERSION, FIRST_HOME, HeartbeatReply, Register, SECOND_HOME, home};
 use crate::state::Server;
 
@@ -46,8 +46,6 @@ const OFF_INTERVAL_MS: u64 = 2000;
 const ORDERS_VALID_MS: u64 = 2000;
 /// The same command is not executed again for this long. Reports need time to show its effect.
 const REPEAT_MS: u64 = 1000;
-/// The command version of the first nodes that know [`SECOND_HOME`].
-const SECOND_HOME_VERSION: u8 = 6;
 
 /// What to do with the outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -286,7 +284,7 @@ impl Autopilot {
 /// Returns the command version that a node needs to send heartbeats to the current home.
 pub(crate) fn version_for(view: &NodeView) -> u8 {
     let is_second = home(view).is_some_and(|home| home.number() == SECOND_HOME.number());
-    if is_second { SECOND_HOME_VERSION } else { AUTOPILOT_VERSION }
+    if is_second { RELEASE_0_1_1 } else { AUTOPILOT_VERSION }
 }
 
 /// Whether this node would miss that the autopilot is turned on, unless it asks `home`.

@@ -7,7 +7,7 @@ use super::{Action, Call, Category, CommandError, CommandResult, Spec};
 use crate::kv::script::ScriptCall;
 use crate::kv::types::sort::first_lookup;
 use crate::kv::types::{CommandId, Family, Operation};
-use crate::kv::{Answer, BULK_VERSION, GROUPS_VERSION};
+use crate::kv::{Answer, GROUPS_VERSION, RELEASE_0_1_1};
 use crate::resp::{Args, Version};
 use crate::spec::{BULK, GROUPS, Keys, Meta, SIZED, tip};
 
@@ -65,8 +65,9 @@ pub(super) const fn row(id: CommandId) -> (Category, Spec) {
     };
     spec.collection = Some(id);
     spec.version = match id.command().since() {
-        since @ GROUPS_VERSION.. => since,
-        _ if meta.has(GROUPS) => GROUPS_VERSION,
+        since @ RELEASE_0_1_1.. => since,
+        GROUPS_VERSION => RELEASE_0_1_1,
+        _ if meta.has(GROUPS) => RELEASE_0_1_1,
         _ => 0,
     };
     (category, spec)
@@ -77,7 +78,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
         unreachable!("only collections use this handler")
     };
     check_versions(call)?;
-    if call.spec.version > GROUPS_VERSION {
+    if id.command().since() > GROUPS_VERSION {
         check_own_version(call)?;
         let is_storing = matches!(call.spec.keys, Keys::Storing { .. });
         if is_storing && call.spec.key_positions(&call.args).count() == 1 {
@@ -90,13 +91,13 @@ fn run(call: &mut Call<'_>) -> CommandResult {
         false => call.session.next_seed(call.micros),
     };
     let mut data = Operation::encode(id, is_resp3, parameter, now, call.args.from(1));
-    if call.spec.has(BULK) && call.server().command_version(call.view) >= BULK_VERSION {
+    if call.spec.has(BULK) && call.server().supports_0_1_1(call.view) {
         data = Operation::with_bulk_limits(data);
     }
     if id.command().since() == GROUPS_VERSION {
         check_group_versions(call)?;
     } else if Operation::may_see_groups(id, &data) {
-        // Until the upgrade is finished, no group has been created.
+        // Before version 12 no group exists. From then on, ignoring one could trim unread entries.
         if !call.server().is_before(GROUPS_VERSION, call.view) {
             check_group_versions(call)?;
             data = Operation::seeing_groups(data);
@@ -143,7 +144,7 @@ pub(super) fn check_versions(call: &Call<'_>) -> Result<(), CommandError> {
 
 /// Like [`check_versions`], for consumer groups.
 pub(super) fn check_group_versions(call: &Call<'_>) -> Result<(), CommandError> {
-    let outdated = call.server().node_without(GROUPS_VERSION, call.view);
+    let outdated = call.server().node_without(RELEASE_0_1_1, call.view);
     outdated.map_or(Ok(()), |it| Err(CommandError::unsupported_by(it, "consumer groups")))
 }
 

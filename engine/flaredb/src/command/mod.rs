@@ -45,7 +45,7 @@ use crate::command::session::Session;
 use crate::database::Database;
 use crate::kv::databases::flush_page;
 use crate::kv::query::Only;
-use crate::kv::{DATABASES_VERSION, Query, Write, names_of, ordered, restored};
+use crate::kv::{Query, Write, names_of, ordered, restored};
 use crate::resp::number::parse_i64;
 use crate::resp::{Args, Writer};
 use crate::state::Server;
@@ -251,8 +251,7 @@ impl Call<'_> {
 
     /// Returns the form of a hash write that keeps the order of fields, if all nodes have it.
     pub(crate) fn ordered(&self, entry: Bytes) -> Bytes {
-        let is_supported = self.server().command_version(self.view) >= DATABASES_VERSION;
-        if is_supported { ordered(entry) } else { entry }
+        if self.server().supports_0_1_1(self.view) { ordered(entry) } else { entry }
     }
 
     pub(crate) fn read_encoded(&self, query: Bytes) -> CommandResult {

@@ -191,6 +191,7 @@ impl Io {
         let (connections, mut connected) = (messenger.generation(), messenger.peers());
         let peers =
             Vec::from_iter(view.nodes().iter().map(|it| it.id).filter(|id| *id != view.node()));
+        // A peer of version 11 or 12 may have newer users, although it is older than release 0.1.1.
         let is_outdated =
             |id: &NodeId| view.command_version(*id).is_some_and(|it| it < USERS_VERSION);
         connected.retain(|id| peers.contains(id) && !is_outdated(id));

@@ -111,7 +111,7 @@ impl Server {
     /// earlier version would not.
     #[inline]
     pub(crate) fn must_refuse_growth(&self, view: &NodeView) -> bool {
-        self.ownership.memory.is_full() && !self.supports_checked_entries(view)
+        self.ownership.memory.is_full() && !self.supports_0_1_1(view)
     }
 
     /// Returns whether a full node has a replica of one of these slots.

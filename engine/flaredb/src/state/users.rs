@@ -11,7 +11,7 @@ use super::versions::node_below;
 use crate::acl::Users;
 use crate::acl::log::Log;
 use crate::acl::replication::{Proposal, Report};
-use crate::kv::USERS_VERSION;
+use crate::kv::RELEASE_0_1_1;
 use crate::kv::users::Version;
 use crate::sync::lock;
 
@@ -70,9 +70,9 @@ impl Server {
         *lock(&self.ownership.users_version)
     }
 
-    /// Returns a node that is known not to support users.
+    /// Returns a node that is known to be too old for a change of the users.
     pub(crate) fn node_without_users(&self, view: &NodeView) -> Option<NodeId> {
-        node_below(view, USERS_VERSION, Some(USERS_VERSION)).map(|(node, _)| node)
+        node_below(view, RELEASE_0_1_1, Some(RELEASE_0_1_1)).map(|(node, _)| node)
     }
 
     pub(crate) fn acl_log(&self) -> MutexGuard<'_, Log> {

@@ -6,8 +6,8 @@ use engine::{NodeId, NodeView};
 
 use super::Server;
 use crate::kv::{
-    CHECKED_VERSION, COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, GROUPS_VERSION,
-    TRANSACTION_VERSION, WORK_VERSION,
+    COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, GROUPS_VERSION, RELEASE_0_1_1,
+    TRANSACTION_VERSION,
 };
 
 impl Server {
@@ -58,6 +58,9 @@ impl Server {
 
     /// Whether no node is known to lack the excerpt query. The version of a node that answers a
     /// query is known.
+    ///
+    /// This is not a test for [`RELEASE_0_1_1`], because the fallback restores DUMP payloads. That
+    /// would fail for the consumer groups of a cluster at version 12.
     pub(crate) fn may_read_excerpts(&self, view: &NodeView) -> bool {
         node_below(view, EXCERPT_VERSION, Some(EXCERPT_VERSION)).is_none()
     }
@@ -68,15 +71,21 @@ impl Server {
         view.lowest_peer_command_version().min(COMMAND_VERSION)
     }
 
+    /// Whether every node is known to have the command version of release 0.1.1.
+    #[inline]
+    pub(crate) fn supports_0_1_1(&self, view: &NodeView) -> bool {
+        self.command_version(view) >= RELEASE_0_1_1
+    }
+
     /// Whether every node is known to support [checked entries](crate::kv::checked).
     #[inline]
     pub(crate) fn supports_checked_entries(&self, view: &NodeView) -> bool {
-        self.command_version(view) >= CHECKED_VERSION
+        self.supports_0_1_1(view)
     }
 
     /// Whether every node is known to support [metered transactions](crate::kv::work).
     pub(crate) fn supports_work_limits(&self, view: &NodeView) -> bool {
-        self.command_version(view) >= WORK_VERSION
+        self.supports_0_1_1(view)
     }
 }
 

@@ -262,7 +262,7 @@ fn the_formats_do_not_change() {
 fn checked_entries_are_written_only_once_every_node_is_upgraded() {
     let (mut host, mut client) = two_groups();
     let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
-    for version in [5, 6] {
+    for version in [5, 12, 13] {
         host.view.note_command_version(OTHER, version);
         let once = format!("FLARE.ONCE {session} {version} 0");
         for commands in [
@@ -274,7 +274,7 @@ fn checked_entries_are_written_only_once_every_node_is_upgraded() {
             let before = host.logs[0].len();
             client.send(&mut host, format!("{commands}\r\n").as_bytes());
             let needed = host.groups[0].command_version(&host.logs[0][before].1);
-            assert_eq!(needed == 6, version == 6, "{commands} needs version {needed}");
+            assert_eq!(needed == 6, version == 13, "{commands} needs version {needed}");
         }
     }
 }

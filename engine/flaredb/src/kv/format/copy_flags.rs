@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::codec::Reader;
-use super::versions::{EXCERPT_VERSION, WATCH_VERSION};
+use super::versions::{EXCERPT_VERSION, RELEASE_0_1_1, WATCH_VERSION};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopyFlags {
@@ -19,7 +19,7 @@ impl CopyFlags {
     /// Returns the flags for a cluster in which every node has this command version.
     pub(crate) fn new(version: u8, is_one_group: bool) -> Self {
         Self {
-            in_place: is_one_group && version >= EXCERPT_VERSION,
+            in_place: is_one_group && version >= RELEASE_0_1_1,
             stores_equal: version >= WATCH_VERSION,
         }
     }

@@ -2,10 +2,15 @@
 //! apply.
 //!
 //! The meaning of an entry never changes. New behaviour needs a new operation code at the end of
-//! its list and a higher [`COMMAND_VERSION`].
+//! its list. A release adds one version, so new entries have the unreleased version 14 and extend
+//! the last row of `LAST` in `partition/entry_version.rs`.
 
 /// The highest command version that this build can apply.
 pub const COMMAND_VERSION: u8 = 14;
+
+/// The command version of release 0.1.1. Senders test for it before they use anything of versions
+/// 6 to 13. The constants for 6 to 12 classify entries, and guard state that they may have created.
+pub(crate) const RELEASE_0_1_1: u8 = 13;
 
 /// The command version that introduced slot handoffs.
 pub(crate) const HANDOFF_VERSION: u8 = 2;
@@ -20,17 +25,17 @@ pub(crate) const COLLECTION_VERSION: u8 = 5;
 pub(crate) const CHECKED_VERSION: u8 = 6;
 
 /// The command version that introduced bounded handoff jobs.
-pub(crate) const BOUNDED_JOB_VERSION: u8 = 6;
+pub(in crate::kv) const BOUNDED_JOB_VERSION: u8 = 6;
 
 /// The command version that introduced the excerpts and checks of scripts, and transactions that
 /// run in place.
 pub(crate) const EXCERPT_VERSION: u8 = 7;
 
 /// The command version that introduced metered transactions.
-pub(crate) const WORK_VERSION: u8 = 8;
+pub(in crate::kv) const WORK_VERSION: u8 = 8;
 
 /// The command version that introduced bulk changes of sets and sorted sets, with raised limits.
-pub(crate) const BULK_VERSION: u8 = 9;
+pub(in crate::kv) const BULK_VERSION: u8 = 9;
 
 /// The command version that introduced handoffs of several partitions.
 pub(in crate::kv) const COMBINED_VERSION: u8 = 10;

@@ -63,7 +63,7 @@ impl Connection {
             expected.filter(|(slot, _)| run.shape.has_scripts() && *slot == run.slots[0]);
         if !run.shape.writes()
             || expected.is_none() && run.slots.iter().all(|slot| *slot == run.slots[0])
-            || !run.shape.is_valid(self.server.supports_checked_entries(view))
+            || !run.shape.is_valid(self.server.supports_0_1_1(view))
             || self.membership.is_excluded
             || now_ms.abs_diff(self.membership.failed_ms) < EXCLUSION_MS
             // Some keys stay locked, and one command on them would stop its whole batch.
@@ -111,7 +111,7 @@ impl Connection {
         let Membership { queues: Some(queues), is_member: true, .. } = &self.membership else {
             return;
         };
-        let checks = self.server.supports_checked_entries(context.view());
+        let checks = self.server.supports_0_1_1(context.view());
         let turn = lock(queues).poll(self.session.id, context.unix_micros(), checks);
         self.membership.is_carrier |= matches!(turn, Turn::Start(_) | Turn::Adopt(_));
         match turn {

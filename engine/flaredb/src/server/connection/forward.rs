@@ -126,7 +126,7 @@ impl Connection {
         if all.len() == 1 || first.shape.is_none() {
             return run;
         }
-        let (own, checks) = (run.shape, self.server.supports_checked_entries(view));
+        let (own, checks) = (run.shape, self.server.supports_0_1_1(view));
         let mut spans_slots = first.slots.len() > 1;
         for next in all.iter().skip(1) {
             // The leader evaluates scripts in one slot, which is faster than a larger batch.
@@ -157,7 +157,7 @@ impl Connection {
         let (ticket, is_batch) = (self.forwarded.commands[0].ticket, ops.len() > 1);
         let (op, writes) = if is_batch {
             self.now = later(self.now, context.unix_ms());
-            let supports_metered = self.server.supports_work_limits(context.view());
+            let supports_metered = self.server.supports_0_1_1(context.view());
             let (entry, layout) = merge(ops.iter(), shape, self.now, supports_metered);
             self.forwarded.layout = Some(layout);
             slots.sort_unstable();

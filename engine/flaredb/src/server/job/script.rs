@@ -25,7 +25,7 @@ use crate::kv::request::Envelope;
 use crate::kv::script::{
     Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, is_reserved,
 };
-use crate::kv::{ANSWER_BYTES_MAX, Answer, EXCERPT_VERSION};
+use crate::kv::{ANSWER_BYTES_MAX, Answer};
 use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
 use crate::state::Server;
@@ -203,7 +203,7 @@ impl ScriptJob {
         let Cluster { server, view, unix_ms, .. } = cluster;
         // A logged read cannot try commands, so it would find missing pages one at a time.
         let has_dumps = !server.may_read_excerpts(view);
-        let may_log = has_dumps || server.command_version(view) >= EXCERPT_VERSION;
+        let may_log = has_dumps || server.supports_0_1_1(view);
         let (claim, wants_locks) = self.contention.begin_read(!self.reserved.is_empty(), cluster);
         let takes_locks = wants_locks && may_log;
         let op = Op::Write(match has_dumps {
@@ -365,10 +365,9 @@ impl ScriptJob {
         begun: Instant,
         Cluster { server, view, .. }: Cluster<'_>,
     ) -> Option<Evaluated> {
-        let (first_key, checks) = (self.first_key.as_deref(), server.command_version(view));
-        let result = scratch.map(|copy| {
-            copy.evaluate(self.request(), first_key, checks >= EXCERPT_VERSION, &self.runner, view)
-        });
+        let (first_key, checks) = (self.first_key.as_deref(), server.supports_0_1_1(view));
+        let result = scratch
+            .map(|copy| copy.evaluate(self.request(), first_key, checks, &self.runner, view));
         let rested_at = RESTED_AT.get().map_or(begun, |at| at.max(begun));
         RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
         let (evaluated, needs) = result?;

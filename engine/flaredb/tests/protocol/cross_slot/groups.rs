@@ -172,7 +172,13 @@ fn groups_need_every_node_upgraded_and_outlast_an_added_node() {
     assert_eq!(client.text(&mut host, "XINFO GROUPS foo"), "[]");
     assert!(host.logs[1].iter().all(|(_, entry)| host.groups[1].command_version(entry) <= 11));
 
+    // At version 12 groups may exist, so a command must not ignore them.
     host.view.note_command_version(OTHER, 12);
+    for line in ["XGROUP CREATE foo g 0", "XTRIM foo MAXLEN 0 ACKED"] {
+        assert!(client.text(&mut host, line).contains("all nodes must support"), "{line}");
+    }
+
+    host.view.note_command_version(OTHER, 13);
     assert_eq!(client.text(&mut host, "XGROUP CREATE foo g 0"), "OK");
     let mut nodes = host.view.nodes().to_vec();
     nodes.push(NodeSpec { id: NodeId(3), ..nodes[0].clone() });

@@ -53,15 +53,15 @@ fn a_transaction_over_the_work_limit_has_no_effect() {
 fn versions_8_and_9_are_written_only_once_every_node_is_upgraded() {
     let (mut host, mut client) = two_groups();
     fill(&mut host, &mut client, "SADD foo", "m#", 100_001);
-    for version in [7, 8, 9] {
+    for version in [5, 12, 13] {
         host.view.note_command_version(OTHER, version);
         host.logs.iter_mut().flatten().for_each(|(_, entry)| entry.clear());
         let stored = client.text(&mut host, "SUNIONSTORE {foo}copy foo");
-        assert_eq!(stored == ":100001", version == 9, "{stored}");
+        assert_eq!(stored == ":100001", version == 13, "{stored}");
         exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK {foo}z 0 1"]);
         for (kv, log) in host.groups.iter().zip(&host.logs) {
             let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
-            assert_eq!(needed.max(Some(7)), Some(version));
+            assert_eq!(needed.max(Some(5)), Some(if version == 13 { 9 } else { 5 }));
         }
     }
 }
@@ -205,8 +205,8 @@ fn of_version_8(mut entry: Vec<u8>) -> bytes::Bytes {
 #[test]
 fn the_formats_and_work_counts_of_version_8_do_not_change() {
     let (mut host, mut client) = two_groups();
-    // Later versions store the order of a hash.
-    host.view.note_command_version(OTHER, 12);
+    // Version 13 would store the order of the hash.
+    host.view.note_command_version(OTHER, 5);
     for (command, words) in [
         ("RPUSH {foo}l", "m#"),
         ("SADD {foo}s", "m#"),
@@ -216,6 +216,7 @@ fn the_formats_and_work_counts_of_version_8_do_not_change() {
         fill(&mut host, &mut client, command, words, 3);
     }
     client.raw(&mut host, &[b"SET", b"{foo}t", &[b'x'; 6400]]);
+    host.view.note_command_version(OTHER, 13);
     let (logged, mut bytes) = (Vec::from_iter(host.logs.iter().map(Vec::len)), Vec::new());
     let mut most_steps = |command: &str| {
         let is_served = |count: &usize| {
