@@ -10,7 +10,7 @@ use super::{Action, Call, CommandError, CommandResult, KeyScan, Spec, dispatch};
 use crate::kv::Query;
 use crate::resp::Writer;
 use crate::slots::{SLOTS, slot_of};
-use crate::spec::{KEYSPACE, Keys, LOADING, Meta, STALE, tip};
+use crate::spec::{ImportRule, KEYSPACE, Keys, LOADING, Meta, STALE, tip};
 use crate::state::topology::{Endpoint, Health, OwnedRange, endpoints, owners, remote_leader};
 
 /// The gap between a client port and the bus port that Redis would have.
@@ -18,6 +18,7 @@ const BUS_PORT_GAP: u16 = 10_000;
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("cluster", -2, Keys::None, LOADING | STALE)
     .summary("Reports the topology.")
+    .import(ImportRule::Cluster)
     .run(run)
     .subcommands(CLUSTER)];
 

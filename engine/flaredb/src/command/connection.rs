@@ -6,7 +6,7 @@ use crate::rdb::REDIS_VERSION;
 use crate::resp::Version;
 use crate::resp::number::parse_i64;
 use crate::spec::{
-    BUSY, FAST, Flags, Keys, LOADING, Meta, NO_AUTH, NO_QUEUE, NO_SCRIPT, STALE, tip,
+    BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_AUTH, NO_QUEUE, NO_SCRIPT, STALE, tip,
 };
 
 const SESSION: Flags = NO_SCRIPT | LOADING | STALE | FAST | NO_AUTH | BUSY;
@@ -15,6 +15,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("ping", -1, Keys::None, FAST)
         .docs("[message]", "Returns PONG or the given message.")
         .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
+        .import(ImportRule::Ignore)
         .run(ping)
         .role(Role::Ping),
     Meta::new("echo", 2, Keys::None, LOADING | STALE | FAST)

@@ -13,11 +13,14 @@ use crate::database::{Database, PREFIX_BYTES};
 use crate::kv::{DATABASES_VERSION, Write};
 use crate::resp::number::parse_i64;
 use crate::resp::{KeptArgs, Limits};
-use crate::spec::{ADMIN, FAST, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, PUBSUB, STALE, WRITE};
+use crate::spec::{
+    ADMIN, FAST, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, PUBSUB, STALE, WRITE,
+};
 
 pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
     Meta::new("select", 2, Keys::None, LOADING | STALE | FAST)
         .docs("database", "Selects a database. The cluster port has only database 0.")
+        .import(ImportRule::Select)
         .run(select)
         .role(Role::Select)
         .since(DATABASES_VERSION),
@@ -29,6 +32,7 @@ pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("move", 3, Keys::FIRST, WRITE | FAST)
     .docs("key database", "Moves a key to another database, unless it exists there.")
+    .import(ImportRule::Move)
     .run(move_key)];
 
 impl Limits {

@@ -4,7 +4,7 @@ use super::lookup::{SPECS, find, find_sub};
 use super::{Action, Call, CommandResult, Spec};
 use crate::resp::Writer;
 
-/// The first version with these commands.
+/// The first release. It is reported for every command, also for those that were added later.
 const SINCE: &str = "0.1.0";
 const INTEGERS: [&str; 20] = [
     "seconds",

@@ -15,7 +15,7 @@ use crate::kv::types::{CommandId, Operation};
 use crate::kv::{ABSENT, Query, Write};
 use crate::rdb::{Object, Value, parse_object};
 use crate::resp::Limits;
-use crate::spec::{COLLECTIONS, DANGEROUS, DENY_OOM, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{COLLECTIONS, DANGEROUS, DENY_OOM, ImportRule, Keys, Meta, READ, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("dump", 2, Keys::FIRST, READ)
@@ -28,6 +28,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Creates a key from a DUMP payload.",
         )
         .key_use(&["OW update"])
+        .import(ImportRule::Restore)
         .run(restore),
 ];
 

@@ -7,7 +7,7 @@ use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire, hash_set_for};
 use crate::kv::query::{LifeUnit, hash_lives, hash_many};
 use crate::resp::number::parse_i64;
-use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{DENY_OOM, FAST, ImportRule, Keys, Meta, READ, WRITE, tip};
 
 /// The latest Unix time in ms at which a field may expire, as in Redis.
 pub(crate) const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
@@ -19,6 +19,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Sets hash field TTLs in seconds.",
         )
         .key_use(&["RW update"])
+        .import(ImportRule::ExpireFields("ex"))
         .run(|call| expire(call, 1000, false)),
     Meta::new("hpexpire", -6, Keys::FIRST, WRITE | FAST)
         .docs(
@@ -26,6 +27,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Sets hash field TTLs in milliseconds.",
         )
         .key_use(&["RW update"])
+        .import(ImportRule::ExpireFields("px"))
         .run(|call| expire(call, 1, false)),
     Meta::new("hexpireat", -6, Keys::FIRST, WRITE | FAST)
         .docs(
@@ -33,6 +35,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Sets field expiry in Unix seconds.",
         )
         .key_use(&["RW update"])
+        .import(ImportRule::ExpireFields("exat"))
         .run(|call| expire(call, 1000, true)),
     Meta::new("hpexpireat", -6, Keys::FIRST, WRITE | FAST)
         .docs(
@@ -40,6 +43,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Sets field expiry in Unix milliseconds.",
         )
         .key_use(&["RW update"])
+        .import(ImportRule::ExpireFields("pxat"))
         .run(|call| expire(call, 1, true)),
     Meta::new("hpersist", -5, Keys::FIRST, WRITE | FAST)
         .docs("key FIELDS numfields field ...", "Removes the expiry of hash fields.")
@@ -69,6 +73,7 @@ pub(super) const COMMANDS: &[Spec] = &[
              FIELDS numfields field ...",
             "Returns hash fields and sets their expiry.",
         )
+        .import(ImportRule::Options { from: 2, field_words: 1 })
         .run(hgetex),
     Meta::new("hsetex", -6, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs(
@@ -77,6 +82,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Sets hash fields with an optional expiry.",
         )
         .key_use(&["RW update"])
+        .import(ImportRule::Options { from: 2, field_words: 2 })
         .run(hsetex),
 ];
 

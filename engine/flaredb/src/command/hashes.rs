@@ -8,7 +8,7 @@ use crate::kv::entry::{HashSet, hash_remove, hash_set};
 use crate::kv::query::{Drawn, FieldAsk, HashPart, hash_many};
 use crate::kv::{Query, Write, hash};
 use crate::resp::number::parse_u64;
-use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{DENY_OOM, FAST, ImportRule, Keys, Meta, READ, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("hset", -4, Keys::FIRST, WRITE | DENY_OOM | FAST)
@@ -56,6 +56,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("hdel", -3, Keys::FIRST, WRITE | FAST)
         .docs("key field ...", "Deletes fields from a hash.")
         .key_use(&["RW delete"])
+        .import(ImportRule::Delete)
         .run(hdel),
     Meta::new("hincrby", 4, Keys::FIRST, WRITE | DENY_OOM | FAST)
         .docs("key field increment", "Increments an integer hash field.")

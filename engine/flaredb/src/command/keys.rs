@@ -10,7 +10,7 @@ use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
 use crate::kv::{DATABASES_VERSION, Query, Write, hash};
 use crate::resp::number::parse_u64;
-use crate::spec::{DANGEROUS, DENY_OOM, FAST, KEYSPACE, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{DANGEROUS, DENY_OOM, FAST, ImportRule, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
 use crate::state::topology::local_slots;
 
@@ -26,6 +26,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("copy", -3, Keys::TWO, WRITE | DENY_OOM)
         .docs("key newkey [DB database] [REPLACE]", "Copies a key.")
         .key_use(&["RO access", "OW update"])
+        .import(ImportRule::Copy)
         .run(copy),
     Meta::new("randomkey", 1, Keys::None, READ | KEYSPACE)
         .summary("Returns a random key led by this node.")
@@ -35,11 +36,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         .docs("key ...", "Deletes keys.")
         .key_use(&["RM delete"])
         .tips(&[tip::BY_SLOT, tip::SUM])
+        .import(ImportRule::Delete)
         .run(del),
     Meta::new("unlink", -2, Keys::ALL, WRITE | FAST)
         .docs("key ...", "Deletes keys.")
         .key_use(&["RM delete"])
         .tips(&[tip::BY_SLOT, tip::SUM])
+        .import(ImportRule::Delete)
         .run(del),
     Meta::new("exists", -2, Keys::ALL, READ | FAST)
         .docs("key ...", "Counts the given keys that exist.")
@@ -72,18 +75,22 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("expire", -3, Keys::FIRST, WRITE | FAST)
         .docs("key seconds [NX | XX | GT | LT]", "Sets a key's TTL in seconds.")
         .key_use(&["RW update"])
+        .import(ImportRule::Expire("ex"))
         .run(|call| expire_in(call, 1000, false)),
     Meta::new("pexpire", -3, Keys::FIRST, WRITE | FAST)
         .docs("key milliseconds [NX | XX | GT | LT]", "Sets a key's TTL in milliseconds.")
         .key_use(&["RW update"])
+        .import(ImportRule::Expire("px"))
         .run(|call| expire_in(call, 1, false)),
     Meta::new("expireat", -3, Keys::FIRST, WRITE | FAST)
         .docs("key unix-time [NX | XX | GT | LT]", "Sets a key's expiry in Unix seconds.")
         .key_use(&["RW update"])
+        .import(ImportRule::Expire("exat"))
         .run(|call| expire_in(call, 1000, true)),
     Meta::new("pexpireat", -3, Keys::FIRST, WRITE | FAST)
         .docs("key unix-time [NX | XX | GT | LT]", "Sets a key's expiry in Unix milliseconds.")
         .key_use(&["RW update"])
+        .import(ImportRule::Expire("pxat"))
         .run(|call| expire_in(call, 1, true)),
     Meta::new("persist", 2, Keys::FIRST, WRITE | FAST)
         .docs("key", "Removes a key's expiry.")
@@ -107,10 +114,12 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("flushall", -1, Keys::None, WRITE | DANGEROUS | KEYSPACE)
         .docs("[ASYNC | SYNC]", "Deletes all keys in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
+        .import(ImportRule::FlushAll)
         .run(flush),
     Meta::new("flushdb", -1, Keys::None, WRITE | DANGEROUS | KEYSPACE)
         .docs("[ASYNC | SYNC]", "Deletes the database's keys in slots this node leads.")
         .tips(&[tip::ALL_SHARDS, tip::ALL_SUCCEEDED])
+        .import(ImportRule::FlushDatabase)
         .run(flush),
 ];
 

@@ -5,7 +5,7 @@
 
 use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::resp::{Args, Writer};
-use crate::spec::{FAST, Flags, Keys, LOADING, Meta, NO_SCRIPT, PUBSUB, STALE};
+use crate::spec::{FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_SCRIPT, PUBSUB, STALE};
 use crate::state::pubsub::{
     Kind, LONG_PATTERN, Message, Operation, PATTERN_BYTES_MAX, Tally, channel_kind,
 };
@@ -43,11 +43,13 @@ pub(super) const COMMANDS: &[Spec] = &[
         .role(Role::Unsubscribe(Kind::Shard)),
     Meta::new("publish", 3, Keys::None, ALWAYS | FAST)
         .docs("channel message", "Sends a message to the subscribers of a channel.")
+        .import(ImportRule::Ignore)
         .run(count_receivers)
         .role(Role::Publish(Kind::Channel)),
     Meta::new("spublish", 3, Keys::FIRST, ALWAYS | FAST)
         .docs("channel message", "Sends a message to the subscribers of a sharded channel.")
         .key_use(&["not_key"])
+        .import(ImportRule::Ignore)
         .run(count_receivers)
         .role(Role::Publish(Kind::Shard)),
     Meta::new("pubsub", -2, Keys::None, ALWAYS)

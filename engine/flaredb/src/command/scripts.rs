@@ -6,7 +6,9 @@ use flaredb_lua::{self as lua, Script};
 use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::kv::script::ScriptCall;
 use crate::resp::{Args, Version};
-use crate::spec::{COLLECTIONS, Flags, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip};
+use crate::spec::{
+    COLLECTIONS, Flags, ImportRule, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip,
+};
 use crate::state::Server;
 
 const NO_SUCH_SCRIPT: CommandError =
@@ -39,6 +41,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .role(Role::Script),
     Meta::new("script", -2, Keys::None, NO_SCRIPT)
         .summary("Manages scripts.")
+        .import(ImportRule::Ignore)
         .with_subcommands(SUBCOMMANDS),
 ];
 

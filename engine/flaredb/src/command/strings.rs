@@ -5,7 +5,7 @@ use crate::kv::entry::{Life, Presence, SetAnswer, delete, set_many};
 use crate::kv::query::many;
 use crate::kv::{Query, Write};
 use crate::resp::Args;
-use crate::spec::{DENY_OOM, FAST, Keys, Meta, READ, RETURNS, WRITE, tip};
+use crate::spec::{DENY_OOM, FAST, ImportRule, Keys, Meta, READ, RETURNS, WRITE, tip};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("get", 2, Keys::FIRST, READ | FAST)
@@ -18,6 +18,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "Stores a string, with an optional condition and expiry.",
         )
         .key_use(&["RW access update variable_flags"])
+        .import(ImportRule::Options { from: 3, field_words: 0 })
         .run(set)
         .key_use_by(set_key_use),
     Meta::new("setnx", 3, Keys::FIRST, WRITE | DENY_OOM | FAST)
@@ -27,10 +28,12 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("setex", 4, Keys::FIRST, WRITE | DENY_OOM)
         .docs("key seconds value", "Sets a key with a TTL in seconds.")
         .key_use(&["OW update"])
+        .import(ImportRule::SetWithExpiry("ex"))
         .run(|call| set_for(call, 1000)),
     Meta::new("psetex", 4, Keys::FIRST, WRITE | DENY_OOM)
         .docs("key milliseconds value", "Sets a key with a TTL in milliseconds.")
         .key_use(&["OW update"])
+        .import(ImportRule::SetWithExpiry("px"))
         .run(|call| set_for(call, 1)),
     Meta::new("getset", 3, Keys::FIRST, WRITE | DENY_OOM | FAST | RETURNS)
         .docs("key value", "Sets a key and returns its previous value.")
@@ -44,6 +47,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST]",
             "Returns a key's value and optionally changes its expiry.",
         )
+        .import(ImportRule::Options { from: 2, field_words: 0 })
         .run(getex),
     Meta::new("delex", -2, Keys::FIRST, WRITE | FAST)
         .docs("key [IFEQ comparison | IFNE comparison]", "Deletes a key conditionally.")

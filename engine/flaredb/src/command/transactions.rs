@@ -9,7 +9,7 @@ use crate::kv::entry::{Step, transaction};
 use crate::kv::work::{TRANSACTION_WORK_MAX, may_work_long, metered};
 use crate::kv::{WATCH_VERSION, query};
 use crate::resp::{Args, Writer};
-use crate::spec::{BUSY, FAST, Flags, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
+use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
 /// Watched keys go into the entry of the transaction: they may take so many bytes.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
@@ -17,9 +17,13 @@ const WATCHED_BYTES_MAX: usize = 2 << 20;
 const MULTI: Flags = NO_SCRIPT | LOADING | STALE | FAST | BUSY;
 
 pub(super) const COMMANDS: &[Spec] = &[
-    Meta::new("multi", 1, Keys::None, MULTI | NO_QUEUE).summary("Begins a transaction.").run(multi),
+    Meta::new("multi", 1, Keys::None, MULTI | NO_QUEUE)
+        .summary("Begins a transaction.")
+        .import(ImportRule::Multi)
+        .run(multi),
     Meta::new("exec", 1, Keys::None, MULTI | NO_QUEUE)
         .summary("Runs the queued commands.")
+        .import(ImportRule::Exec)
         .run(exec)
         .role(Role::Exec),
     Meta::new("discard", 1, Keys::None, MULTI | NO_QUEUE)

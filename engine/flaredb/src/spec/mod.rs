@@ -4,10 +4,12 @@
 
 pub(crate) mod acl;
 mod flags;
+mod import;
 mod keys;
 pub(crate) mod tip;
 
 pub(crate) use flags::*;
+pub(crate) use import::ImportRule;
 pub(crate) use keys::{Keys, sort_options, stream_options};
 
 /// Everything about a command or subcommand but its implementation.
@@ -23,12 +25,14 @@ pub(crate) struct Meta {
     pub(crate) summary: &'static str,
     key_use: &'static [&'static str],
     pub(crate) tips: &'static [&'static str],
+    pub(crate) import: ImportRule,
 }
 
 impl Meta {
     pub(crate) const fn new(name: &'static str, arity: i8, keys: Keys, flags: Flags) -> Self {
         let flags = if keys.are_movable() { flags | MOVABLE_KEYS } else { flags };
-        Self { name, arity, keys, flags, syntax: "", summary: "", key_use: &[], tips: &[] }
+        let import = ImportRule::Replay;
+        Self { name, arity, keys, flags, syntax: "", summary: "", key_use: &[], tips: &[], import }
     }
 
     /// A subcommand, to which the keys and flags of its command apply. `arity` counts both names.
@@ -56,6 +60,11 @@ impl Meta {
     /// Sets the [tips](tip).
     pub(crate) const fn tips(self, tips: &'static [&'static str]) -> Self {
         Self { tips, ..self }
+    }
+
+    /// Sets how an import translates the command. By default, a write runs unchanged.
+    pub(crate) const fn import(self, import: ImportRule) -> Self {
+        Self { import, ..self }
     }
 
     pub(crate) const fn with_flags(mut self, flags: Flags) -> Self {

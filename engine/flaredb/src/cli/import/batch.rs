@@ -2,9 +2,10 @@
 
 use super::commands::{BATCH_COMMANDS, read_command};
 use super::error::{ImportError, Result};
-use super::rewrite::{Action, Rewriter};
+use super::rewrite::{Action, Rewriter, find_row};
 use crate::resp::number::parse_u64;
 use crate::resp::{ReadError, Reader};
+use crate::spec::ImportRule;
 
 /// One command of the stream.
 #[derive(Debug)]
@@ -51,14 +52,18 @@ pub(super) fn parse(
             Err(ReadError::Malformed) if steps.iter().any(|step: &Step| !step.is_open) => break,
             Err(ReadError::Malformed) => return Err(ImportError::Stream(start)),
         };
-        let name = words[0].to_ascii_lowercase();
-        match (&name[..], &words[1..]) {
-            (b"select", [number]) => db = parse_u64(number).ok_or(ImportError::Stream(start))?,
-            (b"multi" | b"exec", _) => is_open = name == b"multi",
+        let row = find_row(words[0]);
+        let rule = row.map(|row| row.import);
+        match (rule, &words[1..]) {
+            (Some(ImportRule::Select), [number]) => {
+                db = parse_u64(number).ok_or(ImportError::Stream(start))?;
+            }
+            (Some(ImportRule::Multi), _) => is_open = true,
+            (Some(ImportRule::Exec), _) => is_open = false,
             _ => {}
         }
-        let action = rewriter.rewrite(&name, &words, db);
-        let is_deletion = matches!(&name[..], b"del" | b"unlink" | b"hdel");
+        let action = rewriter.rewrite(row, &words, db);
+        let is_deletion = rule == Some(ImportRule::Delete);
         steps.push(Step { action, end: (offset_of(&reader), db), is_open, is_deletion });
     }
     steps.truncate(steps.iter().rposition(|step| !step.is_open).map_or(0, |last| last + 1));

@@ -5,17 +5,18 @@ use std::borrow::Cow;
 use super::commands::{Commands, create, describe};
 use super::expiry::{postpone, postpone_entry};
 use crate::cli::backup::Filter;
-use crate::command::find;
+use crate::command::{Spec, find};
 use crate::database::Database;
 use crate::rdb::{Object, ObjectEntry, STRING_BYTES_MAX, parse_object_within};
 use crate::resp::number::{parse_i64, parse_u64};
 use crate::slots::{SlotSet, slot_of};
-use crate::spec::WRITE;
+use crate::spec::{ImportRule, WRITE};
 
 /// The version and the checksum that end every serialized payload.
 const EMPTY_DUMP_BYTES: usize = 10;
 
 const MOVED: &str = "writes to slots that are moving in the source, until its next snapshot";
+const DELETES_SLOTS: &str = "it deletes slots";
 
 /// The effect of a command on the target.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,95 +41,119 @@ pub(super) struct Rewriter<'a> {
 
 type Words<'a> = [&'a [u8]];
 
+/// Returns the row of a command of the stream, if FlareDB has the command.
+pub(super) fn find_row(name: &[u8]) -> Option<&'static Spec> {
+    find(if is(name, "restore-asking") { b"restore" } else { name })
+}
+
 impl<'a> Rewriter<'a> {
     pub(super) fn new(filter: Filter, slots: &'a SlotSet, now_ms: u64) -> Self {
         Self { filter, slots, now_ms }
     }
 
-    /// Translates a command that the source ran in database `db`. `name` is in lower case.
-    pub(super) fn rewrite(&self, name: &[u8], words: &Words<'_>, db: u64) -> Action {
+    /// Translates a command that the source ran in database `db`. `row` is from [`find_row`].
+    pub(super) fn rewrite(&self, row: Option<&Spec>, words: &Words<'_>, db: u64) -> Action {
+        if let Some(action) = row.is_none().then(|| self.rewrite_absent(words)).flatten() {
+            return action;
+        }
+        let rule = row.map_or(ImportRule::Replay, |row| row.import);
         let number = |at: usize| words.get(at).and_then(|word| parse_u64(word));
-        let sub = |name| words.get(1).is_some_and(|word| is(word, name));
-        let written_db = match name {
-            b"move" => number(2),
-            b"copy" => {
+        let written_db = match rule {
+            ImportRule::Move => number(2),
+            ImportRule::Copy => {
                 (3..words.len()).find(|at| is(words[*at], "db")).and_then(|at| number(at + 1))
             }
             _ => None,
         };
         let written_db = written_db.unwrap_or(db);
         let (from, to) = (self.filter.target(db), self.filter.target(written_db));
-        let is_imported = |at| number(at).and_then(|db| self.filter.target(db)).is_some();
-        let skip = |why| Action::Skip(format!("{}: {why}", describe(words)));
         let mut out = Commands::default();
-        let result = match name {
-            b"flushall" => return Action::Flush(Database::ALL),
-            b"flushdb" if from.is_some() => return Action::Flush(from.unwrap_or_default()),
-            b"swapdb" if is_imported(1) || is_imported(2) => {
-                return skip("it replaces the database");
+        let result = match rule {
+            ImportRule::FlushAll => return Action::Flush(Database::ALL),
+            ImportRule::FlushDatabase => return from.map_or(Action::Run(out), Action::Flush),
+            ImportRule::Cluster if has_subcommand(words, "flushslot") => {
+                return skip(words, DELETES_SLOTS);
             }
-            b"trimslots" | b"sflush" => return skip("it deletes slots"),
-            b"cluster" if sub("flushslot") => return skip("it deletes slots"),
-            b"ping" | b"replconf" | b"select" | b"multi" | b"exec" | b"publish" | b"spublish"
-            | b"script" | b"cluster" | b"flushdb" | b"swapdb" => Ok(()),
-            // It only updates the cached cardinality.
-            b"pfcount" => Ok(()),
-            b"function" if sub("flush") || sub("delete") => Ok(()),
+            ImportRule::Ignore
+            | ImportRule::Cluster
+            | ImportRule::Select
+            | ImportRule::Multi
+            | ImportRule::Exec => Ok(()),
+            _ if row.is_some_and(|row| self.is_of_another_shard(row, words)) => {
+                return Action::Skip(MOVED.to_owned());
+            }
+            _ => match (from, to, rule, words) {
+                (_, None, ..) if self.filter.database().is_none() => Err(format!(
+                    "it writes to database {written_db}; {}",
+                    self.filter.database_remedy()
+                )),
+                (Some(from), None, ImportRule::Move, [_, key, ..]) => {
+                    self.emit(find(b"del"), &[b"del", key], from, &mut out)
+                }
+                (_, None, ..) => Ok(()),
+                (None, ..) => return skip(words, "it reads another database"),
+                (Some(from), Some(to), ImportRule::Move, [_, key, ..]) => {
+                    let words: &Words<'_> = &[b"rename", &from.qualify(key), &to.qualify(key)];
+                    self.emit(find(words[0]), words, Database::ALL, &mut out)
+                }
+                (Some(from), Some(to), ImportRule::Copy, [_, key, new, ..]) => {
+                    let (key, new) = (from.qualify(key), to.qualify(new));
+                    self.emit(row, &[b"copy", &key, &new, b"replace"], Database::ALL, &mut out)
+                }
+                (_, Some(to), ..) => self.translate(row, words, (db, to), &mut out),
+            },
+        };
+        match result {
+            Ok(()) => Action::Run(out),
+            Err(why) => unsupported(words, &why),
+        }
+    }
+
+    /// Handles the commands that have no row, and that are not simply unsupported writes.
+    fn rewrite_absent(&self, words: &Words<'_>) -> Option<Action> {
+        let database = |at: usize| self.filter.target(parse_u64(words.get(at)?)?);
+        let sub = |name| has_subcommand(words, name);
+        let nothing = Action::Run(Commands::default());
+        Some(match &words[0].to_ascii_lowercase()[..] {
+            b"swapdb" if database(1).or(database(2)).is_some() => {
+                skip(words, "it replaces the database")
+            }
+            b"trimslots" | b"sflush" => skip(words, DELETES_SLOTS),
+            b"replconf" | b"swapdb" => nothing,
+            b"function" if sub("flush") || sub("delete") => nothing,
             // Redis 8 sends its functions with migrating slots, even if it has none.
             b"function"
                 if sub("restore")
                     && words.get(2).is_some_and(|it| it.len() == EMPTY_DUMP_BYTES) =>
             {
-                Ok(())
+                nothing
             }
-            b"function" => Err("functions are not supported".to_owned()),
-            _ if self.is_of_another_shard(name, words) => return Action::Skip(MOVED.to_owned()),
-            _ => match (from, to, name, words) {
-                (_, None, ..) if self.filter.database().is_none() => Err(format!(
-                    "it writes to database {written_db}; {}",
-                    self.filter.database_remedy()
-                )),
-                (Some(from), None, b"move", [_, key, ..]) => {
-                    self.emit(&[b"del", key], from, &mut out)
-                }
-                (_, None, ..) => Ok(()),
-                (None, ..) => return skip("it reads another database"),
-                (Some(from), Some(to), b"move", [_, key, ..]) => {
-                    let words: &Words<'_> = &[b"rename", &from.qualify(key), &to.qualify(key)];
-                    self.emit(words, Database::ALL, &mut out)
-                }
-                (Some(from), Some(to), b"copy", [_, key, new, ..]) => {
-                    let (key, new) = (from.qualify(key), to.qualify(new));
-                    self.emit(&[b"copy", &key, &new, b"replace"], Database::ALL, &mut out)
-                }
-                (_, Some(to), ..) => self.translate(name, words, (db, to), &mut out),
-            },
-        };
-        match result {
-            Ok(()) => Action::Run(out),
-            Err(why) => Action::Unsupported(format!("{}: {why}", describe(words))),
-        }
+            b"function" => unsupported(words, "functions are not supported"),
+            _ => return None,
+        })
     }
 
     /// Drops the conditions on whole keys: a command is replicated only if it took effect.
     fn translate(
         &self,
-        name: &[u8],
+        row: Option<&Spec>,
         words: &Words<'_>,
         (db, target): (u64, Database),
         out: &mut Commands,
     ) -> Result<(), String> {
         let mut emit = |head: &Words<'_>, options: &[Cow<'_, [u8]>]| {
+            let row = if head[0].eq_ignore_ascii_case(words[0]) { row } else { find(head[0]) };
             let words = head.iter().copied().chain(options.iter().map(|word| &**word));
-            self.emit(&Vec::from_iter(words), target, out)
+            self.emit(row, &Vec::from_iter(words), target, out)
         };
-        match (name, &words[1..]) {
-            (b"set", [_, _, options @ ..]) => emit(&words[..3], &self.options(options, 0)?),
-            (b"setex" | b"psetex", [key, time, value]) => {
-                let unit: &[u8] = if name == b"setex" { b"ex" } else { b"px" };
-                emit(&[b"set", key, value], &self.options(&[unit, time], 0)?)
+        match (row.map_or(ImportRule::Replay, |row| row.import), &words[1..]) {
+            (ImportRule::Options { from, field_words }, _) if from <= words.len() => {
+                emit(&words[..from], &self.options(&words[from..], field_words)?)
             }
-            (b"msetex", [count, rest @ ..]) => {
+            (ImportRule::SetWithExpiry(unit), [key, time, value]) => {
+                emit(&[b"set", key, value], &self.options(&[unit.as_bytes(), time], 0)?)
+            }
+            (ImportRule::SetEach, [count, rest @ ..]) => {
                 let count = parse_u64(count).unwrap_or(0).saturating_mul(2) as usize;
                 let (pairs, options) = rest.split_at(count.min(rest.len()));
                 let options = self.options(options, 0)?;
@@ -136,54 +161,49 @@ impl<'a> Rewriter<'a> {
                     .chunks_exact(2)
                     .try_for_each(|pair| emit(&[b"set", pair[0], pair[1]], &options))
             }
-            (b"hsetex", [_, options @ ..]) => emit(&words[..2], &self.options(options, 2)?),
-            (b"getex" | b"hgetex", [_, options @ ..]) => {
-                emit(&words[..2], &self.options(options, 1)?)
+            (ImportRule::Expire(unit), [key, time, ..]) => {
+                emit(&[b"pexpireat", key, &self.deadline(unit.as_bytes(), time)?], &[])
             }
-            (b"expire" | b"pexpire" | b"expireat" | b"pexpireat", [key, time, ..]) => {
-                emit(&[b"pexpireat", key, &self.deadline(name, time)?], &[])
-            }
-            (b"hexpire" | b"hpexpire" | b"hexpireat" | b"hpexpireat", [key, time, rest @ ..]) => {
-                let time = self.deadline(&name[1..], time)?;
+            (ImportRule::ExpireFields(unit), [key, time, rest @ ..]) => {
+                let time = self.deadline(unit.as_bytes(), time)?;
                 emit(&[&[&b"hpexpireat"[..], key, &time], rest].concat(), &[])
             }
-            (b"xadd" | b"xtrim", _) => emit(&without_trim_limit(words), &[]),
-            (b"restore" | b"restore-asking", [key, time, payload, options @ ..]) => {
+            (ImportRule::Trim, _) => emit(&without_trim_limit(words), &[]),
+            (ImportRule::Restore, [key, time, payload, options @ ..]) => {
                 let is_absolute = options.iter().any(|word| is(word, "absttl"));
                 let base = if is_absolute { 0 } else { self.now_ms };
                 let deadline =
                     parse_u64(time).filter(|ms| *ms > 0).map(|ms| base.saturating_add(ms));
                 let entry = self.restored((db, key), deadline, payload)?;
-                create(&entry, true, |words| self.emit(words, Database::ALL, out))
+                create(&entry, true, |words| self.emit(find(words[0]), words, Database::ALL, out))
             }
-            _ => self.emit(words, target, out),
+            _ => self.emit(row, words, target, out),
         }
     }
 
     /// Returns whether the command's slot has come from another shard. Their streams are not
     /// ordered, so that shard's deletion of the key could undo the command.
-    fn is_of_another_shard(&self, name: &[u8], words: &Words<'_>) -> bool {
-        let spec = find(name.strip_suffix(b"-asking").unwrap_or(name));
-        let key = spec.and_then(|spec| spec.keys.positions(words.len(), &|at| words[at]).next());
+    fn is_of_another_shard(&self, row: &Spec, words: &Words<'_>) -> bool {
+        let key = row.keys.positions(words.len(), &|at| words[at]).next();
         key.is_some_and(|at| !self.slots.contains(slot_of(words[at])))
     }
 
     /// Appends a command, with its keys in their stored form.
     fn emit(
         &self,
+        row: Option<&Spec>,
         words: &Words<'_>,
         database: Database,
         out: &mut Commands,
     ) -> Result<(), String> {
-        let spec = find(words[0]).filter(|spec| spec.has(WRITE));
-        let spec = spec.ok_or("the command is not supported")?;
+        let row = row.filter(|row| row.has(WRITE)).ok_or("the command is not supported")?;
         let bytes_max = self.filter.value_bytes_max();
         if let Some(bytes) = words.iter().map(|word| word.len()).find(|bytes| *bytes > bytes_max) {
             return Err(format!(
                 "an argument has {bytes} bytes, and value_bytes_max is {bytes_max}"
             ));
         }
-        let keys = spec.keys.positions(words.len(), &|at| words[at]);
+        let keys = row.keys.positions(words.len(), &|at| words[at]);
         let mut stored = Vec::from_iter(words.iter().map(|word| Cow::from(*word)));
         keys.for_each(|at| stored[at] = database.qualify(words[at]));
         out.add(&Vec::from_iter(stored.iter().map(|word| &**word)));
@@ -218,7 +238,7 @@ impl<'a> Rewriter<'a> {
         Ok(kept)
     }
 
-    /// Returns the postponed expiry time, given an option like `px` or a name like `expireat`.
+    /// Returns the postponed expiry time, given a unit like `px` or `exat`.
     fn deadline(&self, unit: &[u8], time: &[u8]) -> Result<Vec<u8>, String> {
         let time = parse_i64(time).ok_or("the expiry time is not an integer")?;
         let ms = time.saturating_mul(if unit.starts_with(b"p") { 1 } else { 1000 });
@@ -245,6 +265,18 @@ impl<'a> Rewriter<'a> {
         postpone_entry(&mut entry);
         Ok(entry)
     }
+}
+
+fn skip(words: &Words<'_>, why: &str) -> Action {
+    Action::Skip(format!("{}: {why}", describe(words)))
+}
+
+fn unsupported(words: &Words<'_>, why: &str) -> Action {
+    Action::Unsupported(format!("{}: {why}", describe(words)))
+}
+
+fn has_subcommand(words: &Words<'_>, name: &str) -> bool {
+    words.get(1).is_some_and(|word| is(word, name))
 }
 
 fn is(word: &[u8], name: &str) -> bool {
@@ -289,7 +321,7 @@ mod tests {
                 (database, name) => format!("{}/{}", database.number(), name.escape_ascii()),
             },
         };
-        match rewriter.rewrite(words[0], &words, db) {
+        match rewriter.rewrite(find_row(words[0]), &words, db) {
             Action::Run(commands) => {
                 let line = |words: Vec<&[u8]>| Vec::from_iter(words.iter().map(show)).join(" ");
                 Vec::from_iter(commands.iter().map(line)).join("; ")
@@ -311,6 +343,16 @@ mod tests {
             ("set k px NX PXAT 5 IFEQ get", "set k px pxat @5"),
             ("set k v KEEPTTL", "set k v KEEPTTL"),
             ("setex k 2 v", "set k v pxat @3000"),
+            ("psetex k 2 v", "set k v pxat @1002"),
+            ("getex k EX 2", "getex k pxat @3000"),
+            ("expire k 2", "pexpireat k @3000"),
+            ("pexpire k 2", "pexpireat k @1002"),
+            ("expireat k 2", "pexpireat k @2000"),
+            ("hexpire k 2 FIELDS 1 f", "hpexpireat k @3000 FIELDS 1 f"),
+            ("hpexpire k 2 FIELDS 1 f", "hpexpireat k @1002 FIELDS 1 f"),
+            ("hexpireat k 2 FIELDS 1 f", "hpexpireat k @2000 FIELDS 1 f"),
+            ("hgetex k PX 2 FIELDS 1 px", "hgetex k pxat @1002 FIELDS 1 px"),
+            ("cluster FLUSHSLOT 1", "Skip(\"CLUSTER `FLUSHSLOT`: it deletes slots\")"),
             ("msetex 2 a 1 b 2 XX PXAT 5", "set a 1 pxat @5; set b 2 pxat @5"),
             ("pexpireat k 5 GT", "pexpireat k @5"),
             ("pexpireat k 9000000000000000", "pexpireat k 9000000000000000"),

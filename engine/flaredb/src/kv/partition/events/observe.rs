@@ -8,7 +8,7 @@ use crate::kv::format::entry::{ExpireIf, FieldAnswer, Life, Presence, SetAnswer}
 use crate::kv::format::{Answer, Write};
 use crate::kv::partition::Partition;
 use crate::kv::partition::request::Mutation;
-use crate::kv::partition::types::{Family, Operation, first_token};
+use crate::kv::partition::types::{Args, EventRule, Kind, Operation, first_token};
 use crate::resp::Token;
 
 /// The parts of a key that show whether a command has changed it. A string has none but its expiry.
@@ -89,10 +89,9 @@ impl Partition {
         }
         match (mutation, Answer::decode(reply)) {
             (_, None | Some(Answer::Error(_))) => {}
-            (Mutation::Collection(it), _) if it.id().family().kind().is_none() => {
-                self.observe_strings(it, &keys, edits(self) != edits_before);
+            (Mutation::Collection(it), _) => {
+                self.observe_operation(it, &keys, reply, edits(self) != edits_before);
             }
-            (Mutation::Collection(it), _) => self.observe_collections(it, &keys, reply),
             (Mutation::Write(write) | Mutation::Ordered(write), Some(answer)) => {
                 self.observe_write(write, &keys, answer);
             }
@@ -199,100 +198,100 @@ impl Partition {
         self.deadline(life, None).is_some_and(|deadline| deadline <= self.clock.now)
     }
 
-    fn observe_strings(&mut self, operation: Operation<'_>, keys: &[Key<'_>], is_edited: bool) {
-        let name = match operation.command().name {
-            _ if !is_edited => return self.notify_deletions(keys),
-            "msetex" => {
+    /// Follows the [`EventRule`] in the command's row.
+    fn observe_operation(
+        &mut self,
+        operation: Operation<'_>,
+        keys: &[Key<'_>],
+        reply: &[u8],
+        has_edited_string: bool,
+    ) {
+        let (rule, args) = (operation.command().events, operation.args());
+        let is_always = matches!(rule, EventRule::Always(_) | EventRule::ManageGroup);
+        let reported = keys.iter().find(|key| key.is_changed() || is_always && key.after.is_some());
+        let (class, key) = match operation.id().family().kind() {
+            None if !has_edited_string => return self.notify_deletions(keys),
+            None => (Classes::STRING, keys.first()),
+            Some(Kind::List) => (Classes::LIST, reported),
+            Some(Kind::Set) => (Classes::SET, reported),
+            Some(Kind::SortedSet) => (Classes::SORTED_SET, reported),
+            Some(Kind::Stream) => (Classes::STREAM, reported),
+        };
+        let Some(&key) = key else { return };
+        let choose = |at, word, [first, second]: [&'static str; 2]| {
+            if args.is(at, word) { first } else { second }
+        };
+        let after_keys = || operation.key_positions().last().map_or(0, |last| last + 1);
+        let name = match rule {
+            EventRule::None => return,
+            EventRule::Stored(_) if key.is_deleted() => {
+                return self.notify(Classes::GENERIC, "del", key.name);
+            }
+            EventRule::Changed(name) | EventRule::Always(name) | EventRule::Stored(name) => name,
+            EventRule::SetEach => {
                 let has_expiry = operation.sets_expiry();
                 return keys.iter().for_each(|key| {
                     if has_expiry {
                         self.notify(Classes::GENERIC, "expire", key.name);
                     }
-                    self.notify(Classes::STRING, "set", key.name);
+                    self.notify(class, "set", key.name);
                 });
             }
-            "setbit" | "bitfield" => "setbit",
-            "bitop" => "set",
-            "pfadd" | "pfmerge" => "pfadd",
-            _ => return,
-        };
-        self.notify(Classes::STRING, name, keys[0].name);
-    }
-
-    fn observe_collections(&mut self, operation: Operation<'_>, keys: &[Key<'_>], reply: &[u8]) {
-        let (command, args) = (operation.command().name, operation.args());
-        let class = match operation.id().family() {
-            Family::List | Family::Sort => Classes::LIST,
-            Family::Set => Classes::SET,
-            Family::Stream => return self.observe_streams(operation, keys, reply),
-            _ => Classes::SORTED_SET,
-        };
-        let is_reported =
-            |key: &&Key<'_>| key.is_changed() || command == "ltrim" && key.after.is_some();
-        let Some(&key) = keys.iter().find(is_reported) else { return };
-        let choose = |at, word, [first, second]: [&'static str; 2]| {
-            if args.is(at, word) { first } else { second }
-        };
-        let after_keys = operation.key_positions().last().map_or(0, |last| last + 1);
-        let name = match command {
-            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
-                let is_named = command.ends_with("move");
-                let push = if is_named { choose(4, "left", ["lpush", "rpush"]) } else { "lpush" };
-                let pop = if is_named { choose(3, "left", ["lpop", "rpop"]) } else { "rpop" };
-                self.notify(class, push, keys[1].name);
-                return self.notify_change(class, pop, keys[0]);
+            EventRule::PopNamedEnd => choose(after_keys(), "left", ["lpop", "rpop"]),
+            EventRule::PopMinOrMax => choose(after_keys(), "min", ["zpopmin", "zpopmax"]),
+            EventRule::MoveNamedEnd => {
+                self.notify(class, choose(4, "left", ["lpush", "rpush"]), keys[1].name);
+                return self.notify_change(class, choose(3, "left", ["lpop", "rpop"]), keys[0]);
             }
-            "smove" => {
+            EventRule::MoveLast => {
+                self.notify(class, "lpush", keys[1].name);
+                return self.notify_change(class, "rpop", keys[0]);
+            }
+            EventRule::MoveMember => {
                 self.notify_change(class, "srem", keys[0]);
                 if keys[1].is_changed() {
                     self.notify(class, "sadd", keys[1].name);
                 }
                 return;
             }
-            "lpushx" | "rpushx" => &command[..5],
-            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => &command[1..],
-            "lmpop" | "blmpop" => choose(after_keys, "left", ["lpop", "rpop"]),
-            "zmpop" | "bzmpop" => choose(after_keys, "min", ["zpopmin", "zpopmax"]),
-            "zincrby" => "zincr",
-            "zadd" if !matches!(first_token(reply), Some((Token::Integer(_), _))) => "zincr",
-            "geoadd" => "zadd",
-            "georadius" | "georadiusbymember" => "georadiusstore",
-            "sort" => "sortstore",
-            _ => command,
+            EventRule::AddScored => match first_token(reply) {
+                Some((Token::Integer(_), _)) => "zadd",
+                _ => "zincr",
+            },
+            EventRule::AddEntry if key.growth(|it| it.len) < 1 => {
+                self.notify(class, "xadd", key.name);
+                "xtrim"
+            }
+            EventRule::AddEntry => "xadd",
+            EventRule::RemoveEntries(name) if key.growth(|it| it.len) < 0 => name,
+            EventRule::RemoveEntries(_) => return,
+            EventRule::CreateConsumer => {
+                for key in keys.iter().filter(|key| key.growth(|it| it.consumers) > 0) {
+                    self.notify(class, "xgroup-createconsumer", key.name);
+                }
+                return;
+            }
+            EventRule::ManageGroup => match group_event(&args, key, reply) {
+                Some(name) => name,
+                None => return,
+            },
         };
-        match name.ends_with("store") && key.is_deleted() {
-            true => self.notify(Classes::GENERIC, "del", key.name),
-            false => self.notify_change(class, name, key),
-        }
+        self.notify_change(class, name, key);
     }
+}
 
-    fn observe_streams(&mut self, operation: Operation<'_>, keys: &[Key<'_>], reply: &[u8]) {
-        let (command, args) = (operation.command().name, operation.args());
-        for &key in keys {
-            let (entries, consumers) = (key.growth(|it| it.len), key.growth(|it| it.consumers));
-            let is_subcommand = |name: &&str| args.is(1, &name["xgroup-".len()..]);
-            let name = match command {
-                "xadd" if key.is_changed() && entries < 1 => {
-                    self.notify(Classes::STREAM, command, key.name);
-                    Some("xtrim")
-                }
-                "xadd" if key.is_changed() => Some(command),
-                "xsetid" => Some(command),
-                "xtrim" if entries < 0 => Some(command),
-                "xdel" | "xdelex" | "xackdel" if entries < 0 => Some("xdel"),
-                "xgroup" if args.is(1, "delconsumer") => {
-                    (consumers < 0).then_some("xgroup-delconsumer")
-                }
-                _ if consumers > 0 => Some("xgroup-createconsumer"),
-                "xgroup" if !matches!(first_token(reply), Some((Token::Integer(0), _))) => {
-                    ["xgroup-create", "xgroup-setid", "xgroup-destroy"]
-                        .into_iter()
-                        .find(is_subcommand)
-                }
-                _ => None,
-            };
-            name.inspect(|name| self.notify(Classes::STREAM, name, key.name));
-        }
+/// The event of an XGROUP, if it has had an effect.
+fn group_event(args: &Args<'_>, key: Key<'_>, reply: &[u8]) -> Option<&'static str> {
+    let consumers = key.growth(|it| it.consumers);
+    if args.is(1, "delconsumer") {
+        (consumers < 0).then_some("xgroup-delconsumer")
+    } else if consumers > 0 {
+        Some("xgroup-createconsumer")
+    } else if matches!(first_token(reply), Some((Token::Integer(0), _))) {
+        None
+    } else {
+        let is_subcommand = |name: &&str| args.is(1, &name["xgroup-".len()..]);
+        ["xgroup-create", "xgroup-setid", "xgroup-destroy"].into_iter().find(is_subcommand)
     }
 }
 

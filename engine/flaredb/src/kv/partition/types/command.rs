@@ -4,8 +4,8 @@ use std::ops::Deref;
 
 use super::draft::Removal;
 use super::{
-    Args, Collection, Db, DbMut, Kind, Reply, Result, bits, hyperloglog, list, set, sort, stream,
-    strings, zset,
+    Args, Collection, Db, DbMut, EventRule, Kind, Reply, Result, bits, hyperloglog, list, set,
+    sort, stream, strings, zset,
 };
 use crate::kv::format::versions::{COLLECTION_VERSION, COMMAND_VERSION};
 use crate::spec::{COLLECTIONS, Meta, READ, WRITE};
@@ -143,6 +143,7 @@ pub(crate) struct Command {
     meta: Meta,
     pub(crate) across_slots: AcrossSlots,
     pub(crate) exact_form: Option<ExactForm>,
+    pub(in crate::kv) events: EventRule,
     pub(super) run: Run,
     pub(super) large_removal: Option<RemovalFn>,
     /// Set if it predates consumer groups. Returns whether they matter to these arguments.
@@ -176,6 +177,7 @@ impl Command {
             meta,
             across_slots: AcrossSlots::Copy,
             exact_form: None,
+            events: EventRule::Changed(meta.name),
             run,
             large_removal: None,
             sees_groups_if: None,
@@ -196,6 +198,11 @@ impl Command {
 
     pub(super) const fn exact_form(self, form: ExactForm) -> Self {
         Self { exact_form: Some(form), ..self }
+    }
+
+    /// Sets the keyspace events. By default, a change causes one that has the command's name.
+    pub(super) const fn events(self, events: EventRule) -> Self {
+        Self { events, ..self }
     }
 
     /// Like [`Deref::deref`], for constants.

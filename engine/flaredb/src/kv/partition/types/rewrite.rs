@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::args::Context;
-use super::{Collection, CommandId, Operation, stream};
+use super::{Collection, CommandId, EventRule, Operation, stream};
 use crate::kv::format::Answer;
 use crate::resp::{Reader, Token};
 use crate::spec::{BLOCKING, Keys, stream_options};
@@ -39,10 +39,10 @@ impl<'a> Operation<'a> {
 
     /// The group in which a command may create or remove a consumer.
     pub(in crate::kv) fn consumer_group(&self) -> Option<&'a [u8]> {
-        match self.command().name {
-            "xgroup" => Some(self.args().at(3)),
-            "xclaim" | "xautoclaim" => Some(self.args().at(2)),
-            _ => self.group_name(),
+        match self.command().events {
+            EventRule::ManageGroup => Some(self.args().at(3)),
+            EventRule::CreateConsumer => self.group_name().or_else(|| Some(self.args().at(2))),
+            _ => None,
         }
     }
 

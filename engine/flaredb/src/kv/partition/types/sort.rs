@@ -6,7 +6,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::{
-    Args, Collection, Command, Contents, Db, DbMut, Error, Id, Kind, Reply, Result, double, list,
+    Args, Collection, Command, Contents, Db, DbMut, Error, EventRule, Id, Kind, Reply, Result,
+    double, list,
 };
 use crate::kv::partition::read::ANSWER_BYTES_MAX;
 use crate::kv::partition::work;
@@ -26,7 +27,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "Sorts the elements of a list, set or sorted set, and optionally stores them.",
         )
         .key_use(&["RO access", "OW update"])
-        .write(Id::new(0, 13), write),
+        .write(Id::new(0, 13), write)
+        .events(EventRule::Stored("sortstore")),
     Meta::new("sort_ro", -2, Keys::FIRST, DANGEROUS | BULK)
         .docs(
             "key [BY pattern] [LIMIT offset count] [GET pattern] ... [ASC | DESC] [ALPHA]",

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use super::{
-    AcrossSlots, Args, Command, DbMut, Error, ExactForm, Id, Operation, Reply, Result, lcs,
+    AcrossSlots, Args, Command, DbMut, Error, EventRule, ExactForm, Id, Operation, Reply, Result,
+    lcs,
 };
 use crate::kv::format::entry::Life;
 use crate::resp::number::parse_i64;
-use crate::spec::{DENY_OOM, Keys, Meta, tip};
+use crate::spec::{DENY_OOM, ImportRule, Keys, Meta, tip};
 
 const BAD_EXPIRY: Error = Error::new("ERR invalid expire time in 'msetex' command");
 /// Each option, its unit in milliseconds, and whether it is a Unix time.
@@ -23,9 +24,11 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(&["OW update"])
         .tips(&[tip::BY_SLOT, tip::ALL_SUCCEEDED])
+        .import(ImportRule::SetEach)
         .write(Id::new(0, 13), set_many)
         .across_slots(AcrossSlots::SetEach)
-        .exact_form(ExactForm::WithTime),
+        .exact_form(ExactForm::WithTime)
+        .events(EventRule::SetEach),
     Meta::new("lcs", -3, Keys::TWO, 0)
         .docs(
             "key otherkey [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",

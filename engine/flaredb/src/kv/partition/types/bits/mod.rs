@@ -4,7 +4,7 @@ mod field;
 
 use std::ops::Range;
 
-use super::{Args, Command, Db, DbMut, Error, Id, Reply, Result};
+use super::{Args, Command, Db, DbMut, Error, EventRule, Id, Reply, Result};
 use crate::kv::format::entry::Life;
 use crate::kv::partition::apply::LONG_STRING;
 use crate::kv::partition::work;
@@ -38,7 +38,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "Combines strings bit by bit and stores the result.",
         )
         .key_use(super::set::STORES)
-        .write(Id::new(4, 13), combine),
+        .write(Id::new(4, 13), combine)
+        .events(EventRule::Changed("set")),
     Meta::new("bitfield", -2, Keys::FIRST, DENY_OOM | SIZED | RETURNS)
         .docs(
             "key [GET encoding offset | SET encoding offset value | INCRBY encoding offset \
@@ -46,7 +47,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "Reads and changes integers at bit offsets of a string.",
         )
         .key_use(&["RW access update variable_flags"])
-        .write(Id::new(5, 13), field::write),
+        .write(Id::new(5, 13), field::write)
+        .events(EventRule::Changed("setbit")),
     Meta::new("bitfield_ro", -2, Keys::FIRST, FAST)
         .docs("key [GET encoding offset] ...", "Reads integers at bit offsets of a string.")
         .read(Id::new(6, 13), field::read),

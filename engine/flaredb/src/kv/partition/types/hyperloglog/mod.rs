@@ -6,9 +6,9 @@ mod sketch;
 mod sparse;
 
 use self::sketch::{REGISTERS, Registers, Sketch};
-use super::{Args, Command, Db, DbMut, Error, Id, Reply, Result};
+use super::{Args, Command, Db, DbMut, Error, EventRule, Id, Reply, Result};
 use crate::kv::partition::work;
-use crate::spec::{ADMIN, DENY_OOM, FAST, Keys, Meta, RETURNS};
+use crate::spec::{ADMIN, DENY_OOM, FAST, ImportRule, Keys, Meta, RETURNS};
 
 const TOO_MANY_KEYS: Error =
     Error::new("ERR the command would merge more than 100000 keys; merge fewer at once");
@@ -21,18 +21,22 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs("key [element ...]", "Adds elements to a HyperLogLog.")
         .key_use(&["RW insert"])
         .write(Id::new(0, 13), add),
+    // Redis replicates it only to update the cached cardinality.
     Meta::new("pfcount", -2, Keys::ALL, 0)
         .docs("key ...", "Estimates the number of distinct elements in HyperLogLogs.")
         .key_use(&["RW access"])
+        .import(ImportRule::Ignore)
         .read(Id::new(1, 13), count),
     Meta::new("pfmerge", -2, Keys::ALL, DENY_OOM)
         .docs("destination [key ...]", "Merges HyperLogLogs into one.")
         .key_use(&["RW access insert", "RO access"])
-        .write(Id::new(2, 13), merge),
+        .write(Id::new(2, 13), merge)
+        .events(EventRule::Changed("pfadd")),
     Meta::new("pfdebug", 3, Keys::at(2), DENY_OOM | ADMIN | RETURNS)
         .docs("{GETREG | ENCODING | TODENSE} key", "Inspects or converts a HyperLogLog.")
         .key_use(&["RW access"])
-        .write(Id::new(3, 13), debug),
+        .write(Id::new(3, 13), debug)
+        .events(EventRule::None),
 ];
 
 /// Returns the registers of a string that is a valid HyperLogLog. Unlike its bytes, they depend

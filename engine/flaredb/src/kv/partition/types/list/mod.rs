@@ -7,7 +7,9 @@ mod removal;
 use std::ops::Range;
 
 use super::tree::Tree;
-use super::{AcrossSlots, Collection, Command, Contents, DbMut, Id, Kind, PagesMut, Result};
+use super::{
+    AcrossSlots, Collection, Command, Contents, DbMut, EventRule, Id, Kind, PagesMut, Result,
+};
 use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, RETURNS};
 
 const TREE: Tree = Tree::at(0);
@@ -29,11 +31,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("lpushx", -3, Keys::FIRST, DENY_OOM | FAST)
         .docs("key element ...", "Prepends elements to a list if it exists.")
         .key_use(INSERT)
-        .write(Id::new(2, 5), ends::lpushx),
+        .write(Id::new(2, 5), ends::lpushx)
+        .events(EventRule::Changed("lpush")),
     Meta::new("rpushx", -3, Keys::FIRST, DENY_OOM | FAST)
         .docs("key element ...", "Appends elements to a list if it exists.")
         .key_use(INSERT)
-        .write(Id::new(3, 5), ends::rpushx),
+        .write(Id::new(3, 5), ends::rpushx)
+        .events(EventRule::Changed("rpush")),
     Meta::new("lpop", -2, Keys::FIRST, FAST | RETURNS)
         .docs("key [count]", "Removes and returns the first elements of a list.")
         .key_use(POP)
@@ -59,7 +63,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("ltrim", 4, Keys::FIRST, 0)
         .docs("key start stop", "Keeps only the elements of a list between two indexes.")
         .key_use(DELETE)
-        .write(Id::new(10, 5), positions::ltrim),
+        .write(Id::new(10, 5), positions::ltrim)
+        .events(EventRule::Always("ltrim")),
     Meta::new("lrem", 4, Keys::FIRST, 0)
         .docs("key count element", "Removes occurrences of an element from a list.")
         .key_use(DELETE)
@@ -85,12 +90,14 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(MOVE)
         .write(Id::new(14, 5), ends::lmove)
-        .across_slots(AcrossSlots::MoveNamedEnd),
+        .across_slots(AcrossSlots::MoveNamedEnd)
+        .events(EventRule::MoveNamedEnd),
     Meta::new("rpoplpush", 3, Keys::TWO, DENY_OOM | RETURNS)
         .docs("source destination", "Moves the last element of one list to the front of another.")
         .key_use(MOVE)
         .write(Id::new(15, 5), ends::rpoplpush)
-        .across_slots(AcrossSlots::MoveLast),
+        .across_slots(AcrossSlots::MoveLast)
+        .events(EventRule::MoveLast),
     Meta::new("lmpop", -4, Keys::counted(1), RETURNS)
         .docs(
             "numkeys key ... {LEFT | RIGHT} [COUNT count]",
@@ -98,7 +105,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(POP)
         .write(Id::new(16, 5), ends::lmpop)
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::PopNamedEnd),
     Meta::new("blpop", -3, Keys::ALL_BUT_LAST, RETURNS | BLOCKING)
         .docs(
             "key ... timeout",
@@ -106,7 +114,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(POP)
         .write(Id::new(17, 5), ends::blpop)
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::Changed("lpop")),
     Meta::new("brpop", -3, Keys::ALL_BUT_LAST, RETURNS | BLOCKING)
         .docs(
             "key ... timeout",
@@ -114,7 +123,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(POP)
         .write(Id::new(18, 5), ends::brpop)
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::Changed("rpop")),
     Meta::new("blmove", 6, Keys::TWO, DENY_OOM | RETURNS | BLOCKING)
         .docs(
             "source destination {LEFT | RIGHT} {LEFT | RIGHT} timeout",
@@ -122,12 +132,14 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(MOVE)
         .write(Id::new(19, 5), ends::blmove)
-        .across_slots(AcrossSlots::MoveNamedEnd),
+        .across_slots(AcrossSlots::MoveNamedEnd)
+        .events(EventRule::MoveNamedEnd),
     Meta::new("brpoplpush", 4, Keys::TWO, DENY_OOM | RETURNS | BLOCKING)
         .docs("source destination timeout", "Like RPOPLPUSH, but waits for an element.")
         .key_use(MOVE)
         .write(Id::new(20, 5), ends::brpoplpush)
-        .across_slots(AcrossSlots::MoveLast),
+        .across_slots(AcrossSlots::MoveLast)
+        .events(EventRule::MoveLast),
     Meta::new("blmpop", -5, Keys::counted(2), RETURNS | BLOCKING)
         .docs(
             "timeout numkeys key ... {LEFT | RIGHT} [COUNT count]",
@@ -135,7 +147,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(POP)
         .write(Id::new(21, 5), ends::blmpop)
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::PopNamedEnd),
 ];
 
 /// The name that OBJECT ENCODING reports.

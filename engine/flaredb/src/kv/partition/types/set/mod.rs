@@ -21,7 +21,7 @@ use self::algebra::Operation::{Difference, Intersection, Union};
 use self::commands::{combine, store};
 use self::member::Members;
 use self::storage::Set;
-use super::{AcrossSlots, Collection, Command, Contents, ExactForm, Id};
+use super::{AcrossSlots, Collection, Command, Contents, EventRule, ExactForm, Id};
 use crate::spec::{BULK, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 pub(super) const STORES: &[&str] = &["OW update", "RO access"];
@@ -65,7 +65,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs("source destination member", "Moves a member from one set to another.")
         .key_use(&["RW access delete", "RW insert"])
         .write(Id::new(8, 5), commands::move_member)
-        .across_slots(AcrossSlots::MoveMember),
+        .across_slots(AcrossSlots::MoveMember)
+        .events(EventRule::MoveMember),
     Meta::new("sscan", -3, Keys::FIRST, 0)
         .docs(
             "key cursor [MATCH pattern] [COUNT count]",
@@ -83,7 +84,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("sinterstore", -3, Keys::ALL, DENY_OOM | BULK)
         .docs("destination key ...", "Stores the intersection of sets.")
         .key_use(STORES)
-        .write(Id::new(12, 5), |db, args, reply| store(Intersection, db, args, reply)),
+        .write(Id::new(12, 5), |db, args, reply| store(Intersection, db, args, reply))
+        .events(EventRule::Stored("sinterstore")),
     Meta::new("sunion", -2, Keys::ALL, BULK)
         .docs("key ...", "Returns the union of sets.")
         .tips(&[tip::UNORDERED])
@@ -91,7 +93,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("sunionstore", -3, Keys::ALL, DENY_OOM | BULK)
         .docs("destination key ...", "Stores the union of sets.")
         .key_use(STORES)
-        .write(Id::new(14, 5), |db, args, reply| store(Union, db, args, reply)),
+        .write(Id::new(14, 5), |db, args, reply| store(Union, db, args, reply))
+        .events(EventRule::Stored("sunionstore")),
     Meta::new("sdiff", -2, Keys::ALL, BULK)
         .docs("key ...", "Returns the difference of sets.")
         .tips(&[tip::UNORDERED])
@@ -99,7 +102,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("sdiffstore", -3, Keys::ALL, DENY_OOM | BULK)
         .docs("destination key ...", "Stores the difference of sets.")
         .key_use(STORES)
-        .write(Id::new(16, 5), |db, args, reply| store(Difference, db, args, reply)),
+        .write(Id::new(16, 5), |db, args, reply| store(Difference, db, args, reply))
+        .events(EventRule::Stored("sdiffstore")),
 ];
 
 /// Returns Redis's name for the corresponding encoding.

@@ -21,12 +21,14 @@ pub use store::StreamFields;
 
 use self::groups::Group;
 use super::{
-    AcrossSlots, Args, Collection, CollectionMut, Command, Contents, Db, DbMut, Error, ExactForm,
-    Id, Kind, PagesMut, Result,
+    AcrossSlots, Args, Collection, CollectionMut, Command, Contents, Db, DbMut, Error, EventRule,
+    ExactForm, Id, Kind, PagesMut, Result,
 };
 use crate::database::Database;
 use crate::rdb::{Consumer, ConsumerGroup, PendingEntry, StreamId};
-use crate::spec::{ALL_GROUPS, BLOCKING, DENY_OOM, FAST, GROUPS, Keys, Meta, RETURNS, tip};
+use crate::spec::{
+    ALL_GROUPS, BLOCKING, DENY_OOM, FAST, GROUPS, ImportRule, Keys, Meta, RETURNS, tip,
+};
 
 /// The most bytes of an argument that an error quotes.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -40,9 +42,11 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(&["RW update"])
         .tips(&[tip::VARIES])
+        .import(ImportRule::Trim)
         .write(Id::new(0, 5), write::add)
         .exact_form(ExactForm::WithReturnedId)
-        .sees_groups_if(write::trims_by_references),
+        .sees_groups_if(write::trims_by_references)
+        .events(EventRule::AddEntry),
     Meta::new("xtrim", -4, Keys::FIRST, 0)
         .docs(
             "key {MAXLEN count | MINID threshold} [LIMIT count] [KEEPREF | DELREF | ACKED]",
@@ -50,19 +54,23 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(&["RW delete"])
         .tips(&[tip::VARIES])
+        .import(ImportRule::Trim)
         .write(Id::new(1, 5), write::trim)
-        .sees_groups_if(write::trims_by_references),
+        .sees_groups_if(write::trims_by_references)
+        .events(EventRule::RemoveEntries("xtrim")),
     Meta::new("xdel", -3, Keys::FIRST, FAST)
         .docs("key id ...", "Removes stream entries by ID.")
         .key_use(&["RW delete"])
-        .write(Id::new(2, 5), write::delete),
+        .write(Id::new(2, 5), write::delete)
+        .events(EventRule::RemoveEntries("xdel")),
     Meta::new("xsetid", -3, Keys::FIRST, DENY_OOM | FAST)
         .docs(
             "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
             "Sets the last ID and the counters of a stream.",
         )
         .key_use(&["RW update"])
-        .write(Id::new(3, 5), write::set_id),
+        .write(Id::new(3, 5), write::set_id)
+        .events(EventRule::Always("xsetid")),
     Meta::new("xlen", 2, Keys::FIRST, FAST)
         .docs("key", "Returns the number of entries in a stream.")
         .key_use(&["RO"])
@@ -91,7 +99,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .summary("Manages consumer groups.")
         .key_use(&["RW update"])
         .write(Id::new(9, 12), manage::group)
-        .exact_form(ExactForm::WithTime),
+        .exact_form(ExactForm::WithTime)
+        .events(EventRule::ManageGroup),
     Meta::new("xreadgroup", -7, Keys::Streams { has_group: true }, BLOCKING | RETURNS | GROUPS)
         .docs(
             "{GROUP group consumer} [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key ... \
@@ -101,11 +110,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .key_use(&["RO access"])
         .write(Id::new(10, 12), deliver::read)
         .across_slots(AcrossSlots::Deliver)
-        .exact_form(ExactForm::WithTime),
+        .exact_form(ExactForm::WithTime)
+        .events(EventRule::CreateConsumer),
     Meta::new("xack", -4, Keys::FIRST, FAST | GROUPS)
         .docs("key group id ...", "Removes entries from the pending ones of a consumer group.")
         .key_use(&["RW update"])
-        .write(Id::new(11, 12), pending::acknowledge),
+        .write(Id::new(11, 12), pending::acknowledge)
+        .events(EventRule::None),
     Meta::new("xpending", -3, Keys::FIRST, GROUPS)
         .docs(
             "key group [[IDLE min-idle-time] start end count [consumer]]",
@@ -122,7 +133,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .key_use(&["RW update"])
         .tips(&[tip::VARIES])
         .write(Id::new(13, 12), claim::claim)
-        .exact_form(ExactForm::WithTime),
+        .exact_form(ExactForm::WithTime)
+        .events(EventRule::CreateConsumer),
     Meta::new("xautoclaim", -6, Keys::FIRST, FAST | RETURNS | GROUPS)
         .docs(
             "key group consumer min-idle-time start [COUNT count] [JUSTID]",
@@ -131,28 +143,32 @@ pub(super) const COMMANDS: &[Command] = &[
         .key_use(&["RW delete"])
         .tips(&[tip::VARIES])
         .write(Id::new(14, 12), claim::auto_claim)
-        .exact_form(ExactForm::WithTime),
+        .exact_form(ExactForm::WithTime)
+        .events(EventRule::CreateConsumer),
     Meta::new("xdelex", -5, Keys::FIRST, FAST | GROUPS | ALL_GROUPS)
         .docs(
             "key [KEEPREF | DELREF | ACKED] {IDS numids id ...}",
             "Removes stream entries by ID, with regard to consumer groups.",
         )
         .key_use(&["RW delete"])
-        .write(Id::new(15, 12), references::delete),
+        .write(Id::new(15, 12), references::delete)
+        .events(EventRule::RemoveEntries("xdel")),
     Meta::new("xackdel", -6, Keys::FIRST, FAST | GROUPS | ALL_GROUPS)
         .docs(
             "key group [KEEPREF | DELREF | ACKED] {IDS numids id ...}",
             "Acknowledges stream entries and removes them.",
         )
         .key_use(&["RW update delete"])
-        .write(Id::new(16, 12), references::acknowledge_and_delete),
+        .write(Id::new(16, 12), references::acknowledge_and_delete)
+        .events(EventRule::RemoveEntries("xdel")),
     Meta::new("flare.xconsumer", -6, Keys::FIRST, DENY_OOM | GROUPS)
         .docs(
             "key group consumer seen-time active-time [id delivery-time deliveries] ...",
             "Restores a consumer with its pending entries.",
         )
         .key_use(&["RW update"])
-        .write(Id::new(17, 12), manage::restore_consumer),
+        .write(Id::new(17, 12), manage::restore_consumer)
+        .events(EventRule::None),
 ];
 
 pub(super) fn encoding(_: Collection<'_>) -> &'static str {

@@ -24,7 +24,7 @@ use self::storage::SortedSet;
 use super::set::algebra::Operation::{Difference, Intersection, Union};
 use super::set::member::Members;
 use super::set::{POPS, STORES};
-use super::{AcrossSlots, Collection, Command, Contents, Id};
+use super::{AcrossSlots, Collection, Command, Contents, EventRule, Id};
 use crate::spec::{BLOCKING, BULK, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
 
 const STORE_KEYS: Keys = Keys::Counted { destination: true, count_at: 2 };
@@ -41,10 +41,12 @@ pub(super) const COMMANDS: &[Command] = &[
             "Adds members to a sorted set, or changes their scores.",
         )
         .key_use(&["RW update"])
-        .write(Id::new(0, 5), |db, args, reply| members::add(false, db, args, reply)),
+        .write(Id::new(0, 5), |db, args, reply| members::add(false, db, args, reply))
+        .events(EventRule::AddScored),
     Meta::new("zincrby", 4, Keys::FIRST, DENY_OOM | FAST)
         .docs("key increment member", "Adds to the score of a member.")
-        .write(Id::new(1, 5), |db, args, reply| members::add(true, db, args, reply)),
+        .write(Id::new(1, 5), |db, args, reply| members::add(true, db, args, reply))
+        .events(EventRule::Changed("zincr")),
     Meta::new("zrem", -3, Keys::FIRST, FAST)
         .docs("key member ...", "Removes members from a sorted set.")
         .key_use(&["RW delete"])
@@ -100,7 +102,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "Stores a range of a sorted set.",
         )
         .key_use(STORES)
-        .write(Id::new(13, 5), ranges::store),
+        .write(Id::new(13, 5), ranges::store)
+        .events(EventRule::Stored("zrangestore")),
     Meta::new("zrevrange", -4, Keys::FIRST, 0)
         .docs(
             "key start stop [WITHSCORES]",
@@ -158,17 +161,20 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(POPS)
         .write(Id::new(24, 5), |db, args, reply| pop_many(false, db, args, reply))
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::PopMinOrMax),
     Meta::new("bzpopmin", -3, Keys::ALL_BUT_LAST, FAST | RETURNS | BLOCKING)
         .docs("key ... timeout", "Pops the member with the lowest score, or waits for one.")
         .key_use(POPS)
         .write(Id::new(25, 5), |db, args, reply| pop_first(End::Min, db, args, reply))
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::Changed("zpopmin")),
     Meta::new("bzpopmax", -3, Keys::ALL_BUT_LAST, FAST | RETURNS | BLOCKING)
         .docs("key ... timeout", "Pops the member with the highest score, or waits for one.")
         .key_use(POPS)
         .write(Id::new(26, 5), |db, args, reply| pop_first(End::Max, db, args, reply))
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::Changed("zpopmax")),
     Meta::new("bzmpop", -5, Keys::counted(2), RETURNS | BLOCKING)
         .docs(
             "timeout numkeys key ... {MIN | MAX} [COUNT count]",
@@ -176,7 +182,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .key_use(POPS)
         .write(Id::new(27, 5), |db, args, reply| pop_many(true, db, args, reply))
-        .across_slots(AcrossSlots::Pop),
+        .across_slots(AcrossSlots::Pop)
+        .events(EventRule::PopMinOrMax),
     Meta::new("zintercard", -3, Keys::counted(1), BULK)
         .docs(
             "numkeys key ... [LIMIT limit]",
@@ -189,21 +196,24 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("zinterstore", -4, STORE_KEYS, DENY_OOM | BULK)
         .docs(AGGREGATE_STORE_SYNTAX, "Stores the intersection of sorted sets.")
         .key_use(STORES)
-        .write(Id::new(30, 5), |db, args, reply| store(Intersection, db, args, reply)),
+        .write(Id::new(30, 5), |db, args, reply| store(Intersection, db, args, reply))
+        .events(EventRule::Stored("zinterstore")),
     Meta::new("zunion", -3, Keys::counted(1), BULK)
         .docs(AGGREGATE_SYNTAX, "Returns the union of sorted sets.")
         .read(Id::new(31, 5), |db, args, reply| combine(Union, db, args, reply)),
     Meta::new("zunionstore", -4, STORE_KEYS, DENY_OOM | BULK)
         .docs(AGGREGATE_STORE_SYNTAX, "Stores the union of sorted sets.")
         .key_use(STORES)
-        .write(Id::new(32, 5), |db, args, reply| store(Union, db, args, reply)),
+        .write(Id::new(32, 5), |db, args, reply| store(Union, db, args, reply))
+        .events(EventRule::Stored("zunionstore")),
     Meta::new("zdiff", -3, Keys::counted(1), BULK)
         .docs("numkeys key ... [WITHSCORES]", "Returns the difference of sorted sets.")
         .read(Id::new(33, 5), |db, args, reply| combine(Difference, db, args, reply)),
     Meta::new("zdiffstore", -4, STORE_KEYS, DENY_OOM | BULK)
         .docs("destination numkeys key ...", "Stores the difference of sorted sets.")
         .key_use(STORES)
-        .write(Id::new(34, 5), |db, args, reply| store(Difference, db, args, reply)),
+        .write(Id::new(34, 5), |db, args, reply| store(Difference, db, args, reply))
+        .events(EventRule::Stored("zdiffstore")),
 ];
 
 /// Returns Redis's name for the corresponding encoding.

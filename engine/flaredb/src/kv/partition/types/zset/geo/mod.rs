@@ -10,7 +10,7 @@ use super::access::get;
 use super::members::{AddOptions, add_scored};
 use crate::kv::partition::types::set::STORES;
 use crate::kv::partition::types::set::member::Members;
-use crate::kv::partition::types::{Args, Command, Db, DbMut, Error, Id, Reply, Result};
+use crate::kv::partition::types::{Args, Command, Db, DbMut, Error, EventRule, Id, Reply, Result};
 use crate::spec::{BULK, DENY_OOM, Flags, Keys, Meta, RETURNS};
 
 const STORING: Flags = DENY_OOM | BULK | RETURNS;
@@ -37,7 +37,8 @@ pub(in crate::kv::partition::types) const COMMANDS: &[Command] = &[
     Meta::new("geoadd", -5, Keys::FIRST, DENY_OOM)
         .docs("key [NX | XX] [CH] {longitude latitude member} ...", "Adds members with positions.")
         .key_use(&["RW update"])
-        .write(Id::new(0, 13), add),
+        .write(Id::new(0, 13), add)
+        .events(EventRule::Changed("zadd")),
     Meta::new("geopos", -2, Keys::FIRST, 0)
         .docs("key [member ...]", "Returns the positions of members.")
         .read(Id::new(1, 13), positions),
@@ -59,14 +60,16 @@ pub(in crate::kv::partition::types) const COMMANDS: &[Command] = &[
             "Stores the members within a circle or a box.",
         )
         .key_use(STORES)
-        .write(Id::new(5, 13), |db, args, reply| search::write(Form::SearchStore, db, args, reply)),
+        .write(Id::new(5, 13), |db, args, reply| search::write(Form::SearchStore, db, args, reply))
+        .events(EventRule::Stored("geosearchstore")),
     Meta::new("georadius", -6, Keys::Storing { options_from: 6 }, STORING)
         .docs(
             syntax!(radius "longitude latitude" " [STORE destination | STOREDIST destination]"),
             "Returns or stores the members near a position.",
         )
         .key_use(RADIUS_KEYS)
-        .write(Id::new(6, 13), |db, args, reply| search::write(Form::Radius, db, args, reply)),
+        .write(Id::new(6, 13), |db, args, reply| search::write(Form::Radius, db, args, reply))
+        .events(EventRule::Stored("georadiusstore")),
     Meta::new("georadius_ro", -6, Keys::FIRST, BULK)
         .docs(syntax!(radius "longitude latitude"), "Returns the members near a position.")
         .read(Id::new(7, 13), |db, args, reply| search::read(Form::Radius, db, args, reply)),
@@ -76,7 +79,8 @@ pub(in crate::kv::partition::types) const COMMANDS: &[Command] = &[
             "Returns or stores the members near a member.",
         )
         .key_use(RADIUS_KEYS)
-        .write(Id::new(8, 13), |db, args, reply| search::write(Form::ByMember, db, args, reply)),
+        .write(Id::new(8, 13), |db, args, reply| search::write(Form::ByMember, db, args, reply))
+        .events(EventRule::Stored("georadiusstore")),
     Meta::new("georadiusbymember_ro", -5, Keys::FIRST, BULK)
         .docs(syntax!(radius "member"), "Returns the members near a member.")
         .read(Id::new(9, 13), |db, args, reply| search::read(Form::ByMember, db, args, reply)),
