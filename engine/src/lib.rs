@@ -97,7 +97,8 @@ pub use io::runtime::SmallIoPages;
 pub use net::prometheus;
 pub use net::shard_counts_fit;
 pub use net::{
-    BindError, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles, bind_listener,
+    BindError, BlockingStream, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles,
+    bind_listener,
 };
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;

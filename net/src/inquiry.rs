@@ -7,7 +7,7 @@
 //! A running node sends an inquiry as a *busy notice*, to say that it is alive although one of its
 //! shards is stalled.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use raft_core::NodeId;
 
+use crate::blocking::BlockingStream;
 use crate::session::{
     HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, encode_hello, in_time, read_hello,
 };
@@ -130,31 +131,23 @@ pub fn inquire(
 fn exchange(
     inquiry: &Hello,
     peer: NodeId,
-    mut stream: TcpStream,
+    socket: TcpStream,
     tls: Option<&Tls>,
 ) -> io::Result<(Hello, NodeVersions)> {
-    let mut secure = tls.map(|tls| tls.dial(peer)).transpose().map_err(io::Error::other)?;
-    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
-    stream.set_write_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    let secure = tls.map(|tls| tls.dial(peer)).transpose().map_err(io::Error::other)?;
+    let mut stream = BlockingStream::new(socket, secure, HANDSHAKE_TIMEOUT)?;
     let started = Instant::now();
-    let (mut output, mut input, mut chunk) = (Vec::new(), BytesMut::new(), [0; 4096]);
+    let (mut output, mut input) = (Vec::new(), BytesMut::new());
     encode_hello(inquiry, &mut output);
+    stream.send(&output)?;
     loop {
-        if let Some(secure) = &mut secure {
-            secure.seal(&std::mem::take(&mut output), &mut output)?;
-        }
-        stream.write_all(&std::mem::take(&mut output))?;
-        let received = match stream.read(&mut chunk) {
-            Ok(0) => return Err(rejected()),
-            Ok(length) => &chunk[..length],
+        match stream.receive(&mut input, |error, _| io::Error::other(error)) {
+            Ok(true) => {}
+            Ok(false) => return Err(rejected()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             Err(error) => return Err(error),
-        };
-        match &mut secure {
-            Some(secure) => secure.open(received, &mut input).map_err(io::Error::other)?,
-            None => input.extend_from_slice(received),
         }
         match read_reply(inquiry, peer, &input)? {
             Some(reply) => return Ok(reply),

@@ -43,6 +43,7 @@ pub mod session;
 
 mod backoff;
 mod beats;
+mod blocking;
 mod bulk;
 mod error;
 mod inbox;
@@ -56,6 +57,7 @@ mod watchdog;
 
 pub use backoff::{BACKOFF_FIRST, BACKOFF_MAX, Backoff};
 pub use beats::{FEATURE_BEATS, decode_node_message, seal_node_message};
+pub use blocking::BlockingStream;
 pub use bulk::{
     Answer, Bulk, FEATURE_FORWARDING, FEATURE_NODE_MESSAGES, FEATURE_NOTES, FEATURE_REPAIR,
     FEATURE_SNAPSHOTS, FORWARDING_TAG, NODE_MESSAGES_TAG, NOTE_BYTES_MAX, PIECE_BYTES_MAX, Piece,

@@ -1,13 +1,13 @@
 //! Blocking connections from the CLI to a node's client port, with optional TLS and password.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use clap::Args;
-use engine::{NodeTls, Secure, TlsError};
+use engine::{BlockingStream, NodeTls, TlsError};
 
 use crate::resp::reply::{Reply, put_command};
 
@@ -148,13 +148,12 @@ impl Dialer {
     }
 
     fn log_in(&self, addr: SocketAddr) -> io::Result<Dialed> {
-        let stream = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        let socket = TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?;
+        socket.set_nodelay(true)?;
         let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
-        let secure = secure.map_err(io::Error::other)?;
-        let mut dialed = Dialed { stream, secure, input: BytesMut::new(), is_new: true };
+        let stream = BlockingStream::new(socket, secure.map_err(io::Error::other)?, REPLY_TIMEOUT)?;
+        let is_new_plaintext = self.tls.is_none();
+        let mut dialed = Dialed { stream, input: BytesMut::new(), is_new_plaintext };
         let Some(password) = &self.password else { return Ok(dialed) };
         if self.tls.is_none() {
             // Where TLS is spoken this fails: the password is not for everybody on the way.
@@ -185,6 +184,24 @@ fn explain_timeout(error: io::Error) -> io::Error {
     }
 }
 
+fn explain_tls(error: TlsError, received: &[u8]) -> io::Error {
+    match received.first() {
+        Some(b'-') => io::Error::other("the node has no TLS on this port; omit --cacert"),
+        _ => io::Error::other(format!("{error}; check --cacert, --cert and --sni")),
+    }
+}
+
+/// Fails if the first bytes of a plaintext connection are TLS or HTTP.
+fn check_protocol(received: &[u8]) -> io::Result<()> {
+    if received.first() == Some(&TLS_ALERT) {
+        Err(io::Error::other("the node requires TLS; pass its CA certificate with --cacert"))
+    } else if received.starts_with(HTTP_RESPONSE) {
+        Err(io::Error::other("this is an HTTP port, used by `flaredb status`; use the client port"))
+    } else {
+        Ok(())
+    }
+}
+
 fn refused(text: &[u8]) -> io::Error {
     io::Error::other(String::from_utf8_lossy(text).into_owned())
 }
@@ -192,12 +209,11 @@ fn refused(text: &[u8]) -> io::Error {
 /// A connection to the client port of a node.
 #[derive(Debug)]
 pub struct Dialed {
-    stream: TcpStream,
-    secure: Option<Secure>,
+    stream: BlockingStream,
     /// What has come and was not read yet.
     input: BytesMut,
-    /// Whether nothing has been received yet.
-    is_new: bool,
+    /// Whether it has no TLS and has received nothing yet.
+    is_new_plaintext: bool,
 }
 
 impl Dialed {
@@ -228,18 +244,23 @@ impl Dialed {
 
     /// Waits for more bytes, and returns all that have not been consumed.
     pub(crate) fn receive(&mut self) -> io::Result<&mut BytesMut> {
-        let mut chunk = vec![0; 64 << 10];
-        let length = self.stream.read(&mut chunk).map_err(explain_timeout)?;
-        if length == 0 || self.input.len() > REPLY_BYTES_MAX {
+        let is_full = self.input.len() > REPLY_BYTES_MAX;
+        let received = self.stream.receive(&mut self.input, explain_tls);
+        // Tells the node why TLS failed, or sends what has waited for the handshake.
+        let sent = self.stream.send(&[]);
+        if !received.map_err(explain_timeout)? || is_full {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.take(&chunk[..length])?;
+        sent?;
+        if std::mem::take(&mut self.is_new_plaintext) {
+            check_protocol(&self.input)?;
+        }
         Ok(&mut self.input)
     }
 
     /// Sets how long [`Self::receive`] waits before it fails with [`io::ErrorKind::TimedOut`].
     pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.stream.set_read_timeout(Some(timeout))
+        self.stream.set_read_timeout(timeout)
     }
 
     /// Sends a command and discards a successful reply.
@@ -258,39 +279,13 @@ impl Dialed {
     /// # Errors
     /// Fails if the connection breaks or times out.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Some(secure) = &mut self.secure else { return self.stream.write_all(bytes) };
-        let mut sealed = Vec::new();
-        secure.seal(bytes, &mut sealed)?;
-        self.stream.write_all(&sealed)
-    }
-
-    fn take(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Some(secure) = &mut self.secure else {
-            let is_new = std::mem::take(&mut self.is_new);
-            if is_new && bytes.first() == Some(&TLS_ALERT) {
-                let text = "the node requires TLS; pass its CA certificate with --cacert";
-                return Err(io::Error::other(text));
-            }
-            if is_new && bytes.starts_with(HTTP_RESPONSE) {
-                let text = "this is an HTTP port, used by `flaredb status`; use the client port";
-                return Err(io::Error::other(text));
-            }
-            self.input.extend_from_slice(bytes);
-            return Ok(());
-        };
-        let opened = secure.open(bytes, &mut self.input);
-        // The other side is told what is wrong, or what it needs to go on.
-        let sent = self.send(&[]);
-        opened.map_err(|error| match bytes.first() {
-            Some(b'-') => io::Error::other("the node has no TLS on this port; omit --cacert"),
-            _ => io::Error::other(format!("{error}; check --cacert, --cert and --sni")),
-        })?;
-        sent
+        self.stream.send(bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
     use std::net::{Ipv4Addr, TcpListener};
 
     use super::*;

@@ -1,13 +1,13 @@
 //! Discovers the nodes' HTTP addresses and samples `/v1/state` from all of them concurrently.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::BytesMut;
-use engine::{NodeTls, Secure};
+use engine::{BlockingStream, NodeTls, Secure, TlsError};
 
 use super::ConsoleError;
 use crate::cli::dial::DialOptions;
@@ -77,7 +77,7 @@ impl Poller {
             self.authorization
         );
         let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
-        let response = exchange(addr, secure.map_err(io::Error::other)?, request.into())?;
+        let response = exchange(addr, secure.map_err(io::Error::other)?, request.as_bytes())?;
         let head = response.windows(4).position(|bytes| bytes == b"\r\n\r\n");
         let body = head.and_then(|end| response.get(end + 4..)).unwrap_or_default();
         serde_json::from_slice(body).map_err(|_| {
@@ -91,29 +91,15 @@ impl Poller {
 }
 
 /// Sends a request, and reads until the node closes the connection.
-fn exchange(
-    addr: SocketAddr,
-    mut secure: Option<Secure>,
-    mut out: Vec<u8>,
-) -> io::Result<BytesMut> {
-    let mut stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
-    let (mut response, mut chunk) = (BytesMut::new(), vec![0; 64 << 10]);
-    while response.len() < RESPONSE_BYTES_MAX {
-        if let Some(secure) = &mut secure {
-            secure.seal(&std::mem::take(&mut out), &mut out)?;
-        }
-        stream.write_all(&std::mem::take(&mut out))?;
-        let length = stream.read(&mut chunk)?;
-        match &mut secure {
-            _ if length == 0 => break,
-            Some(secure) => secure.open(&chunk[..length], &mut response).map_err(|error| {
-                io::Error::other(format!("{error}; check [http_tls], --cacert, --cert and --sni"))
-            })?,
-            None => response.extend_from_slice(&chunk[..length]),
-        }
-    }
+fn exchange(addr: SocketAddr, secure: Option<Secure>, request: &[u8]) -> io::Result<BytesMut> {
+    let socket = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    let mut stream = BlockingStream::new(socket, secure, TIMEOUT)?;
+    stream.send(request)?;
+    let explain = |error: TlsError, _: &[u8]| {
+        io::Error::other(format!("{error}; check [http_tls], --cacert, --cert and --sni"))
+    };
+    let mut response = BytesMut::new();
+    while response.len() < RESPONSE_BYTES_MAX && stream.receive(&mut response, explain)? {}
     Ok(response)
 }
 
