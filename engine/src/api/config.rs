@@ -101,6 +101,13 @@ impl EngineConfig {
         if self.read_leases { (self.election_timeout_ticks - 1) / 3 } else { 0 }
     }
 
+    /// Returns the size of the largest command that the engine accepts, in bytes:
+    /// `entry_bytes_max`, capped at a quarter of `segment_bytes`.
+    #[must_use]
+    pub fn effective_entry_bytes_max(&self) -> usize {
+        self.entry_bytes_max.min(self.segment_bytes as usize / 4)
+    }
+
     /// Returns the default configuration: one shard and no groups.
     #[must_use]
     pub fn new(node: NodeId, nodes: Vec<NodeSpec>, data: impl Into<PathBuf>) -> Self {

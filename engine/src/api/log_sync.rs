@@ -43,14 +43,19 @@ impl LogSync {
         }
     }
 
+    /// Returns the method for a value of the `wal_sync` metric.
+    pub(crate) const fn from_number(number: u64) -> Self {
+        match number {
+            0 => Self::Dsync,
+            1 => Self::Flush,
+            _ => Self::Blocking,
+        }
+    }
+
     /// Returns the name for a value of the `wal_sync` metric.
     #[must_use]
     pub const fn name_of(number: u64) -> &'static str {
-        match number {
-            0 => Self::Dsync.name(),
-            1 => Self::Flush.name(),
-            _ => Self::Blocking.name(),
-        }
+        Self::from_number(number).name()
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, NodeId};
 
+use super::log_sync::LogSync;
 use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
 
@@ -326,6 +327,12 @@ impl NodeView {
     #[must_use]
     pub fn shards(&self) -> &[Arc<ShardMetrics>] {
         &self.shards
+    }
+
+    /// Returns the method that makes this node's WAL writes durable. It is never [`LogSync::Auto`].
+    #[must_use]
+    pub fn log_sync(&self) -> LogSync {
+        LogSync::from_number(self.shards.first().map_or(0, |shard| shard.wal_sync.read()))
     }
 
     /// Returns the index of the shard that owns a group.

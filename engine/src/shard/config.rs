@@ -69,8 +69,8 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         command_version: config.command_version,
         slice: SliceLength::Unlimited,
         lag_entries_max: super::replay::REPLAY_ENTRIES,
-        entry_bytes_max: core_config(config, GroupId(0)).entry_bytes_max,
-        packet_bytes_max: packet_bytes_max(core_config(config, GroupId(0)).entry_bytes_max),
+        entry_bytes_max: config.effective_entry_bytes_max(),
+        packet_bytes_max: packet_bytes_max(config.effective_entry_bytes_max()),
     }
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn core_config(config: &EngineConfig, group: GroupId) -> raft_core::C
         election_timeout_ticks: config.election_timeout_ticks,
         heartbeat_interval_ticks: config.heartbeat_interval_ticks,
         lease_ticks: config.lease_ticks(),
-        entry_bytes_max: config.entry_bytes_max.min(config.segment_bytes as usize / 4),
+        entry_bytes_max: config.effective_entry_bytes_max(),
         uncommitted_bytes_max: config.limits.group_uncommitted_bytes,
         committed_bytes_max: config.limits.group_apply_bytes,
         seed: group.0,

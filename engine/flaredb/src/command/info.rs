@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 
-use engine::{Counter, Durations, GroupId, LogSync, NodeView, ShardMetrics};
+use engine::{Counter, Durations, GroupId, NodeView, ShardMetrics};
 
 use crate::command::SPECS;
 use crate::command::session::Session;
@@ -219,8 +219,7 @@ impl Page<'_> {
         self.line("aof_enabled", 1);
         let stuck = self.sum(|m| &m.disk_full) + self.sum(|m| &m.failed) > 0;
         self.line("aof_last_write_status", if stuck { "err" } else { "ok" });
-        let by = self.view.shards().first().map_or(0, |shard| shard.wal_sync.read());
-        self.line("wal_sync", LogSync::name_of(by));
+        self.line("wal_sync", self.view.log_sync().name());
     }
 
     /// Nobody is called a replica: every node leads some groups and follows in others.
