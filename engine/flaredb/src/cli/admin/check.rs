@@ -21,6 +21,8 @@ use crate::state::memory::MemoryState;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many cuts in a row may fail to complete any group.
 const ATTEMPTS_MAX: usize = 2;
+const NO_REPLICA: &str = "it has no reachable replica; start its nodes, or if it was destroyed, \
+    run `flaredb admin slots assign`";
 
 /// The comparison of one group.
 #[derive(Debug, Default)]
@@ -53,13 +55,14 @@ pub(super) fn run(
     let failures = take_snapshots(cluster, &seen, timeout);
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
     let mut results: BTreeMap<GroupId, Comparison> = BTreeMap::new();
-    let (mut attempts, mut left_before) = (0, usize::MAX);
+    let (mut attempts, mut left_before, mut unreachable) = (0, usize::MAX, Vec::new());
     // A busy group may discard its state at the cut before it is read, so it gets another cut.
     while attempts < ATTEMPTS_MAX && left_before > 0 {
         let cut = Cut::take_available(&mut gateway, timeout)
             .map_err(|error| failed(format!("cannot check: no consistent cut: {error}")))?;
         let seen = gateway.cluster.look();
-        let all = seen.keys().copied().chain(unseen(&seen, table));
+        unreachable = unseen(&seen, table);
+        let all = seen.keys().chain(&unreachable).copied();
         let blank = |group| (group, Comparison { may_improve: true, ..Comparison::default() });
         // Groups may have been created or merged away since the last cut.
         results = all.map(|group| results.remove_entry(&group).unwrap_or(blank(group))).collect();
@@ -81,7 +84,7 @@ pub(super) fn run(
         attempts = if left < left_before { 1 } else { attempts + 1 };
         left_before = left;
     }
-    report(&results)
+    report(&results, &unreachable, |line| println!("{line}"))
 }
 
 /// Names the nodes that are close to their memory limit or over it.
@@ -157,24 +160,30 @@ fn compare(
     result
 }
 
-fn report(results: &BTreeMap<GroupId, Comparison>) -> Result<(), AdminError> {
+/// `unreachable` lists the groups that own slots and have no reachable replica.
+fn report(
+    results: &BTreeMap<GroupId, Comparison>,
+    unreachable: &[GroupId],
+    mut print: impl FnMut(String),
+) -> Result<(), AdminError> {
     let (mut diverged, mut incomplete, mut replicas) = (Vec::new(), Vec::new(), 0);
     for (group, Comparison { index, digests, unchecked, .. }) in results {
-        let group = name(*group);
+        let (is_unreachable, group) = (unreachable.contains(group), name(*group));
         replicas += digests.values().map(Vec::len).sum::<usize>();
         if digests.len() > 1 {
             let mut digests = Vec::from_iter(digests);
             digests.sort_by_key(|(_, nodes)| (usize::MAX - nodes.len(), nodes[0]));
             let part = |(digest, nodes)| format!("{digest:016x} on {}", named("node", nodes));
             let parts: Vec<_> = digests.into_iter().map(part).collect();
-            println!("group {group}: replicas differ at index {index}: {}", parts.join("; "));
+            print(format!("group {group}: replicas differ at index {index}: {}", parts.join("; ")));
             diverged.push(group.clone());
         }
         for (node, why) in unchecked {
-            println!("group {group}: node {node} was not checked: {why}");
+            print(format!("group {group}: node {node} was not checked: {why}"));
         }
         if digests.is_empty() && unchecked.is_empty() {
-            println!("group {group} was not checked: it has no leader with a quorum");
+            let why = if is_unreachable { NO_REPLICA } else { "it has no leader with a quorum" };
+            print(format!("group {group} was not checked: {why}"));
         }
         if digests.is_empty() || !unchecked.is_empty() {
             incomplete.push(group);
@@ -187,6 +196,23 @@ fn report(results: &BTreeMap<GroupId, Comparison>) -> Result<(), AdminError> {
     if !problems.is_empty() {
         return Err(failed(problems.join("; ")));
     }
-    println!("{replicas} replicas of {} groups checked: no differences", results.len());
+    print(format!("{replicas} replicas of {} groups checked: no differences", results.len()));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_without_replicas_is_not_reported_as_leaderless() {
+        let results = BTreeMap::from([1, 2].map(|id| (GroupId(id), Comparison::default())));
+        let mut lines = Vec::new();
+        assert!(report(&results, &[GroupId(2)], |line| lines.push(line)).is_err());
+        let expected = [
+            "group 1 was not checked: it has no leader with a quorum".to_owned(),
+            format!("group 2 was not checked: {NO_REPLICA}"),
+        ];
+        assert_eq!(lines, expected);
+    }
 }
