@@ -33,6 +33,12 @@ pub(crate) enum HelloError {
          afterwards, or start the new node on an empty data directory with --join"
     )]
     Bootstrap { theirs: u32, ours: u32 },
+    /// A reverse dial that crossed this node's own, or was meant for another node.
+    #[error(
+        "the peer is already connected; this is harmless after a restart, but if it repeats, check \
+         the peer addresses"
+    )]
+    AlreadyConnected,
 }
 
 fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
@@ -168,8 +174,7 @@ impl PeerConnections {
         let node = hello.node;
         let is_same_process = self.peers.incarnation(node) == Some(hello.incarnation);
         if hello.features & FEATURE_REVERSE_DIAL != 0 && is_same_process && self.is_up(node) {
-            // A reverse dial that crossed this node's own, or was meant for another node.
-            return Err(Refusal::Direction { node }.into());
+            return Err(HelloError::AlreadyConnected);
         }
         // Reply even if the next check fails, so that both nodes log the cause.
         if let Some(output) = sockets.output(socket) {
