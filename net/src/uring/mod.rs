@@ -248,7 +248,7 @@ impl Sockets {
     }
 
     /// Switches a connection to the shared receive buffers. It then holds no buffer while idle, but
-    /// may have to wait for one.
+    /// may have to wait for one. Call it before the first receive, or it keeps its own buffer too.
     pub fn share(&mut self, id: SocketId) {
         if let Some(socket) = self.get_mut(id) {
             socket.uses_pool = true;
