@@ -16,12 +16,12 @@ pub(crate) enum Fate {
     Done(Reply),
     /// It may or may not have been applied.
     Maybe,
-    /// The patience ran out while every answer said that it was not applied.
+    /// The timeout passed while every answer said that it was not applied.
     Refused(String),
 }
 
 /// How long a single reply may take.
-const REPLY_PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What one attempt came to.
 enum Attempt {
@@ -49,8 +49,8 @@ impl ClusterClient {
     }
 
     /// Does a command on the key in its second word; repeats only what was certainly not applied.
-    pub(crate) fn call(&mut self, words: &[&str], patience: Duration) -> Fate {
-        self.call_at(slot(words[1]), words, patience)
+    pub(crate) fn call(&mut self, words: &[&str], timeout: Duration) -> Fate {
+        self.call_at(slot(words[1]), words, timeout)
     }
 
     /// Does a write in a session, as often as it takes to know its answer.
@@ -59,13 +59,13 @@ impl ClusterClient {
         session: &str,
         number: u64,
         words: &[&str],
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Reply> {
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         let number = number.to_string();
         let whole = [&["FLARE.ONCE", session, &number, &number], words].concat();
         loop {
-            match self.call_at(slot(words[1]), &whole, patience) {
+            match self.call_at(slot(words[1]), &whole, timeout) {
                 Fate::Done(reply) => return Some(reply),
                 Fate::Refused(_) => return None,
                 Fate::Maybe if Instant::now() > until => return None,
@@ -74,8 +74,8 @@ impl ClusterClient {
         }
     }
 
-    fn call_at(&mut self, slot: u16, words: &[&str], patience: Duration) -> Fate {
-        let until = Instant::now() + patience;
+    fn call_at(&mut self, slot: u16, words: &[&str], timeout: Duration) -> Fate {
+        let until = Instant::now() + timeout;
         loop {
             let (why, hint) = match self.attempt(words, slot) {
                 Attempt::Fate(fate) => return fate,
@@ -95,11 +95,11 @@ impl ClusterClient {
         }
     }
 
-    /// Does a command that changes nothing, as often as needed; panics when the patience is over.
-    pub(crate) fn read(&mut self, words: &[&str], patience: Duration) -> Reply {
-        let until = Instant::now() + patience;
+    /// Does a command that changes nothing, as often as needed; panics after the timeout.
+    pub(crate) fn read(&mut self, words: &[&str], timeout: Duration) -> Reply {
+        let until = Instant::now() + timeout;
         loop {
-            match self.call(words, patience) {
+            match self.call(words, timeout) {
                 Fate::Done(reply) => return reply,
                 other => assert!(Instant::now() < until, "{words:?}: {other:?}"),
             }
@@ -144,7 +144,7 @@ impl ClusterClient {
     fn connection(&mut self, node: SocketAddr) -> io::Result<&mut Connection> {
         Ok(match self.connections.entry(node) {
             Entry::Occupied(open) => open.into_mut(),
-            Entry::Vacant(none) => none.insert(Connection::open(node, REPLY_PATIENCE)?),
+            Entry::Vacant(none) => none.insert(Connection::open(node, REPLY_TIMEOUT)?),
         })
     }
 }

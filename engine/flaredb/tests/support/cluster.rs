@@ -1,4 +1,4 @@
-//! Three nodes of one cluster, each a process of its own on a folder of its own.
+//! Three nodes of one cluster, each a process of its own on a directory of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,24 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use engine::{GroupReport, shard_of};
 use tempfile::TempDir;
+use test_support::disks::Disks;
+use test_support::hosts::{Hosts, PASSWORD};
 use test_support::ports::addresses;
+use test_support::process::Process;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
-use super::disks::Disks;
-use super::hosts::{Hosts, PASSWORD};
-use super::node::{PROGRAM, Process, ask, info, wait_for};
+use super::node::{PROGRAM, ask, info};
 use super::resp::{Reply, slot};
-
-/// How long a cluster may take to elect all its leaders on a busy machine.
-pub(crate) const READY_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes that a cluster begins with.
 const FOUNDERS: usize = 3;
-
-/// A fresh folder on the disk that holds the build: a real one, where `/tmp` may be memory.
-pub(crate) fn fresh_folder() -> TempDir {
-    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
 
 /// The settings of a cluster under test.
 #[derive(Clone, Debug)]
@@ -37,6 +33,8 @@ pub(crate) struct Layout {
     pub(crate) snapshot_log_bytes: u64,
     /// The size of a WAL segment; `None` for the default.
     pub(crate) segment_bytes: Option<u64>,
+    /// The WAL sync method. With `auto`, a node benchmarks its disk at its first start.
+    pub(crate) log_sync: &'static str,
     pub(crate) read_leases: bool,
     pub(crate) connections_max: Option<u64>,
     pub(crate) peers: Vec<SocketAddr>,
@@ -58,6 +56,7 @@ impl Layout {
             snapshot_log_bytes: 64 << 10,
             // The least that allows commands of full size. Each node zeroes four segments at first.
             segment_bytes: Some(16 << 20),
+            log_sync: "dsync",
             read_leases: false,
             connections_max: None,
             peers: addresses,
@@ -69,11 +68,11 @@ impl Layout {
     /// The text of `node.toml` for a node, numbered from 1. All are on one machine: pinned, their
     /// first cores would share one of its processors.
     pub(crate) fn toml(&self, node: usize, data: &Path) -> String {
-        let Self { cluster_id, cores, groups, replicas, snapshot_log_bytes, .. } = self;
+        let Self { cluster_id, cores, groups, replicas, snapshot_log_bytes, log_sync, .. } = self;
         let mut text = format!(
             "node = {node}\ncluster = \"{cluster_id}\"\ndata = \"{}\"\ncores = {cores}\n\
              pin = false\ngroups = {groups}\nreplicas = {replicas}\n\
-             snapshot_log_bytes = {snapshot_log_bytes}\n",
+             snapshot_log_bytes = {snapshot_log_bytes}\nlog_sync = \"{log_sync}\"\n",
             data.display()
         );
         if self.clients.iter().any(|client| !client.ip().is_loopback()) {
@@ -120,50 +119,57 @@ pub(crate) struct GroupInfo {
 /// A cluster of three processes.
 pub(crate) struct Cluster {
     pub(crate) layout: Layout,
-    /// The binary for nodes started from now on. Defaults to `$PROGRAM`, so that measurements can
-    /// use an optimised build, or else to this build.
+    /// The binary for nodes started from now on.
     pub(crate) program: PathBuf,
-    // Dropped before the folder that they work in.
+    // Dropped before the directory that they work in.
     nodes: Vec<Option<Process>>,
     pub(crate) hosts: Option<Hosts>,
     pub(crate) disks: Option<Disks>,
-    folder: TempDir,
+    directory: TempDir,
     starts: usize,
     /// The nodes that were killed and have not been started since.
     killed: BTreeSet<usize>,
 }
 
 impl Cluster {
-    /// Starts three nodes and waits until every slot has a leader on every node's map.
+    /// Starts three nodes and waits until the cluster is [settled](Self::wait_until_settled).
     pub(crate) fn start(cluster_id: &str) -> Self {
         let mut cluster = Self::prepare(cluster_id);
         cluster.start_all();
         cluster
     }
 
-    /// Starts every node and waits until every slot has a leader on every node's map, and every
-    /// replica the first entry: a new group survives no failure before.
+    /// Like [`Self::start`], with smaller WAL segments to zero. Commands must stay below 1 MiB.
+    pub(crate) fn start_small(cluster_id: &str) -> Self {
+        let mut cluster = Self::prepare(cluster_id);
+        cluster.layout.segment_bytes = Some(4 << 20);
+        cluster.start_all();
+        cluster
+    }
+
+    /// Starts every node and waits until the cluster is [settled](Self::wait_until_settled).
     pub(crate) fn start_all(&mut self) {
         for node in 1..=3 {
             self.start_node(node);
         }
-        self.wait_until_ready();
-        wait_for("no replica is empty", READY_PATIENCE, || {
-            (1..=3).all(|node| {
-                let groups = ask(self.client(node), &["FLARE.ADMIN", "GROUPS"]);
-                groups.is_ok_and(|reply| !reply.text().contains(" last=0 "))
-            })
-        });
+        self.wait_until_settled();
     }
 
-    /// Folders and settings for three nodes, none of which runs yet.
+    /// Starts every node on its existing data and waits until every slot is led, but not for the
+    /// balancer.
+    pub(crate) fn restart_all(&mut self) {
+        (1..=3).for_each(|node| self.start_node(node));
+        self.wait_until_ready();
+    }
+
+    /// Directories and settings for three nodes, none of which runs yet.
     pub(crate) fn prepare(cluster_id: &str) -> Self {
         Self {
             layout: Layout::new(cluster_id),
-            program: std::env::var_os("PROGRAM").map_or_else(|| PROGRAM.into(), PathBuf::from),
+            program: PROGRAM.into(),
             hosts: None,
             disks: None,
-            folder: fresh_folder(),
+            directory: temp_dir(),
             nodes: vec![None, None, None],
             starts: 0,
             killed: BTreeSet::new(),
@@ -179,7 +185,7 @@ impl Cluster {
             cluster.layout.peers = Hosts::peers();
             cluster.layout.clients = Hosts::clients();
         }
-        cluster.disks = Disks::mount(cluster.folder.path());
+        cluster.disks = Disks::mount(cluster.directory.path());
         cluster
     }
 
@@ -196,9 +202,7 @@ impl Cluster {
     pub(crate) fn start_joiner(&mut self) -> usize {
         let node = self.prepare_joiner();
         self.start_node(node);
-        wait_for("the new node answers", READY_PATIENCE, || {
-            ask(self.client(node), &["PING"]).is_ok()
-        });
+        wait_for("the new node answers", || ask(self.client(node), &["PING"]).is_ok());
         node
     }
 
@@ -219,11 +223,17 @@ impl Cluster {
         admin(self.client(by), words)
     }
 
-    /// The data folder of a node.
+    /// Repeats [`Self::admin`] until it succeeds.
+    #[track_caller]
+    pub(crate) fn retry_admin(&self, by: usize, words: &str) -> String {
+        wait_for(&format!("`{words}` succeeds"), || self.admin(by, words))
+    }
+
+    /// The data directory of a node.
     pub(crate) fn data(&self, node: usize) -> PathBuf {
         match &self.disks {
             Some(disks) => disks.data(node),
-            None => self.folder.path().join(format!("node-{node}")),
+            None => self.directory.path().join(format!("node-{node}")),
         }
     }
 
@@ -244,7 +254,7 @@ impl Cluster {
 
     /// The command that starts a node, with its settings written.
     pub(crate) fn command(&self, node: usize) -> Command {
-        let path = self.folder.path().join(format!("node-{node}.toml"));
+        let path = self.directory.path().join(format!("node-{node}.toml"));
         fs::write(&path, self.layout.toml(node, &self.data(node))).unwrap();
         let mut command = match &self.hosts {
             Some(hosts) => hosts.at(node, &self.program),
@@ -269,13 +279,13 @@ impl Cluster {
         // The kernel tears down the io_uring of a killed process later. Until then its listener
         // accepts connections, which a test would take for those of the new process.
         if self.killed.remove(&node) {
-            wait_for("the listener of the killed node closes", READY_PATIENCE, || {
+            wait_for("the listener of the killed node closes", || {
                 TcpStream::connect_timeout(&self.client(node), Duration::from_secs(1)).is_err()
             });
         }
         self.starts += 1;
         let log = format!("node-{node}-{}.log", self.starts);
-        let log = self.folder.path().join(log);
+        let log = self.directory.path().join(log);
         self.nodes[node - 1] = Some(Process::spawn(command, &log));
     }
 
@@ -301,14 +311,37 @@ impl Cluster {
     }
 
     /// Waits until all three nodes say that every slot has a leader that can be reached.
-    pub(crate) fn wait_until_ready(&mut self) -> Duration {
-        wait_for("every slot is led", READY_PATIENCE, || {
+    pub(crate) fn wait_until_ready(&mut self) {
+        wait_for("every slot is led", || {
             (1..=3).all(|node| {
                 let process = self.process(node);
                 assert!(process.is_running(), "node {node}: {}", process.output());
                 is_ready(self.client(node))
             })
-        })
+        });
+    }
+
+    /// Waits until the cluster is ready, every node knows the command versions of its peers and has
+    /// confirmed its users, and every replica has the first entry, without which a new group
+    /// survives no failure.
+    pub(crate) fn wait_until_connected(&mut self) {
+        self.wait_until_ready();
+        for node in 1..=3 {
+            wait_for(&format!("node {node} is connected"), || check_connected(self.client(node)));
+        }
+    }
+
+    /// Waits until the nodes are [connected](Self::wait_until_connected) and agree on leaders that
+    /// will not move. A new cluster starts balanced; otherwise this takes about four seconds.
+    pub(crate) fn wait_until_settled(&mut self) {
+        self.wait_until_connected();
+        wait_for("the leaders are balanced", || {
+            let mut all = Vec::new();
+            for node in 1..=3 {
+                all.extend(replicas(self.client(node))?);
+            }
+            check_leaders(&all, self.layout.cores)
+        });
     }
 
     /// What a node says about every group; nothing if it does not answer.
@@ -320,7 +353,7 @@ impl Cluster {
     /// Waits until each of the three nodes leads a group, so that the balancer of a cluster with
     /// three groups has no more work.
     pub(crate) fn wait_until_each_node_leads(&self) {
-        wait_for("each node leads a group", READY_PATIENCE, || {
+        wait_for("each node leads a group", || {
             let groups = self.groups(1).unwrap();
             (1..=3).all(|node| groups.values().any(|group| group.leader == node))
         });
@@ -333,7 +366,7 @@ impl Cluster {
         prefix: &str,
     ) -> impl Iterator<Item = String> + use<> {
         let mut led = Vec::new();
-        wait_for(&format!("node {node} leads a group"), READY_PATIENCE, || {
+        wait_for(&format!("node {node} leads a group"), || {
             let groups = self.groups(node).unwrap().into_values();
             let own = groups.filter(|group| group.leader == node as u64);
             led.extend(own.map(|group| group.first_slot..=group.last_slot));
@@ -352,6 +385,49 @@ impl Cluster {
         let groups = groups.into_iter();
         (busiest, groups.filter(|(_, g)| g.leader == busiest as u64).collect())
     }
+}
+
+fn replicas(at: SocketAddr) -> Result<Vec<GroupReport>, String> {
+    let groups = ask(at, &["FLARE.ADMIN", "GROUPS"]).map_err(|error| format!("{at}: {error}"))?;
+    Ok(groups.text().lines().filter_map(GroupReport::parse).collect())
+}
+
+fn check_connected(at: SocketAddr) -> Result<(), String> {
+    let call = |words: &[&str]| ask(at, words).map_err(|error| format!("{at}: {error}"));
+    // The handshake carries the peer's command version.
+    let nodes = call(&["CLUSTER", "NODES"])?;
+    if nodes.text().contains("disconnected") {
+        return Err(format!("{at}: {nodes:?}"));
+    }
+    // A release without users replies with another error.
+    match call(&["ACL", "USERS"])? {
+        Reply::Error(text) if text.starts_with("CLUSTERDOWN") => return Err(text),
+        _ => {}
+    }
+    let empty = replicas(at)?.into_iter().find(|replica| replica.last.0 == 0);
+    empty.map_or(Ok(()), |replica| Err(format!("no entry: {replica:?}")))
+}
+
+/// Checks that the replicas follow established leaders, which the balancer will not move. It
+/// compares the same core of each node, and acts on a difference of two groups.
+fn check_leaders(replicas: &[GroupReport], cores: usize) -> Result<(), String> {
+    let leaders = || replicas.iter().filter(|it| it.leads && it.established);
+    for replica in replicas {
+        let is_led = leaders().any(|it| (it.group, it.leader) == (replica.group, replica.leader));
+        if !is_led {
+            return Err(format!("no leader: {replica:?}"));
+        }
+    }
+    // A group with fewer voters may be unable to move to the least loaded node.
+    for leader in leaders().filter(|it| it.conf.voters.len() == FOUNDERS) {
+        let core = shard_of(leader.group, cores);
+        let on_core = || leaders().filter(move |it| shard_of(it.group, cores) == core);
+        let led = |node| on_core().filter(|it| it.leader == node).count();
+        if leader.conf.voters.iter().any(|voter| led(leader.leader) >= led(Some(*voter)) + 2) {
+            return Err(format!("the leader has too many groups: {leader:?}"));
+        }
+    }
+    Ok(())
 }
 
 /// Runs `flaredb admin` by way of the node at this address.

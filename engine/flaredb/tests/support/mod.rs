@@ -5,9 +5,7 @@
 pub(crate) mod chaos;
 pub(crate) mod client;
 pub(crate) mod cluster;
-pub(crate) mod disks;
-#[path = "../../../tests/support/hosts.rs"]
-pub(crate) mod hosts;
 pub(crate) mod node;
+pub(crate) mod released;
 pub(crate) mod resp;
 pub(crate) mod tools;

@@ -1,9 +1,11 @@
 //! A Redis connection that knows exactly what it sent and what it got.
 
-use super::hosts::PASSWORD;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+
+use test_support::hosts::PASSWORD;
+use test_support::wait::wait_for;
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,12 +50,12 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects, and gives the password to a node on another host; a reply may take as long as
-    /// `patience`.
-    pub(crate) fn open(address: SocketAddr, patience: Duration) -> io::Result<Self> {
+    /// `timeout`.
+    pub(crate) fn open(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         let mut connection = Self { stream: BufReader::new(stream) };
         if !address.ip().is_loopback() {
             let reply = connection.call(&["AUTH", PASSWORD])?;
@@ -101,7 +103,24 @@ impl Connection {
         self.receive()
     }
 
-    /// Whether the other end closes the connection (after any bytes) before the patience is over.
+    /// Repeats a command while it is refused for the moment, and returns the first other reply,
+    /// which may be an error. After `UNCERTAIN` it repeats only idempotent commands.
+    #[track_caller]
+    pub(crate) fn retry(&mut self, words: &[&str]) -> Reply {
+        let is_idempotent =
+            matches!(words, ["ACL" | "FLARE.ONCE" | "FLUSHALL", ..] | ["SET", _, _]);
+        let is_retriable = |error: &str| match error.split(' ').next() {
+            Some("CLUSTERDOWN" | "LOADING" | "OVERLOADED" | "TRYAGAIN") => true,
+            Some("UNCERTAIN") => is_idempotent,
+            _ => false,
+        };
+        wait_for(&format!("{words:.80?} is served"), || match self.call(words).unwrap() {
+            Reply::Error(error) if is_retriable(&error) => Err(error),
+            reply => Ok(reply),
+        })
+    }
+
+    /// Whether the other end closes the connection (after any bytes) before the timeout.
     pub(crate) fn is_closed_soon(&mut self) -> bool {
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {

@@ -4,8 +4,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod addresses;
-#[path = "../../../../net/tests/support/authority.rs"]
-mod authority;
 mod autopilot;
 mod backup;
 mod bad_input;
@@ -28,12 +26,12 @@ mod http;
 mod inspect;
 mod large_values;
 mod limits;
+mod many_groups;
 mod members;
-#[path = "../../../tests/support/moving_hosts.rs"]
-mod moving_hosts;
 mod rdb;
 mod redis_parity;
 mod redis_server;
+mod released_data;
 mod repair;
 mod reshard;
 mod reshard_admin;
@@ -44,6 +42,4 @@ mod standalone;
 #[path = "../support/mod.rs"]
 mod support;
 mod transactions;
-
-// For `moving_hosts`.
-use support::hosts;
+mod upgrade;

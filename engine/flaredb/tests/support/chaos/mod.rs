@@ -8,23 +8,6 @@ pub(crate) mod probe;
 pub(crate) mod worker;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
-
-/// How long a cluster may take to recover.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Repeats `check` until it succeeds. Panics with its last error after the timeout.
-pub(crate) fn eventually<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "after {TIMEOUT:?}: {error}"),
-        }
-        thread::sleep(Duration::from_millis(200));
-    }
-}
 
 /// Sets a stop flag when dropped, so that a panic does not wait for other threads forever.
 pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use test_support::process::resident_bytes;
+
 use super::Rng;
 use crate::support::cluster::Cluster;
-use crate::support::node::resident_bytes;
 
 /// What is done to the nodes; a pause may be longer than an election takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,8 +95,7 @@ impl Nemesis {
         let mut kinds = vec![&CRASHES[..]];
         kinds.extend(cluster.hosts.is_some().then_some(&PARTITIONS[..]));
         kinds.extend(cluster.disks.is_some().then_some(&SHORTAGES[..]));
-        let kind = *self.rng.pick(&kinds);
-        self.inject(cluster, kind);
+        self.inject(cluster, &kinds);
         if self.rng.below(2) == 0 {
             cluster.wait_until_ready();
             self.say("ready");
@@ -103,17 +103,17 @@ impl Nemesis {
         self.wait(0, 1500);
     }
 
-    /// Injects and undoes a kill, a pause or a partition. The kinds rotate, so that even a short
-    /// run has each of them.
+    /// Injects and undoes a kill, a pause or a partition.
     pub(crate) fn strike_in_rotation(&mut self, cluster: &mut Cluster) {
         let mut kinds = vec![&KILLS[..], &PAUSES[..]];
         kinds.extend(cluster.hosts.is_some().then_some(&PARTITIONS[..]));
-        let injected: u64 = self.done.values().sum();
-        self.inject(cluster, kinds[injected as usize % kinds.len()]);
+        self.inject(cluster, &kinds);
     }
 
-    fn inject(&mut self, cluster: &mut Cluster, kind: &[Fault]) {
-        let fault = *self.rng.pick(kind);
+    /// The kinds rotate, so that even a short run has each of them.
+    fn inject(&mut self, cluster: &mut Cluster, kinds: &[&[Fault]]) {
+        let injected: u64 = self.done.values().sum();
+        let fault = *self.rng.pick(kinds[injected as usize % kinds.len()]);
         *self.done.entry(fault).or_default() += 1;
         let first = self.victim(cluster);
         let second = (first + self.rng.below(2) as usize) % 3 + 1;
@@ -149,7 +149,7 @@ impl Nemesis {
     /// Stops nodes for a while, with others killed in the middle of it and started at the end.
     fn pause(&mut self, cluster: &mut Cluster, nodes: &[usize], killed: &[usize]) {
         for &node in nodes {
-            signal(cluster, node, libc::SIGSTOP);
+            cluster.process(node).pause();
         }
         let longest = *self.rng.pick(&[900, 2000, 4000]);
         self.wait(150, longest / 2);
@@ -158,7 +158,7 @@ impl Nemesis {
         }
         self.wait(150, longest / 2);
         for &node in nodes.iter().filter(|node| !killed.contains(node)) {
-            signal(cluster, node, libc::SIGCONT);
+            cluster.process(node).resume();
         }
         for &node in killed {
             cluster.start_node(node);
@@ -223,13 +223,4 @@ impl Nemesis {
     fn say(&self, what: &str) {
         println!("{:11.6} {what}", self.began.elapsed().as_secs_f64());
     }
-}
-
-/// Sends a signal to a node, which must be running.
-pub(crate) fn signal(cluster: &mut Cluster, node: usize, signal: i32) {
-    let process = cluster.process(node);
-    assert!(process.is_running(), "node {node} ended by itself: {}", process.output());
-    let pid = i32::try_from(process.pid()).unwrap();
-    // SAFETY: a signal to a child of ours that has not been waited for.
-    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
 }

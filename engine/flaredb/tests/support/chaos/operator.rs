@@ -8,9 +8,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use test_support::hosts::PASSWORD;
+use test_support::wait::wait_for;
 
-use super::{Rng, eventually};
-use crate::support::hosts::PASSWORD;
+use super::Rng;
 use crate::support::node::{PROGRAM, ask, info};
 use crate::support::resp::Reply;
 use crate::support::tools;
@@ -93,8 +94,8 @@ impl<'a> Operator<'a> {
             println!("{command} failed: {}", output.lines().last().unwrap_or_default());
             self.progress.repeated.fetch_add(1, Ordering::SeqCst);
             // A job that has started continues without the command.
-            eventually(|| match self.owners().contains_key(&source) {
-                true if self.is_busy(source)? => Err(format!("{command}: the job does not end")),
+            wait_for("the job ends", || match self.owners().contains_key(&source) {
+                true if self.is_busy(source)? => Err(format!("{command}: still in progress")),
                 _ => Ok(()),
             });
             if self.owners().len() == expected {
@@ -102,7 +103,7 @@ impl<'a> Operator<'a> {
             }
             thread::sleep(Duration::from_millis(200));
         }
-        eventually(|| match self.owners().len() {
+        wait_for("the step takes effect", || match self.owners().len() {
             groups if groups == expected => Ok(()),
             groups => Err(format!("{command}: {groups} groups own slots, expected {expected}")),
         });
@@ -120,7 +121,7 @@ impl<'a> Operator<'a> {
 
     /// Waits until all nodes agree on the owner of every slot. Returns each owner's slot count.
     fn owners(&self) -> BTreeMap<u64, u64> {
-        let table = eventually(|| {
+        let table = wait_for("the nodes agree on the slots", || {
             let tables = self.nodes.iter().map(|&node| query(node, &["SLOTS"]));
             let mut tables = tables.collect::<Result<Vec<_>, _>>()?;
             tables.dedup();
@@ -156,7 +157,7 @@ pub(crate) fn run_at(node: SocketAddr, subcommand: &str, words: &[&str]) -> Resu
 /// Waits until every node knows exactly this many groups, so that none is left without slots.
 pub(crate) fn assert_groups(nodes: &[SocketAddr], expected: usize) {
     for &node in nodes {
-        eventually(|| {
+        wait_for("the node knows the groups", || {
             let fields = info(node).map_err(|error| format!("{node}: {error}"))?;
             let groups: Vec<_> = fields.iter().filter(|(n, _)| n.starts_with("group")).collect();
             let found = groups.contains(&&("groups".to_owned(), expected.to_string()));

@@ -34,11 +34,11 @@ impl Probe {
         self.leaders.get(&slot(key)).copied()
     }
 
-    /// Asks a node; a connection that has to be opened for that gets this patience for its life.
-    pub(crate) fn call(&mut self, node: usize, words: &[&str], patience: Duration) -> Answer {
+    /// Asks a node; a connection that has to be opened for that gets this timeout for its life.
+    pub(crate) fn call(&mut self, node: usize, words: &[&str], timeout: Duration) -> Answer {
         let slot = slot(words[1]);
         if self.connections[node].is_none() {
-            match Connection::open(self.nodes[node], patience) {
+            match Connection::open(self.nodes[node], timeout) {
                 Ok(connection) => self.connections[node] = Some(connection),
                 Err(error) => {
                     self.leaders.remove(&slot);

@@ -21,7 +21,7 @@ const BRIEF: u64 = 6;
 const LONG: u64 = 24;
 /// Every third client sends without waiting.
 const LURKERS: usize = 3;
-const LURKER_PATIENCE: Duration = Duration::from_secs(10);
+const LURKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All operations on each key.
 pub(crate) type Histories = BTreeMap<String, Vec<Operation>>;
@@ -139,11 +139,11 @@ fn work(client: usize, shared: &Shared) -> Log {
         // Now and then a node that need not lead: it may believe that it does.
         let node = if rng.below(24) == 0 { any } else { probe.leader(&key).unwrap_or(any) };
         // Some must go on elsewhere while a node is paused.
-        let patience = if client % 2 == 0 { 250 } else { *rng.pick(&[500, 1000, 5000]) };
-        let patience = Duration::from_millis(patience);
+        let timeout = if client % 2 == 0 { 250 } else { *rng.pick(&[500, 1000, 5000]) };
+        let timeout = Duration::from_millis(timeout);
         let words = action.words(&key);
         let started = shared.now();
-        let answer = probe.call(node, &words, patience);
+        let answer = probe.call(node, &words, timeout);
         let ended = shared.now();
         match answer {
             Answer::Known(_) => shared.answered[client].store(ended, Ordering::Relaxed),
@@ -165,7 +165,7 @@ fn lurk(client: usize, shared: &Shared) -> Log {
         if shared.end.load(Ordering::Relaxed) {
             break;
         }
-        let Ok(mut connection) = Connection::open(*rng.pick(&shared.nodes), LURKER_PATIENCE) else {
+        let Ok(mut connection) = Connection::open(*rng.pick(&shared.nodes), LURKER_TIMEOUT) else {
             thread::sleep(Duration::from_millis(50));
             continue;
         };
