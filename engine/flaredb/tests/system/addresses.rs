@@ -1,6 +1,6 @@
 //! Clusters whose nodes get new IP addresses.
 
-use crate::moving_hosts::Site;
+use test_support::moving_hosts::Site;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
 
@@ -13,7 +13,7 @@ fn start(site: &mut Site, node: usize, hosts: &[String], client: Option<&str>, m
     let nodes = hosts.iter().zip(1..).map(entry).collect::<Vec<_>>().join(", ");
     let settings = format!(
         "node = {node}\nnodes = [{nodes}]\ncores = 2\ngroups = 4\npin = false\n\
-         log_sync = 'dsync'\nsegment_bytes = '8MB'\npassword = 'secret'\n{more}"
+         log_sync = 'dsync'\nsegment_bytes = '1MB'\npassword = 'secret'\n{more}"
     );
     site.start(node, &settings);
 }

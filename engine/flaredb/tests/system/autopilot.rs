@@ -9,35 +9,24 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use engine::{Engine, GroupReport};
 use flaredb::autopilot::Record;
 use flaredb::config::{Config, Partial};
+use test_support::certs::Authority;
+use test_support::settings::seed;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::authority;
 use crate::support;
+use crate::support::chaos::StopOnDrop;
 use crate::support::chaos::explain::assert_linearizable;
 use crate::support::chaos::worker::{self, Log, Shared};
-use crate::support::chaos::{StopOnDrop, eventually};
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, is_ready};
 use crate::support::node::{PROGRAM, ask};
 use crate::support::resp::{Reply, slot};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Like `eventually`, for a state that takes many steps to reach.
-fn finally<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + 3 * TIMEOUT;
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(error) => assert!(Instant::now() < deadline, "{error}"),
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
-}
 
 fn require(holds: bool, state: impl std::fmt::Debug) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| format!("{state:?}"))
@@ -61,7 +50,7 @@ fn fill(cluster: &Cluster, ranges: usize, keys_each: usize) -> Vec<String> {
         let count = &mut counts[usize::from(slot(&key)) * ranges / 16384];
         if *count < keys_each {
             *count += 1;
-            while !matches!(client.call(&["SET", &key, &value(&key)], TIMEOUT), Fate::Done(_)) {}
+            client.read(&["SET", &key, &value(&key)], TIMEOUT);
             keys.push(key);
         }
         if keys.len() == ranges * keys_each {
@@ -116,24 +105,24 @@ fn bytes_on(cluster: &Cluster, node: usize) -> u64 {
 #[test]
 fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
     let mut cluster = Cluster::prepare("autopilot-replace");
-    cluster.layout.groups = 8;
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (8, Some(4 << 20));
     cluster.start_all();
     let keys = fill(&cluster, 8, 12);
     let joiners = [cluster.prepare_joiner(), cluster.prepare_joiner()];
     let shared = Arc::new(Shared {
-        seed: 27,
+        seed: seed(27),
         began: Instant::now(),
         end: AtomicBool::new(false),
         nodes: cluster.layout.clients.clone(),
         answered: (0..3).map(|_| AtomicU64::new(0)).collect(),
     });
     let (clients, stop) = (worker::start(&shared), StopOnDrop(&shared.end));
-    eventually(|| cluster.admin(1, "autopilot on --grace 3s"));
+    cluster.retry_admin(1, "autopilot on --grace 3s");
     for node in joiners {
         cluster.start_node(node);
-        eventually(|| cluster.admin(1, &add_command(&cluster, node)));
+        cluster.retry_admin(1, &add_command(&cluster, node));
     }
-    finally(|| {
+    wait_for("the new nodes have replicas", || {
         let bytes = joiners.map(|node| bytes_on(&cluster, node));
         require(!bytes.contains(&0), (bytes, record(&cluster, 2)))
     });
@@ -143,7 +132,7 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
     // Node 1 is the first leader of group 1, so it has probably been running the coordinator.
     cluster.kill(1);
     let survivors = [2, 3, 4, 5];
-    let (bytes, record) = finally(|| {
+    let (bytes, record) = wait_for("node 1 is replaced", || -> Result<_, String> {
         let (bytes, record) = (survivors.map(|n| bytes_on(&cluster, n)), record(&cluster, 2));
         require(record.running() == 0, &record)?;
         require(healthy_groups(&cluster, &survivors)? == 8, "a group is missing")?;
@@ -154,13 +143,15 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
     println!("node 1 is replaced after {:.0?}", shared.began.elapsed());
     let repaired = shared.now();
     let is_served = |at: &AtomicU64| at.load(Ordering::Relaxed) > repaired;
-    eventually(|| require(shared.answered.iter().all(is_served), "a client gets no reply"));
+    wait_for("every client is served", || {
+        require(shared.answered.iter().all(is_served), "a client gets no reply")
+    });
     drop(stop);
     let mut log = Log::default();
     clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
     assert_linearizable(&log.histories);
     assert_values(&cluster, &keys);
-    let status = eventually(|| cluster.admin(4, "autopilot status"));
+    let status = cluster.retry_admin(4, "autopilot status");
     assert!(status.lines().any(|line| line.starts_with("1 ") && line.contains("dead")), "{status}");
     println!(
         "8 groups have 3 healthy replicas after {} moves; bytes on nodes 2-5: {bytes:?}; {} \
@@ -169,9 +160,9 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
     );
 
     // If the node returns after all, it drops its old replicas and redirects to the new leaders.
-    eventually(|| cluster.admin(2, "autopilot off"));
+    cluster.retry_admin(2, "autopilot off");
     cluster.start_node(1);
-    eventually(|| {
+    wait_for("node 1 has dropped its replicas", || {
         let replicas = ask(cluster.client(1), &["FLARE.ADMIN", "GROUPS"]);
         require(replicas.as_ref().is_ok_and(|reply| reply.text().is_empty()), replicas)?;
         require(is_ready(cluster.client(1)), "node 1 does not know every leader")
@@ -181,26 +172,26 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
 #[test]
 fn groups_are_split_and_merged_across_a_restart() {
     let mut cluster = Cluster::prepare("autopilot-reshard");
-    cluster.layout.groups = 2;
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (2, Some(4 << 20));
     cluster.start_all();
     let keys = fill(&cluster, 4, 20);
     let nodes = [1, 2, 3];
     let settle = |cluster: &Cluster, groups: usize, splits: u64, merges: u64| {
-        finally(|| {
+        wait_for("the autopilot has finished", || {
             let record = record(cluster, 1);
             require((record.splits_done, record.merges_done) == (splits, merges), &record)?;
             require(record.running() == 0 && healthy_groups(cluster, &nodes)? == groups, &record)
         });
     };
     let settings = "--cooldown 1s --split-bytes 250000 --merge-bytes 0";
-    let plan = eventually(|| cluster.admin(1, &format!("autopilot plan {settings}")));
+    let plan = cluster.retry_admin(1, &format!("autopilot plan {settings}"));
     assert!(plan.contains(": split into group 3\n1 changes planned"), "{plan}");
     assert!(cluster.admin(1, "autopilot status").unwrap().starts_with("autopilot: off\n"));
     assert_eq!(record(&cluster, 1), Record::default(), "nothing is stored until it is turned on");
     let error = cluster.admin(1, "autopilot on --split-bytes 250000").unwrap_err();
     assert!(error.contains("at most a quarter of --split-bytes"), "{error}");
 
-    eventually(|| cluster.admin(1, &format!("autopilot on {settings}")));
+    cluster.retry_admin(1, &format!("autopilot on {settings}"));
     settle(&cluster, 4, 2, 0);
     assert_values(&cluster, &keys);
 
@@ -208,16 +199,16 @@ fn groups_are_split_and_merged_across_a_restart() {
     cluster.admin(1, "autopilot on --split-bytes 0 --merge-bytes 1000000 --min-groups 4").unwrap();
     let status = ask(cluster.client(1), &["FLARE.ADMIN", "STATUS", "1"]).unwrap();
     let applied = GroupReport::parse(status.text().trim()).unwrap().applied.0;
-    eventually(|| {
+    wait_for("a snapshot has the record", || {
         let reply = ask(cluster.client(1), &["FLARE.ADMIN", "SNAPSHOT", "1", &applied.to_string()]);
         require(reply.as_ref().unwrap().text().parse::<u64>().unwrap() >= applied, reply)
     });
     nodes.iter().for_each(|node| cluster.kill(*node));
-    cluster.start_all();
+    cluster.restart_all();
     settle(&cluster, 4, 2, 0);
     assert!(record(&cluster, 1).enabled);
 
-    eventually(|| cluster.admin(2, "autopilot on --min-groups 3"));
+    cluster.retry_admin(2, "autopilot on --min-groups 3");
     settle(&cluster, 3, 2, 1);
     assert_values(&cluster, &keys);
 
@@ -227,7 +218,7 @@ fn groups_are_split_and_merged_across_a_restart() {
     };
     let other = ["2", "3"].into_iter().find(exists).unwrap();
     let merge = ["FLARE.ADMIN", "HANDOFF", "1", "0", "16383", other, "RETIRE"];
-    eventually(|| {
+    wait_for("the merge is refused", || {
         let reply = ask(cluster.client(1), &merge).unwrap();
         require(format!("{reply:?}").contains("holds the autopilot's record"), reply)
     });
@@ -238,7 +229,7 @@ fn groups_are_split_and_merged_across_a_restart() {
 /// A cluster with a password, and TLS between nodes and with clients.
 struct Secured {
     cluster: Cluster,
-    authority: authority::Authority,
+    authority: Authority,
     directory: tempfile::TempDir,
 }
 
@@ -277,20 +268,20 @@ impl Secured {
 
 #[test]
 fn voters_are_spread_over_zones_with_a_password_and_tls() {
-    let (directory, authority) = (support::cluster::fresh_folder(), authority::Authority::new());
+    let (directory, authority) = (temp_dir(), Authority::new());
     let mut secured = Secured { cluster: Cluster::prepare("secured"), authority, directory };
     secured.cluster.layout.groups = 2;
-    secured.file("ca", &secured.authority.pem);
+    secured.file("ca", secured.authority.pem());
     [(1, "a"), (2, "a"), (3, "b")].into_iter().for_each(|(n, zone)| secured.start_node(n, zone));
-    eventually(|| secured.admin("autopilot on"));
-    eventually(|| {
+    wait_for("the autopilot is on", || secured.admin("autopilot on"));
+    wait_for("the zones are reported", || {
         let status = secured.admin("autopilot status")?;
         require(status.contains("2 groups (1,2) have a majority in one zone"), status)
     });
     let node = secured.cluster.prepare_joiner();
     secured.start_node(node, "c");
-    eventually(|| secured.admin(&add_command(&secured.cluster, node)));
-    finally(|| {
+    wait_for("the node is added", || secured.admin(&add_command(&secured.cluster, node)));
+    wait_for("the voters are spread", || {
         let status = secured.admin("autopilot status")?;
         let rows = status.lines().map(|line| Vec::from_iter(line.split_whitespace()));
         let rows = rows.filter(|row| row.get(2) == Some(&"up"));
@@ -322,17 +313,19 @@ fn a_stopped_replica_of_group_1_is_rebuilt() {
     cluster.layout.snapshot_log_bytes = 1 << 20;
     cluster.start_all();
     let keys = fill(&cluster, 1, 4);
-    eventually(|| cluster.admin(1, "autopilot on"));
-    eventually(|| require(record(&cluster, 3).enabled, "node 3 lags"));
+    cluster.retry_admin(1, "autopilot on");
+    wait_for("node 3 has the record", || require(record(&cluster, 3).enabled, "node 3 lags"));
     // Only a later write proves that the corrupt one was durable.
-    eventually(|| cluster.admin(1, "autopilot on --tolerance 30"));
-    eventually(|| require(record(&cluster, 3).policy.tolerance_percent == 30, "node 3 lags"));
+    cluster.retry_admin(1, "autopilot on --tolerance 30");
+    wait_for("node 3 has the change", || {
+        require(record(&cluster, 3).policy.tolerance_percent == 30, "node 3 lags")
+    });
     cluster.kill(3);
     assert_eq!(corrupt(&cluster.data(3), b"key-0...."), 1);
     let mut command = cluster.command(3);
     command.args(["--on-wal-corruption", "isolate"]);
     cluster.run(3, command);
-    finally(|| {
+    wait_for("the replica is rebuilt", || {
         let record = record(&cluster, 1);
         require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 1, record)
     });
@@ -343,27 +336,27 @@ fn a_stopped_replica_of_group_1_is_rebuilt() {
 #[test]
 fn a_missing_replica_is_rebuilt_and_no_quorum_is_forced() {
     let mut cluster = Cluster::prepare("autopilot-rebuild");
-    cluster.layout.groups = 2;
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (2, Some(4 << 20));
     cluster.start_all();
     let keys = fill(&cluster, 2, 4);
-    eventually(|| cluster.admin(1, "autopilot on --grace 3s"));
-    eventually(|| cluster.admin(1, "group transfer 2 2"));
+    cluster.retry_admin(1, "autopilot on --grace 3s");
+    cluster.retry_admin(1, "group transfer 2 2");
     assert!(record(&cluster, 2).holds == 0, "a leader transfer needs no hold");
     let dropped = ask(cluster.client(3), &["FLARE.ADMIN", "DROP", "2", &i64::MAX.to_string()]);
     assert_eq!(dropped.unwrap().text(), "ok");
-    finally(|| {
+    wait_for("the replica is rebuilt", || {
         let record = record(&cluster, 1);
         require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 2, record)
     });
 
     // Group 3 has two voters, so it loses its quorum with node 4.
     let node = cluster.start_joiner();
-    eventually(|| cluster.admin(1, "autopilot on --tolerance 1000"));
-    eventually(|| cluster.admin(1, &add_command(&cluster, node)));
-    eventually(|| cluster.admin(1, "group create 3 --on 3,4"));
+    cluster.retry_admin(1, "autopilot on --tolerance 1000");
+    cluster.retry_admin(1, &add_command(&cluster, node));
+    cluster.retry_admin(1, "group create 3 --on 3,4");
     assert!(record(&cluster, 1).holds > 0, "the command has paused the autopilot");
     cluster.kill(node);
-    finally(|| {
+    wait_for("the lost quorum is reported", || {
         let status = cluster.admin(1, "autopilot status")?;
         let is_dead = status.lines().any(|line| line.starts_with("4 ") && line.contains("dead"));
         let is_resumed = status.starts_with("autopilot: on\n");
@@ -380,7 +373,7 @@ fn it_is_refused_while_a_node_is_unknown_or_runs_an_older_version() {
     cluster.layout.groups = 1;
     (1..=2).for_each(|node| cluster.start_node(node));
     let is_refused = |why: &str| {
-        eventually(|| {
+        wait_for("the autopilot is refused", || {
             let error = cluster.admin(1, "autopilot on").unwrap_err();
             require(error.contains(why), error)
         });

@@ -8,18 +8,19 @@ use std::thread;
 use std::time::Duration;
 
 use flaredb::rdb::Writer;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, flaredb, fresh_folder};
+use crate::support::cluster::{Cluster, flaredb};
 use crate::support::node::ask;
 use crate::support::resp::Reply;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const STRINGS: usize = 500;
 const FIELDS: usize = 4000;
 
 fn done(client: &mut ClusterClient, words: &[&str]) {
-    let fate = client.call(words, PATIENCE);
+    let fate = client.call(words, TIMEOUT);
     assert!(matches!(fate, Fate::Done(_)), "{words:?}: {fate:?}");
 }
 
@@ -48,26 +49,26 @@ fn fill(client: &mut ClusterClient) {
 /// All that one key is.
 fn all_of(client: &mut ClusterClient, key: &str) -> Vec<Reply> {
     let value = if key == "hash" { "HGETALL" } else { "GET" };
-    let mut value = client.read(&[value, key], PATIENCE);
+    let mut value = client.read(&[value, key], TIMEOUT);
     if let Reply::List(items) = &mut value {
         let mut pairs: Vec<_> = items.chunks(2).map(<[Reply]>::to_vec).collect();
         pairs.sort_by_key(|pair| pair[0].text().to_owned());
         *items = pairs.concat();
     }
-    let mut all = vec![value, client.read(&["PEXPIRETIME", key], PATIENCE)];
+    let mut all = vec![value, client.read(&["PEXPIRETIME", key], TIMEOUT)];
     if key == "hash" {
         let fields = ["HPEXPIRETIME", key, "FIELDS", "3", "f1", "f2", "f3000"];
-        all.push(client.read(&fields, PATIENCE));
+        all.push(client.read(&fields, TIMEOUT));
     }
     all
 }
 
 #[test]
 fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let file = folder.path().join("backup.rdb");
     let file = file.to_str().unwrap();
-    let mut from = Cluster::start("saved");
+    let mut from = Cluster::start_small("saved");
     let mut client = ClusterClient::new(&from.layout.clients);
     fill(&mut client);
 
@@ -82,15 +83,13 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
                 let next = (count.load(Ordering::Relaxed) + 1).to_string();
                 // Whoever does not know its fate sets it again: that changes nothing.
                 if let Fate::Done(_) =
-                    client.call(&["MSET", "{two}a", &next, "{two}b", &next], PATIENCE)
+                    client.call(&["MSET", "{two}a", &next, "{two}b", &next], TIMEOUT)
                 {
                     count.fetch_add(1, Ordering::Relaxed);
                 }
             }
         });
-        while count.load(Ordering::Relaxed) < 50 {
-            thread::sleep(Duration::from_millis(1));
-        }
+        wait_for("some writes succeed", || count.load(Ordering::Relaxed) >= 50);
         let known = count.load(Ordering::Relaxed);
         let saved = scope.spawn(|| flaredb(&["backup", "--patience", "60s", "--at", &at, file]));
         thread::sleep(Duration::from_millis(50));
@@ -111,7 +110,7 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
     for key in strings.chain(["hash".into()]) {
         assert_eq!(all_of(&mut client, &key), all_of(&mut other, &key), "{key}");
     }
-    let [a, b] = ["{two}a", "{two}b"].map(|key| other.read(&["GET", key], PATIENCE));
+    let [a, b] = ["{two}a", "{two}b"].map(|key| other.read(&["GET", key], TIMEOUT));
     assert_eq!(a, b, "one write was divided");
     assert!(a.text().parse::<u64>().unwrap() >= known, "{a:?} is older than {known}");
 
@@ -121,7 +120,7 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
     done(&mut other, &["SET", "kept", "yes"]);
     flaredb(&["restore", "--replace", "--at", &at, file]).unwrap();
     assert_eq!(all_of(&mut client, "hash"), all_of(&mut other, "hash"));
-    assert_eq!(other.read(&["GET", "kept"], PATIENCE), Reply::Text("yes".into()));
+    assert_eq!(other.read(&["GET", "kept"], TIMEOUT), Reply::Text("yes".into()));
 
     // Redis takes longer values than the nodes do: what comes after one is restored all the same.
     let mut dump = Writer::new(Vec::new(), 0).unwrap();
@@ -130,19 +129,19 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
     fs::write(file, dump.finish().unwrap()).unwrap();
     let refused = flaredb(&["restore", "--replace", "--at", &at, file]).unwrap_err();
     assert!(refused.contains("longest"), "{refused}");
-    assert_eq!(other.read(&["GET", "after it"], PATIENCE), Reply::Nil);
+    assert_eq!(other.read(&["GET", "after it"], TIMEOUT), Reply::Nil);
     flaredb(&["restore", "--replace", "--skip-unsupported", "--at", &at, file]).unwrap();
-    assert_eq!(other.read(&["GET", "after it"], PATIENCE), Reply::Text("v".into()));
+    assert_eq!(other.read(&["GET", "after it"], TIMEOUT), Reply::Text("v".into()));
 }
 
 #[test]
 fn keys_are_in_the_way_also_while_nobody_leads_them() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let file = folder.path().join("backup.rdb");
     let mut dump = Writer::new(Vec::new(), 0).unwrap();
     dump.string(b"kept", b"no", None).unwrap();
     fs::write(&file, dump.finish().unwrap()).unwrap();
-    let mut cluster = Cluster::start("led");
+    let mut cluster = Cluster::start_small("led");
     done(&mut ClusterClient::new(&cluster.layout.clients), &["SET", "kept", "yes"]);
     let counts =
         |node: &usize| ask(cluster.client(*node), &["DBSIZE"]).unwrap() != Reply::Integer(0);
@@ -155,10 +154,10 @@ fn keys_are_in_the_way_also_while_nobody_leads_them() {
 
 #[test]
 fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let file = folder.path().join("rest.rdb");
     let file = file.to_str().unwrap();
-    let mut lost = Cluster::start("lost");
+    let mut lost = Cluster::start_small("lost");
     let mut client = ClusterClient::new(&lost.layout.clients);
     fill(&mut client);
     // Deleted keys stay deleted, whatever older snapshots hold.
@@ -180,7 +179,6 @@ fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
         assert_eq!(all_of(&mut other, key), before, "{key}");
     }
     // The folders are as they were: their nodes start again.
-    (1..=3).for_each(|node| lost.start_node(node));
-    lost.wait_until_ready();
-    assert_eq!(client.read(&["GET", "string-2"], PATIENCE), Reply::Nil);
+    lost.restart_all();
+    assert_eq!(client.read(&["GET", "string-2"], TIMEOUT), Reply::Nil);
 }

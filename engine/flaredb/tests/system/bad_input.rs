@@ -7,15 +7,16 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+
+use test_support::process::Process;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support;
 use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::node::{Process, info_number, wait_for};
+use crate::support::cluster::Cluster;
+use crate::support::node::info_number;
 use crate::support::resp::{Connection, Reply};
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Bytes without any meaning, the same at every run.
 fn garbage(bytes: usize) -> Vec<u8> {
@@ -32,15 +33,15 @@ fn garbage(bytes: usize) -> Vec<u8> {
 /// The cluster takes a write and gives it back.
 fn assert_works(cluster: &Cluster, key: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    let fate = client.call(&["SET", key, "here"], PATIENCE);
+    let fate = client.call(&["SET", key, "here"], TIMEOUT);
     assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
-    let reply = client.read(&["GET", key], PATIENCE);
+    let reply = client.read(&["GET", key], TIMEOUT);
     assert_eq!(reply, Reply::Text("here".to_owned()));
 }
 
 /// Sends bytes that are no command and expects one error reply, then the end of the connection.
 fn assert_refused(address: SocketAddr, what: &str, bytes: &[u8]) {
-    let mut connection = Connection::open(address, PATIENCE).unwrap();
+    let mut connection = Connection::open(address, TIMEOUT).unwrap();
     connection.send(bytes).unwrap();
     let reply = connection.receive().unwrap();
     let Reply::Error(text) = &reply else {
@@ -52,11 +53,11 @@ fn assert_refused(address: SocketAddr, what: &str, bytes: &[u8]) {
 
 #[test]
 fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
-    let mut cluster = Cluster::start("nonsense");
+    let mut cluster = Cluster::start_small("nonsense");
     let address = cluster.client(1);
     let memory = info_number(address, "used_memory_rss");
     // Half a command, held open while everything else goes on.
-    let mut half = Connection::open(address, PATIENCE).unwrap();
+    let mut half = Connection::open(address, TIMEOUT).unwrap();
     half.send(b"*2\r\n$4\r\nPI").unwrap();
 
     assert_refused(address, "a huge array", b"*2147483647\r\n");
@@ -66,7 +67,7 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
     assert_refused(address, "another type for a word", b"*1\r\n:5\r\n");
     assert_refused(address, "an endless line", &vec![b'x'; 256 << 10]);
     for round in 0..20 {
-        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        let mut connection = Connection::open(address, TIMEOUT).unwrap();
         // The node may close before it has read everything.
         let _ = connection.send(&garbage(1000 << (round % 8)));
     }
@@ -83,7 +84,7 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
 /// Connects again and again; every connection finds only its own bytes.
 fn assert_own_bytes_only(address: SocketAddr) {
     for _ in 0..20 {
-        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        let mut connection = Connection::open(address, TIMEOUT).unwrap();
         let reply = connection.call(&["ECHO", "mine"]).unwrap();
         assert_eq!(reply, Reply::Text("mine".to_owned()));
     }
@@ -91,22 +92,22 @@ fn assert_own_bytes_only(address: SocketAddr) {
 
 #[test]
 fn half_commands_of_the_gone_are_forgotten() {
-    let cluster = Cluster::start("half");
+    let cluster = Cluster::start_small("half");
     let address = cluster.client(1);
     let whole: &[u8] = b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$4\r\ndone\r\n";
     for cut in 1..whole.len() {
-        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        let mut connection = Connection::open(address, TIMEOUT).unwrap();
         connection.send(&whole[..cut]).unwrap();
     }
     assert_own_bytes_only(address);
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.read(&["GET", "half"], PATIENCE), Reply::Nil);
+    assert_eq!(client.read(&["GET", "half"], TIMEOUT), Reply::Nil);
     println!("{} half commands, none of which anybody saw again", whole.len() - 1);
 }
 
 #[test]
 fn strangers_on_the_peer_port_are_refused() {
-    let mut cluster = Cluster::start("home");
+    let mut cluster = Cluster::start_small("home");
     let before = info_refused(&cluster, 1);
     let peer = cluster.peer(1);
     for bytes in [garbage(64), garbage(100_000), vec![0; 4096], vec![0xff; 4096]] {
@@ -116,7 +117,7 @@ fn strangers_on_the_peer_port_are_refused() {
         drop(stream);
     }
     assert_own_bytes_only(cluster.client(1));
-    wait_for("garbage is counted as refused", PATIENCE, || info_refused(&cluster, 1) > before);
+    wait_for("garbage is counted as refused", || info_refused(&cluster, 1) > before);
     let output = cluster.process(1).output();
     let named = output.lines().filter(|line| line.contains("peer handshake rejected")).count();
     assert_eq!(named, 1, "the same is said once: {output}");
@@ -129,7 +130,7 @@ fn strangers_on_the_peer_port_are_refused() {
         stranger.layout.clients[node] = cluster.layout.clients[node];
     }
     stranger.start_node(1);
-    wait_for("the stranger is counted as refused", PATIENCE, || info_refused(&cluster, 2) > before);
+    wait_for("the stranger is counted as refused", || info_refused(&cluster, 2) > before);
     println!("peers refused: {}", info_refused(&cluster, 2));
     assert_works(&cluster, "after-strangers");
     for node in 1..=3 {
@@ -149,7 +150,7 @@ fn info_refused(cluster: &Cluster, node: usize) -> u64 {
 fn assert_does_not_start(command: Command, folder: &Path, expected: &[&str]) {
     let name = format!("{command:?}");
     let mut process = Process::spawn(command, &folder.join("refused.log"));
-    let status = process.wait(PATIENCE);
+    let status = process.wait();
     let output = process.output();
     assert!(!status.success(), "{name} ended well: {output}");
     assert!(status.code().is_some(), "{name} ended with {status}: {output}");
@@ -186,7 +187,7 @@ fn dead_cluster(cluster_id: &str) -> Cluster {
     let mut cluster = Cluster::start(cluster_id);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..500 {
-        let fate = client.call(&["SET", &format!("damaged-{n}"), &"v".repeat(200)], PATIENCE);
+        let fate = client.call(&["SET", &format!("damaged-{n}"), &"v".repeat(200)], TIMEOUT);
         assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
     }
     for node in 1..=3 {
@@ -198,7 +199,7 @@ fn dead_cluster(cluster_id: &str) -> Cluster {
 #[test]
 fn a_damaged_log_is_refused() {
     let cluster = dead_cluster("damage");
-    let folder = fresh_folder();
+    let folder = temp_dir();
 
     let (path, used) = segments(&cluster.data(1)).pop().unwrap();
     OpenOptions::new().write(true).open(path).unwrap().set_len(used / 2).unwrap();
@@ -224,7 +225,7 @@ fn flip_bit(path: &Path, from: u64) {
 #[test]
 fn a_port_in_use_is_named() {
     let cluster = Cluster::prepare("port");
-    let folder = fresh_folder();
+    let folder = temp_dir();
     for address in [cluster.client(1), cluster.peer(1)] {
         let _held = TcpListener::bind(address).unwrap();
         let port = address.port().to_string();
@@ -235,7 +236,7 @@ fn a_port_in_use_is_named() {
 #[test]
 fn a_folder_that_cannot_be_written_is_named() {
     let cluster = Cluster::prepare("folder");
-    let folder = fresh_folder();
+    let folder = temp_dir();
     // Where the folder should be lies a file: not even root can write below it.
     fs::write(cluster.data(1), "").unwrap();
     let name = cluster.data(1).display().to_string();
@@ -246,7 +247,7 @@ fn a_folder_that_cannot_be_written_is_named() {
 fn too_little_lockable_memory_is_named() {
     let mut cluster = Cluster::prepare("memlock");
     cluster.layout.cores = 2;
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let mut command = cluster.command(1);
     let limit = libc::rlimit { rlim_cur: 16 << 10, rlim_max: 16 << 10 };
     // SAFETY: between fork and exec only this one system call is made, on a value that outlives it.

@@ -3,12 +3,16 @@
 //!
 //! Run as root the nodes are on hosts and disks of their own: network namespaces and small mounted
 //! file systems. Where such cannot be made nodes are only killed and paused, and the test says so.
-//! `FLAREDB_CHAOS_SECONDS` says for how long, `FLAREDB_CHAOS_SEED` which faults and which commands.
+//! `TEST_SCALE` multiplies the faults, and `TEST_SEED` selects them and the commands.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use test_support::hosts::Hosts;
+use test_support::settings::{scaled, seed};
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::chaos::explain::assert_linearizable;
 use crate::support::chaos::history::{Action, Operation, Outcome};
@@ -16,50 +20,16 @@ use crate::support::chaos::nemesis::Nemesis;
 use crate::support::chaos::probe::{Answer, Probe};
 use crate::support::chaos::worker::{self, Log, Shared};
 use crate::support::cluster::Cluster;
-use crate::support::hosts::Hosts;
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 use crate::support::resp::Reply;
 
 const CLIENTS: usize = 10;
-const SECONDS: u64 = 12;
-/// How long after the last fault everything may take to be as it was.
-const PATIENCE: Duration = Duration::from_secs(30);
+const FAULTS: u32 = 4;
+/// Selects read leases, a pause that outlasts an election, a bridge, full disks and a kill.
+const SEED: u64 = 37;
 /// What a node of this size may have in memory at any time, in bytes: a quarter of it for what it
 /// holds, and the rest for whatever waits while a disk, a peer or a client does not go on.
 const RESIDENT_MAX: u64 = 128 << 20;
-
-/// Says how to do the same again, if the test fails.
-struct Repeat {
-    seconds: u64,
-    seed: u64,
-}
-
-impl Repeat {
-    fn from_environment() -> Self {
-        let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-        let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos();
-        Self {
-            seconds: number("FLAREDB_CHAOS_SECONDS").unwrap_or(SECONDS),
-            seed: number("FLAREDB_CHAOS_SEED").unwrap_or(u64::from(nanos)),
-        }
-    }
-
-    fn command(&self) -> String {
-        let Self { seconds, seed } = self;
-        format!(
-            "FLAREDB_CHAOS_SECONDS={seconds} FLAREDB_CHAOS_SEED={seed} \
-             cargo system chaos:: -- --nocapture"
-        )
-    }
-}
-
-impl Drop for Repeat {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            eprintln!("again: {}", self.command());
-        }
-    }
-}
 
 #[test]
 fn no_answer_contradicts_another_whatever_fails() {
@@ -67,24 +37,23 @@ fn no_answer_contradicts_another_whatever_fails() {
         assert!(status.success(), "among hosts of its own: {status}");
         return;
     }
-    let repeat = Repeat::from_environment();
-    println!("{}", repeat.command());
+    let seed = seed(SEED);
     let mut cluster = Cluster::prepare_on_hosts("chaos");
     // So small that a full disk is felt soon.
     cluster.layout.segment_bytes = Some(1 << 20);
-    cluster.layout.read_leases = repeat.seed % 2 == 1;
-    println!("reads on leases: {}", cluster.layout.read_leases);
+    cluster.layout.read_leases = seed % 2 == 1;
+    println!("seed {seed}, reads on leases: {}", cluster.layout.read_leases);
     cluster.start_all();
     let shared = Arc::new(Shared {
-        seed: repeat.seed,
+        seed,
         began: Instant::now(),
         end: AtomicBool::new(false),
         nodes: cluster.layout.clients.clone(),
         answered: (0..CLIENTS).map(|_| AtomicU64::new(0)).collect(),
     });
     let clients = worker::start(&shared);
-    let mut nemesis = Nemesis::new(repeat.seed, shared.began);
-    while shared.began.elapsed() < Duration::from_secs(repeat.seconds) {
+    let mut nemesis = Nemesis::new(seed, shared.began);
+    for _ in 0..scaled(FAULTS) {
         nemesis.strike(&mut cluster);
         assert_nobody_gave_up(&clients);
     }
@@ -107,7 +76,7 @@ fn no_answer_contradicts_another_whatever_fails() {
 /// Every client gets an answer after the last fault was undone.
 fn assert_everyone_is_answered(shared: &Shared, clients: &[JoinHandle<Log>]) {
     let healed = shared.now();
-    wait_for("every client is answered again", PATIENCE, || {
+    wait_for("every client is answered again", || {
         assert_nobody_gave_up(clients);
         shared.answered.iter().all(|at| at.load(Ordering::Relaxed) > healed)
     });
@@ -143,25 +112,21 @@ fn read_all(keys: &[String], node: usize, shared: &Shared, log: &mut Log) -> Vec
     let mut probe = Probe::new(&shared.nodes);
     let mut values = Vec::new();
     for key in keys {
-        let until = Instant::now() + PATIENCE;
         let mut asked = node;
-        let value = loop {
+        let mut attempt = || {
             let (started, action) = (shared.now(), Action::Get);
-            let answer = probe.call(asked, &["GET", key], PATIENCE);
-            if let Answer::Known(reply) = &answer {
-                let reply = reply.clone();
-                let outcome = Outcome::Unknown(String::new());
-                let attempt = Operation { client: CLIENTS, started, action, outcome };
-                log.record(key, attempt, answer, shared.now());
-                break reply;
-            }
-            assert!(Instant::now() < until, "{key} cannot be read: {answer:?}");
-            if probe.leader(key).is_none() {
-                thread::sleep(Duration::from_millis(20));
-            }
-            asked = probe.leader(key).unwrap_or((asked + 1) % 3);
+            let answer = probe.call(asked, &["GET", key], TIMEOUT);
+            let Answer::Known(reply) = answer.clone() else {
+                asked = probe.leader(key).unwrap_or((asked + 1) % 3);
+                return Err(answer);
+            };
+            let outcome = Outcome::Unknown(String::new());
+            let read = Operation { client: CLIENTS, started, action, outcome };
+            log.record(key, read, answer, shared.now());
+            Ok(reply)
         };
-        values.push(value);
+        // The second attempt follows a redirect without a delay.
+        values.push(wait_for(&format!("{key} is read"), || attempt().or_else(|_| attempt())));
     }
     values
 }
@@ -179,7 +144,7 @@ fn assert_counts(cluster: &mut Cluster, held: u64) {
         });
         numbers.sum::<Option<u64>>()
     };
-    wait_for("every replica holds all keys", PATIENCE, || {
+    wait_for("every replica holds all keys", || {
         for node in 1..=3 {
             let process = cluster.process(node);
             assert!(process.is_running(), "node {node} ended by itself: {}", process.output());

@@ -1,14 +1,13 @@
 //! Tests the command line: errors, help, aliases, `--check` and generated files.
 
-#[path = "../../../tests/support/listing.rs"]
-mod listing;
-
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use test_support::listing::Listing;
 use test_support::ports;
+use test_support::temp_dir;
 
 fn flaredb(args: &[&str]) -> Output {
     command(args).output().unwrap()
@@ -94,7 +93,7 @@ fn files_for_other_programs_are_made() {
 
 #[test]
 fn a_disk_is_measured_and_left_as_it_was() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let path = folder.path().to_str().unwrap();
     let output = flaredb(&["selftest", "disk", path]);
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -208,7 +207,7 @@ fn patience_is_an_alias_of_timeout() {
 
 #[test]
 fn a_chainfire_directory_is_named_and_left_unchanged() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = temp_dir();
     let root = dir.path().join("chainfire");
     std::fs::create_dir(&root).unwrap();
     let archive =
@@ -223,10 +222,10 @@ fn a_chainfire_directory_is_named_and_left_unchanged() {
     let config =
         format!("node = 1\ncluster = 'test'\ndata = 'chainfire/node-1'\nnodes = [{nodes}]\n");
     std::fs::write(dir.path().join("node.toml"), config).unwrap();
-    let before = listing::Listing::of(&root);
+    let before = Listing::of(&root);
     let run = |line: &str| {
         let output = command(&Vec::from_iter(line.split(' '))).current_dir(&dir).output().unwrap();
-        assert!(listing::Listing::of(&root) == before, "`{line}` modified the directory");
+        assert!(Listing::of(&root) == before, "`{line}` modified the directory");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     for (line, code) in [

@@ -7,16 +7,18 @@ use std::process::Command;
 
 use flaredb::config::{ClientTlsEntry, Partial};
 use flaredb::node::Node;
+use test_support::certs::Authority;
+use test_support::connect;
+use test_support::ports::address;
+use test_support::temp_dir;
 
-use crate::authority::Authority;
 use crate::common::one_node;
-use crate::common::one_node::{address, connect};
 
 /// An authority and a certificate that it signed, as files: `ca.pem`, `own.pem`, `own.key`.
 fn write_certificates(folder: &Path) {
     let authority = Authority::new();
     let [cert, key] = authority.sign(&["localhost", "127.0.0.1"]);
-    std::fs::write(folder.join("ca.pem"), &authority.pem).unwrap();
+    std::fs::write(folder.join("ca.pem"), authority.pem()).unwrap();
     std::fs::write(folder.join("own.pem"), cert).unwrap();
     std::fs::write(folder.join("own.key"), key).unwrap();
 }
@@ -49,7 +51,7 @@ fn redis_cli(folder: &Path, addr: SocketAddr, certificate: bool, words: &[&str])
 
 #[test]
 fn clients_speak_tls_where_it_is_wanted() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     write_certificates(folder.path());
     let (open, addr) = start(folder.path(), None);
     // Several connections, so that both cores hold some.
@@ -112,7 +114,7 @@ print(len(raw.makefile('rb').read()) > 1000)
 
 #[test]
 fn a_client_that_says_goodbye_is_answered() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     write_certificates(folder.path());
     let (node, addr) = start(folder.path(), None);
     for (program, expected) in [(CLOSES, "b'+PONG\\r\\n'\nclosed\n"), (CLOSES_AT_ONCE, "True\n")] {
@@ -142,7 +144,7 @@ fn flaredb(words: &[&str], folder: &Path, options: &[(&str, &str)]) -> (bool, St
 
 #[test]
 fn an_operators_programs_speak_tls_as_well() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     write_certificates(folder.path());
     let ca = ("--cacert", "ca.pem");
     let (open, addr) = start(folder.path(), None);

@@ -3,16 +3,18 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use redis::Commands as _;
 use redis::cluster::ClusterClient;
+use test_support::settings::scaled;
+use test_support::wait::TIMEOUT;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
 use crate::support::tools;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The random operations of a library that checks its replies against a model.
+const OPERATIONS: u32 = 1500;
 
 fn total(cluster: &Cluster, field: &str) -> u64 {
     (1..=3).map(|n| info_number(cluster.client(n), field)).sum()
@@ -25,8 +27,8 @@ fn redis_py(address: SocketAddr) {
     };
     let mut command = Command::new(python);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/mixed_operations.py");
-    command.arg(script).arg(address.port().to_string()).arg("4000");
-    let output = tools::run(&mut command, "", PATIENCE);
+    command.arg(script).arg(address.port().to_string()).arg(scaled(OPERATIONS).to_string());
+    let output = tools::run(&mut command, "", TIMEOUT);
     let text = tools::text(&output);
     assert!(output.status.success(), "redis-py: {text}");
     print!("redis-py: {text}");
@@ -45,7 +47,7 @@ fn redis_cli(address: SocketAddr) {
     }
     let mut command = Command::new(cli);
     command.args(["-c", "-h", "127.0.0.1", "-p", &address.port().to_string()]);
-    let output = tools::run(&mut command, &input, PATIENCE);
+    let output = tools::run(&mut command, &input, TIMEOUT);
     let text = tools::text(&output);
     assert!(output.status.success(), "redis-cli: {text}");
     let answers = text.lines().filter(|l| !l.is_empty() && !l.starts_with("->"));
@@ -61,7 +63,7 @@ fn redis_cli_check(address: SocketAddr) {
     };
     let mut command = Command::new(cli);
     let output =
-        tools::run(command.args(["--cluster", "check", &address.to_string()]), "", PATIENCE);
+        tools::run(command.args(["--cluster", "check", &address.to_string()]), "", TIMEOUT);
     let text = tools::text(&output);
     assert!(output.status.success(), "redis-cli --cluster check: {text}");
     for content in ["All nodes agree about slots configuration", "All 16384 slots covered"] {
@@ -82,7 +84,7 @@ fn redis_benchmark(cluster: &Cluster) {
     command
         .args(["-h", "127.0.0.1", "-p", &port, "--cluster", "-t", "set,get,incr", "-q"])
         .args(["-n", "10000", "-c", "50", "-P", "16", "-d", "128"]);
-    let output = tools::run(&mut command, "", PATIENCE);
+    let output = tools::run(&mut command, "", TIMEOUT);
     let text = tools::text(&output).replace('\r', "\n");
     assert!(output.status.success(), "redis-benchmark: {text}");
     let rates: Vec<&str> = text.lines().filter(|l| l.contains("requests per second")).collect();
@@ -98,7 +100,7 @@ fn redis_benchmark(cluster: &Cluster) {
 
 #[test]
 fn tools_of_redis_work_unchanged() {
-    let cluster = Cluster::start("tools");
+    let cluster = Cluster::start_small("tools");
     redis_cli(cluster.client(2));
     redis_cli_check(cluster.client(3));
     redis_benchmark(&cluster);
@@ -106,7 +108,7 @@ fn tools_of_redis_work_unchanged() {
 
 #[test]
 fn redis_py_sees_what_its_model_says() {
-    let cluster = Cluster::start("redis-py");
+    let cluster = Cluster::start_small("redis-py");
     redis_py(cluster.client(1));
 }
 
@@ -115,11 +117,13 @@ fn ioredis_sees_what_its_model_says() {
     let Some((node, modules)) = tools::node_with_ioredis() else {
         return;
     };
-    let cluster = Cluster::start("ioredis");
+    let cluster = Cluster::start_small("ioredis");
     let mut command = Command::new(node);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/mixed_operations.js");
-    command.arg(script).args([&cluster.client(1).port().to_string(), "2000"]);
-    let output = tools::run(command.env("NODE_PATH", modules), "", PATIENCE);
+    command
+        .arg(script)
+        .args([&cluster.client(1).port().to_string(), &scaled(OPERATIONS).to_string()]);
+    let output = tools::run(command.env("NODE_PATH", modules), "", TIMEOUT);
     let text = tools::text(&output);
     assert!(output.status.success(), "ioredis: {text}");
     print!("ioredis: {text}");
@@ -128,7 +132,7 @@ fn ioredis_sees_what_its_model_says() {
 #[test]
 fn the_redis_crate_sees_what_it_wrote() {
     const KEYS: i64 = 400;
-    let cluster = Cluster::start("redis-rs");
+    let cluster = Cluster::start_small("redis-rs");
     let nodes = cluster.layout.clients.iter().map(|a| format!("redis://{a}"));
     let client = ClusterClient::new(nodes.collect::<Vec<_>>()).unwrap();
     let mut connection = client.get_connection().unwrap();

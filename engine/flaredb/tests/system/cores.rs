@@ -4,19 +4,20 @@ mod rewrite;
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 use std::time::Duration;
 
 use test_support::ports::port_with;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::node::{PROGRAM, ask, info, info_number, wait_for};
+use crate::support::cluster::Cluster;
+use crate::support::node::{PROGRAM, ask, info, info_number};
 use crate::support::resp::Reply;
 use crate::support::tools;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 const KEYS: usize = 60;
 
 fn prepare(name: &str) -> Cluster {
@@ -34,18 +35,7 @@ fn start(cluster: &mut Cluster, node: usize, cores: usize, args: &[&str]) {
 
 fn start_all(cluster: &mut Cluster, cores: [usize; 3], args: &[&str]) {
     (1..=3).for_each(|node| start(cluster, node, cores[node - 1], args));
-    cluster.wait_until_ready();
-    wait_until_caught_up(cluster, 3);
-}
-
-/// Waits until no replica is empty. Before that, a new group survives no failure.
-fn wait_until_caught_up(cluster: &Cluster, nodes: usize) {
-    wait_for("no replica is empty", TIMEOUT, || {
-        (1..=nodes).all(|node| {
-            let groups = ask(cluster.client(node), &["FLARE.ADMIN", "GROUPS"]);
-            groups.is_ok_and(|reply| !reply.text().contains(" last=0 "))
-        })
-    });
+    cluster.wait_until_connected();
 }
 
 fn value(key: usize) -> String {
@@ -57,7 +47,7 @@ fn fill(cluster: &Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients[..3]);
     for key in (0..KEYS).cycle().take(5 * KEYS) {
         let set = ["SET", &format!("key-{key}"), &value(key)];
-        wait_for("a write", TIMEOUT, || matches!(client.call(&set, TIMEOUT), Fate::Done(_)));
+        wait_for("a write", || matches!(client.call(&set, TIMEOUT), Fate::Done(_)));
     }
 }
 
@@ -83,10 +73,6 @@ fn run(args: &[&str]) -> String {
     tools::text(&output)
 }
 
-fn wait_for_output(cluster: &mut Cluster, node: usize, text: &str) {
-    wait_for(text, TIMEOUT, || cluster.process(node).output().contains(text));
-}
-
 #[test]
 fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
     let mut cluster = prepare("unequal").with_standalone();
@@ -101,16 +87,16 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
         assert_filled(&[addr]);
         let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
         let mset = Vec::from_iter(["MSET"].into_iter().chain(pairs));
-        wait_for("MSET", TIMEOUT, || ask(addr, &mset).is_ok_and(|r| !matches!(r, Reply::Error(_))));
+        wait_for("MSET", || ask(addr, &mset).is_ok_and(|r| !matches!(r, Reply::Error(_))));
         let mut client = ClusterClient::new(&cluster.layout.clients);
         keys.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), value));
     }
 
-    wait_for("every core leads a group, and none more than three", TIMEOUT, || {
+    wait_for("every core leads a group, and none more than three", || {
         let mut led = (1..=3).flat_map(|node| per_core(&cluster, node, "groups_led"));
         led.all(|groups| (1..=3).contains(&groups))
     });
-    wait_for("only coalesced heartbeats are sent", TIMEOUT, || {
+    wait_for("only coalesced heartbeats are sent", || {
         let sent = || (1..=3).map(|n| info_number(cluster.client(n), "messages_sent")).sum::<u64>();
         let before = sent();
         std::thread::sleep(Duration::from_millis(600));
@@ -124,10 +110,10 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
     cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
     cluster.admin(2, "group add-replica all 4").unwrap();
     cluster.admin(3, "check").unwrap();
-    wait_for("node 1 is safe to stop", TIMEOUT, || cluster.admin(4, "node safe-to-stop 1").is_ok());
+    wait_for("node 1 is safe to stop", || cluster.admin(4, "node safe-to-stop 1").is_ok());
     assert_eq!(per_core(&cluster, node, "groups"), [3, 3, 3, 3]);
 
-    let directory = fresh_folder();
+    let directory = temp_dir();
     for via in [3, 4] {
         let (file, at) = (directory.path().join(format!("{via}.rdb")), cluster.client(via));
         let said = run(&["backup", "--at", &at.to_string(), file.to_str().unwrap()]);
@@ -146,7 +132,7 @@ fn each_node_advertises_its_own_cores() {
         let first = |node| cluster.client(node).port();
         let ports = (1..=3).flat_map(|node| first(node)..first(node) + cores[node - 1]);
         let ports = BTreeSet::from_iter(ports);
-        wait_for("all nodes list the same ports", TIMEOUT, || {
+        wait_for("all nodes list the same ports", || {
             (1..=3).all(|node| {
                 let Ok(nodes) = ask(cluster.client(node), &["CLUSTER", "NODES"]) else {
                     return false;
@@ -169,7 +155,7 @@ fn each_node_advertises_its_own_cores() {
 fn a_released_peer_with_another_count_is_refused() {
     let mut cluster = prepare("released");
     start(&mut cluster, 2, 2, &[]);
-    wait_for("the node starts", TIMEOUT, || ask(cluster.client(2), &["PING"]).is_ok());
+    wait_for("the node starts", || ask(cluster.client(2), &["PING"]).is_ok());
     let identity = std::fs::read_to_string(cluster.data(2).join("NODE")).unwrap();
     let cluster_id = identity.split_whitespace().nth(1).unwrap();
     // Node 1, incarnation 1, shard 0 of 3, the release's features and command version, 6 groups.
@@ -179,12 +165,11 @@ fn a_released_peer_with_another_count_is_refused() {
     hello.extend([0u32, 3, 1 << 24 | 7, 6].into_iter().flat_map(u32::to_le_bytes));
     let checksum = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&hello);
     hello[12..16].copy_from_slice(&checksum.to_le_bytes());
-    let mut stream = TcpStream::connect(cluster.peer(2)).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut stream = test_support::connect(cluster.peer(2));
     stream.write_all(&hello).unwrap();
     // The reply lets the peer log the mismatch too.
     assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), hello.len());
-    wait_for_output(&mut cluster, 2, "the peer runs 3 shards, this node 2; one of them runs a");
+    cluster.process(2).wait_for_output("the peer runs 3 shards, this node 2; one of them runs a");
 }
 
 #[test]
@@ -194,12 +179,12 @@ fn founders_that_disagree_about_the_voters_do_not_connect() {
     start(&mut cluster, 1, 1, &args);
     start(&mut cluster, 2, 2, &args);
     for node in [1, 2] {
-        wait_for_output(&mut cluster, node, "disagree about the voters");
+        cluster.process(node).wait_for_output("disagree about the voters");
     }
     // Equal counts do not undo the placement, also in a directory of the release.
-    cluster.process(2).terminate(TIMEOUT);
+    cluster.process(2).terminate();
     std::fs::remove_file(cluster.data(2).join("BOOTSTRAP")).unwrap();
     start(&mut cluster, 2, 1, &args);
-    wait_for_output(&mut cluster, 2, "disagree about the voters");
+    cluster.process(2).wait_for_output("disagree about the voters");
     assert!(!cluster.process(1).output().contains("peer connected"));
 }

@@ -5,14 +5,13 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::{PROGRAM, ask, info, wait_for};
+use crate::support::node::{PROGRAM, ask, info};
 use crate::support::resp::Reply;
-
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Three nodes with one group.
 fn prepare(name: &str) -> Cluster {
@@ -48,7 +47,7 @@ fn check(cluster: &Cluster, keys: Range<u64>, bytes: usize) {
 
 /// Waits until a node has applied the writes of `keys` keys.
 fn wait_for_keys(cluster: &Cluster, node: usize, keys: u64) {
-    wait_for("the node has every key", TIMEOUT, || {
+    wait_for("the node has every key", || {
         cluster.groups(node).is_some_and(|groups| groups.get(&1).is_some_and(|g| g.keys == keys))
     });
 }
@@ -60,7 +59,7 @@ fn snapshot(cluster: &Cluster, node: usize, keys: u64) -> PathBuf {
     let status = admin(&["STATUS", "1"]).unwrap();
     let applied = status.text().split_whitespace().find_map(|word| word.strip_prefix("applied="));
     let applied = applied.unwrap();
-    wait_for("a snapshot is taken", TIMEOUT, || {
+    wait_for("a snapshot is taken", || {
         let newest = admin(&["SNAPSHOT", "1", applied]).unwrap();
         newest.text().parse::<u64>().unwrap() >= applied.parse().unwrap()
     });
@@ -104,7 +103,7 @@ fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
 /// Starts a node that must exit, and checks its error.
 fn assert_does_not_start(cluster: &mut Cluster, node: usize, cause: &str) {
     cluster.start_node(node);
-    assert!(!cluster.process(node).wait(TIMEOUT).success());
+    assert!(!cluster.process(node).wait().success());
     let output = cluster.process(node).output();
     assert!(output.contains(cause), "{output}");
     println!("{}", output.lines().last().unwrap());
@@ -196,17 +195,17 @@ fn the_scrub_replaces_corrupt_files_before_a_restart_needs_them() {
     let tune = ["CONFIG", "SET", "scrub-interval", "1", "scrub-bytes-per-second", "64mb"];
     assert_eq!(ask(cluster.client(3), &tune).unwrap().text(), "OK");
     let metric = |name| metric(&cluster, 3, name);
-    wait_for("a pass ends", TIMEOUT, || metric("scrub_passes") > 0);
+    wait_for("a pass ends", || metric("scrub_passes") > 0);
     assert!(metric("scrub_corruptions") == 0 && metric("scrub_bytes") > 60 * BYTES as u64);
 
     // This entry is still in the log, but the restart has not read it.
     let segment = segments(&cluster, 3).remove(0);
     corrupt(&segment, 15);
-    wait_for("the corrupt segment is gone", TIMEOUT, || !segment.exists());
+    wait_for("the corrupt segment is gone", || !segment.exists());
 
     let newest = snapshot(&cluster, 3, 30);
     [&older, &newest].into_iter().for_each(|file| corrupt(file, 5));
-    wait_for("the corrupt snapshots are gone", TIMEOUT, || {
+    wait_for("the corrupt snapshots are gone", || {
         !older.exists() && metric("snapshots_replaced") > 0
     });
     assert!(metric("scrub_corruptions") >= 3);
@@ -236,7 +235,7 @@ fn a_follower_with_small_segments_stores_a_large_entry() {
     // As the leader, node 3 refuses the write.
     let set_large = |cluster: &Cluster, key: u64| {
         let mut client = ClusterClient::new(&cluster.layout.clients[..2]);
-        wait_for("another node leads", TIMEOUT, || {
+        wait_for("another node leads", || {
             let _ = ask(cluster.client(3), &["FLARE.ADMIN", "TRANSFER", "1", "1"]);
             cluster.groups(1).is_some_and(|groups| (1..=2).contains(&groups[&1].leader))
         });

@@ -2,7 +2,7 @@
 //! at the number of commands that succeeded, plus at most those whose fate their client does not
 //! know.
 //!
-//! `KILLS=50 cargo system counting:: -- --nocapture` kills that often.
+//! `TEST_SCALE` multiplies the kills.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -16,17 +16,16 @@ use std::time::Duration;
 use redis::AsyncCommands as _;
 use redis::cluster::ClusterClientBuilder;
 use redis::cluster_async::ClusterConnection;
+use test_support::settings::scaled;
+use test_support::wait::{TIMEOUT, wait_for};
 use tokio::task::JoinSet;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::wait_for;
 use crate::support::resp::Reply;
 use crate::support::tools;
 
-/// Leaders killed if nothing else is said.
 const KILLS: usize = 3;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What a client says of its counters: its commands that succeeded, may have, and did not.
 type Said = BTreeMap<String, BTreeMap<String, u64>>;
@@ -105,7 +104,7 @@ async fn count(
 fn check(name: &str, said: &Said, client: &mut ClusterClient) {
     let (mut sure, mut maybe, mut refused) = (0, 0, 0);
     for (counter, commands) in said {
-        let counted: u64 = match client.read(&["GET", counter], PATIENCE) {
+        let counted: u64 = match client.read(&["GET", counter], TIMEOUT) {
             Reply::Nil => 0,
             digits => digits.text().parse().unwrap(),
         };
@@ -124,8 +123,7 @@ fn check(name: &str, said: &Said, client: &mut ClusterClient) {
 
 #[test]
 fn counters_count_what_succeeded_while_leaders_are_killed() {
-    let kills = std::env::var("KILLS").ok().and_then(|n| n.parse().ok()).unwrap_or(KILLS);
-    let mut cluster = Cluster::start("counting");
+    let mut cluster = Cluster::start_small("counting");
     let ports: Vec<String> = (1..=3).map(|node| cluster.client(node).port().to_string()).collect();
     let ports = ports.join(",");
     let mut clients = Vec::new();
@@ -147,9 +145,9 @@ fn counters_count_what_succeeded_while_leaders_are_killed() {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for name in clients.iter().map(|client| client.name).chain(["redis-rs"]) {
         let counter = format!("{name}:0");
-        wait_for(&counter, PATIENCE, || client.read(&["GET", &counter], PATIENCE) != Reply::Nil);
+        wait_for(&counter, || client.read(&["GET", &counter], TIMEOUT) != Reply::Nil);
     }
-    for _ in 0..kills {
+    for _ in 0..scaled(KILLS) {
         thread::sleep(Duration::from_millis(700));
         let (leader, _) = cluster.busiest_leader();
         cluster.kill(leader);

@@ -6,19 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use test_support::wait::{TIMEOUT, wait_for};
+
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::{Cluster, GroupInfo};
-use crate::support::node::{info_number, wait_for};
+use crate::support::node::info_number;
 use crate::support::resp::{Reply, slot};
 
 const WRITERS: usize = 6;
-/// How long a write may be refused before the test gives up on the cluster.
-const WRITE_PATIENCE: Duration = Duration::from_secs(60);
-const READ_PATIENCE: Duration = Duration::from_secs(30);
 /// What the product promises, printed beside what was measured.
 const GAP_GOAL: Duration = Duration::from_secs(3);
-/// What this test insists on, on a machine that may be busy with anything.
-const GAP_BOUND: Duration = Duration::from_secs(20);
 
 /// When a key was acknowledged.
 type Acknowledgements = Arc<Mutex<Vec<(Instant, u16)>>>;
@@ -54,8 +51,7 @@ fn write(
     let mut written = Written::default();
     let (counter, list) = (format!("counter-{writer}"), format!("list-{writer}"));
     let counter_once = format!("once-{writer}");
-    let Fate::Done(Reply::Integer(session)) =
-        client.call(&["FLARE.SESSION", "OPEN"], WRITE_PATIENCE)
+    let Fate::Done(Reply::Integer(session)) = client.call(&["FLARE.SESSION", "OPEN"], TIMEOUT)
     else {
         panic!("no session could be opened");
     };
@@ -65,7 +61,7 @@ fn write(
             break;
         }
         let (key, value) = (key(writer, number), value(writer, number));
-        match client.call(&["SET", &key, &value], WRITE_PATIENCE) {
+        match client.call(&["SET", &key, &value], TIMEOUT) {
             Fate::Done(reply) => {
                 assert_eq!(reply, Reply::Text("OK".to_owned()));
                 written.acknowledged.push(number);
@@ -74,12 +70,12 @@ fn write(
             Fate::Maybe => written.uncertain.push(number),
             Fate::Refused(why) => assert!(end.load(Ordering::Relaxed), "{key}: {why}"),
         }
-        match client.call(&["INCR", &counter], WRITE_PATIENCE) {
+        match client.call(&["INCR", &counter], TIMEOUT) {
             Fate::Done(_) => written.increments += 1,
             Fate::Maybe => written.increments_uncertain += 1,
             Fate::Refused(why) => assert!(end.load(Ordering::Relaxed), "{counter}: {why}"),
         }
-        match client.once(&session, number, &["INCR", &counter_once], WRITE_PATIENCE) {
+        match client.once(&session, number, &["INCR", &counter_once], TIMEOUT) {
             Some(reply) => {
                 written.once += 1;
                 assert_eq!(reply, Reply::Integer(written.once as i64), "it took effect once");
@@ -89,7 +85,7 @@ fn write(
         if number % 16 != 0 {
             continue;
         }
-        match client.call(&["APPEND", &list, &format!("{number},")], WRITE_PATIENCE) {
+        match client.call(&["APPEND", &list, &format!("{number},")], TIMEOUT) {
             Fate::Done(_) => written.tokens.push(number),
             Fate::Maybe => written.tokens_uncertain.push(number),
             Fate::Refused(why) => assert!(end.load(Ordering::Relaxed), "{list}: {why}"),
@@ -101,7 +97,7 @@ fn write(
 /// Looks at everything a writer wrote: all that was acknowledged is there, nothing is there twice.
 fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
     for &number in &written.acknowledged {
-        let reply = client.read(&["GET", &key(writer, number)], READ_PATIENCE);
+        let reply = client.read(&["GET", &key(writer, number)], TIMEOUT);
         assert_eq!(
             reply,
             Reply::Text(value(writer, number)),
@@ -109,7 +105,7 @@ fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
             key(writer, number)
         );
     }
-    let counter = client.read(&["GET", &format!("counter-{writer}")], READ_PATIENCE);
+    let counter = client.read(&["GET", &format!("counter-{writer}")], TIMEOUT);
     let counted: u64 = counter.text().parse().unwrap();
     let most = written.increments + written.increments_uncertain;
     assert!(
@@ -118,9 +114,9 @@ fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
         written.increments,
         written.increments_uncertain
     );
-    let once = client.read(&["GET", &format!("once-{writer}")], READ_PATIENCE);
+    let once = client.read(&["GET", &format!("once-{writer}")], TIMEOUT);
     assert_eq!(once.text(), written.once.to_string(), "each increment of a session counts once");
-    let list = client.read(&["GET", &format!("list-{writer}")], READ_PATIENCE);
+    let list = client.read(&["GET", &format!("list-{writer}")], TIMEOUT);
     let mut times: BTreeMap<u64, u32> = BTreeMap::new();
     for token in list.text().split_terminator(',') {
         *times.entry(token.parse().unwrap()).or_default() += 1;
@@ -143,27 +139,19 @@ fn gap(died: Instant, groups: &BTreeMap<u64, GroupInfo>, seen: &Acknowledgements
         let mut after = seen.iter().filter(|(at, slot)| *at > died && slots.contains(slot));
         after.next().map(|(at, _)| *at - died)
     };
-    let mut longest = Duration::ZERO;
-    for group in groups.values() {
-        let mut first = None;
-        wait_for("a dead leader's groups take writes again", GAP_BOUND, || {
-            first = first_after(group);
-            first.is_some()
-        });
-        longest = longest.max(first.unwrap());
-    }
-    longest
+    let wait = |group| wait_for("a dead leader's groups take writes again", || first_after(group));
+    groups.values().map(wait).max().unwrap_or_default()
 }
 
 /// Waits until a node has as many keys in each group as any node has now.
-fn wait_until_caught_up(cluster: &Cluster, node: usize) -> Duration {
+fn wait_until_caught_up(cluster: &Cluster, node: usize) {
     let others: Vec<_> = (1..=3).filter(|&n| n != node).collect();
     let goals: Vec<_> = others.iter().map(|&n| cluster.groups(n).unwrap()).collect();
-    wait_for("the restarted node catches up", Duration::from_secs(60), || {
+    wait_for("the restarted node catches up", || {
         cluster.groups(node).is_some_and(|own| {
             own.iter().all(|(id, group)| goals.iter().all(|goal| group.keys >= goal[id].keys))
         })
-    })
+    });
 }
 
 fn start_writers(
@@ -182,11 +170,11 @@ fn start_writers(
 
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
-    let mut cluster = Cluster::start("crash");
+    let mut cluster = Cluster::start_small("crash");
     let end = Arc::new(AtomicBool::new(false));
     let seen = Acknowledgements::default();
     let writers = start_writers(&cluster, &end, &seen);
-    let written = |n| wait_for("writes", READ_PATIENCE, || seen.lock().unwrap().len() > n);
+    let written = |n| wait_for("writes", || seen.lock().unwrap().len() > n);
     written(2000);
 
     let (busiest, led) = cluster.busiest_leader();
@@ -198,9 +186,8 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     println!("longest time without writes: {gap:?}, {goal} the goal of {GAP_GOAL:?}");
 
     cluster.start_node(busiest);
-    let took = cluster.wait_until_ready();
-    let caught_up = wait_until_caught_up(&cluster, busiest);
-    println!("restarted: ready after {took:?}, caught up {caught_up:?} later, under load");
+    cluster.wait_until_ready();
+    wait_until_caught_up(&cluster, busiest);
 
     // Its vote and its log count again: with another node gone there is no majority without it.
     let other = busiest % 3 + 1;
@@ -219,10 +206,7 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
         cluster.kill(node);
     }
     end.store(true, Ordering::Relaxed);
-    for node in 1..=3 {
-        cluster.start_node(node);
-    }
-    let took = cluster.wait_until_ready();
+    cluster.restart_all();
     let written: Vec<Written> = writers.into_iter().map(|w| w.join().unwrap()).collect();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (writer, written) in written.iter().enumerate() {
@@ -230,7 +214,7 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     }
     let sum = |f: fn(&Written) -> usize| written.iter().map(f).sum::<usize>();
     println!(
-        "all three killed: ready after {took:?}; {} keys, {} increments and {} appends were \
+        "all three killed: {} keys, {} increments and {} appends were \
          acknowledged and are there once; {} writes were uncertain",
         sum(|w| w.acknowledged.len()),
         sum(|w| w.increments as usize),
@@ -246,7 +230,7 @@ fn assert_replicas_agree(cluster: &Cluster) {
         let groups = cluster.groups(node)?;
         Some(groups.into_iter().map(|(id, g)| (id, g.keys)).collect::<Vec<_>>())
     };
-    wait_for("all replicas agree", READ_PATIENCE, || {
+    wait_for("all replicas agree", || {
         let first = keys(1);
         first.is_some() && first == keys(2) && first == keys(3)
     });

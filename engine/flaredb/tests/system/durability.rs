@@ -6,14 +6,15 @@ use std::thread;
 use std::time::Duration;
 
 use test_support::ports::dev_port;
+use test_support::process::{Process, cpu_seconds};
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support;
-use crate::support::cluster::{Cluster, fresh_folder, is_ready};
-use crate::support::node::{PROGRAM, Process, cpu_seconds, info_number, wait_for};
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::{Cluster, is_ready};
+use crate::support::node::{PROGRAM, info, info_number};
 use crate::support::resp::{Connection, Reply, command};
 use crate::support::tools;
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The lines of a trace that open a WAL segment for writing.
 fn segment_opens(trace: &str) -> Vec<&str> {
@@ -26,7 +27,7 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     let Some(strace) = tools::find("strace") else {
         return;
     };
-    let probe = tools::run(Command::new(&strace).arg("true"), "", PATIENCE);
+    let probe = tools::run(Command::new(&strace).arg("true"), "", TIMEOUT);
     if !probe.status.success() {
         test_support::skip(format!("strace is not permitted: {}", tools::text(&probe)));
         return;
@@ -46,17 +47,15 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
         ])
         .arg(&trace)
         .arg(start.get_program())
-        .args(start.get_args())
-        // By itself it takes whichever method is faster on this disk.
-        .env("FLAREDB_LOG_SYNC", "dsync");
+        .args(start.get_args());
     cluster.run(1, traced);
     cluster.start_node(2);
     cluster.start_node(3);
     cluster.wait_until_ready();
-    let mut client = support::client::ClusterClient::new(&cluster.layout.clients);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..200 {
-        let fate = client.call(&["SET", &format!("traced-{n}"), "x"], PATIENCE);
-        assert_eq!(fate, support::client::Fate::Done(Reply::Text("OK".to_owned())));
+        let fate = client.call(&["SET", &format!("traced-{n}"), "x"], TIMEOUT);
+        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
     }
     let text = std::fs::read_to_string(&trace).unwrap();
     let rings = text.lines().filter(|l| l.contains("io_uring_setup(") && !l.contains("= -1"));
@@ -68,16 +67,43 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     println!("{}", direct.copied().next().unwrap_or_default());
 }
 
+/// The other tests use `dsync`.
+#[test]
+fn writes_survive_a_kill_with_every_other_sync_method() {
+    let mut cluster = Cluster::prepare("methods");
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (3, Some(1 << 20));
+    let start = |cluster: &mut Cluster| {
+        for (node, method) in [(1, "auto"), (2, "flush"), (3, "blocking")] {
+            cluster.layout.log_sync = method;
+            cluster.start_node(node);
+        }
+        cluster.wait_until_connected();
+        [1, 2, 3].map(|node| {
+            let mut fields = info(cluster.client(node)).unwrap().into_iter();
+            fields.find(|(name, _)| name == "wal_sync").unwrap().1
+        })
+    };
+    let methods = start(&mut cluster);
+    assert!(["dsync", "flush"].contains(&methods[0].as_str()), "{methods:?}");
+    assert_eq!(methods[1..], ["flush", "blocking"]);
+    let keys = Vec::from_iter((0..30).map(|n| format!("key-{n}")));
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    keys.iter().for_each(|key| drop(client.read(&["SET", key, key], TIMEOUT)));
+    (1..=3).for_each(|node| cluster.kill(node));
+    assert_eq!(start(&mut cluster), methods);
+    keys.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), key));
+}
+
 #[test]
 fn many_commands_share_one_durable_write() {
     const BATCHES: usize = 40;
     const BATCH: usize = 256;
-    let cluster = Cluster::start("grouping");
+    let cluster = Cluster::start_small("grouping");
     let (node, _) = cluster.busiest_leader();
     let address = cluster.client(node);
     let keys = Vec::from_iter(cluster.keys_led_by(node, "grouped").take(BATCH));
     let before = info_number(address, "wal_writes");
-    let mut connection = Connection::open(address, PATIENCE).unwrap();
+    let mut connection = Connection::open(address, TIMEOUT).unwrap();
     for batch in 0..BATCHES {
         let value = format!("batch {batch}");
         let sets = keys.iter().flat_map(|key| command(&["SET", key, &value]));
@@ -95,15 +121,15 @@ fn many_commands_share_one_durable_write() {
 
 #[test]
 fn an_idle_cluster_costs_next_to_nothing() {
-    const LOOK: Duration = Duration::from_secs(10);
-    let folder = fresh_folder();
+    const LOOK: Duration = Duration::from_secs(3);
+    let folder = temp_dir();
     let port = dev_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut dev = Command::new(PROGRAM);
     dev.args(["dev", "--nodes", "3", "--port", &port.to_string()]);
     dev.arg("--data").arg(folder.path().join("dev"));
     let dev = Process::spawn(dev, &folder.path().join("dev.log"));
-    wait_for("the dev cluster is ready", PATIENCE, || is_ready(address));
+    wait_for("the dev cluster is ready", || is_ready(address));
     thread::sleep(Duration::from_secs(1));
     let before = cpu_seconds(dev.pid());
     thread::sleep(LOOK);

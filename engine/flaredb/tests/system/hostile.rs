@@ -1,7 +1,7 @@
 //! All hostile clients at once, and one that behaves: it gets every answer, and the node's memory
 //! is bounded. How long its answers take, alone and among the others, is printed.
 //!
-//! `PROGRAM=$PWD/target/release/flaredb CONNECTIONS=10000 SECONDS=30` selects the full size.
+//! `FLAREDB_BIN=$PWD/target/release/flaredb TEST_SCALE=30` selects the full size.
 //! `KINDS=greedy,flood` leaves out the other kinds. With `APART=1` they bother another cluster:
 //! what answers take longer then is due to the processors that all share, not to the node.
 //!
@@ -15,12 +15,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::client::{ClusterClient, Fate};
+use test_support::process::{peak_bytes, resident_bytes};
+use test_support::settings::scaled;
+use test_support::wait::{TIMEOUT, wait_for};
+
+use crate::support::chaos::StopOnDrop;
+use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::{info_number, peak_bytes, resident_bytes, wait_for};
+use crate::support::node::info_number;
 use crate::support::resp::{Reply, command};
 
-const PATIENCE: Duration = Duration::from_secs(60);
 /// What the hostile may cost a node, in bytes, beside some for each connection.
 const COST_BYTES_MAX: u64 = 512 << 20;
 const CONNECTION_BYTES_MAX: u64 = 64 << 10;
@@ -34,10 +38,6 @@ const COUNTED: [&str; 4] = [
     "total_net_output_bytes",
     "total_connections_received",
 ];
-
-fn setting(name: &str, usual: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
-}
 
 /// Whether this kind of the hostile takes part.
 fn is_wanted(kind: &str) -> bool {
@@ -54,9 +54,9 @@ fn started(name: &str, connections: u64) -> Cluster {
     cluster.start_all();
     // While new nodes lay out their logs answers are slow without any help of the hostile. That
     // matters where the figures do.
-    if std::env::var_os("PROGRAM").is_some() {
+    if option_env!("FLAREDB_BIN").is_some() {
         let has_spares = |node| info_number(cluster.client(node), "wal_spares") >= 3;
-        wait_for("the logs are laid out", PATIENCE, || (1..=3).all(has_spares));
+        wait_for("the logs are laid out", || (1..=3).all(has_spares));
     }
     cluster
 }
@@ -64,15 +64,6 @@ fn started(name: &str, connections: u64) -> Cluster {
 /// A key whose group node 1 leads.
 fn own_key(cluster: &Cluster) -> String {
     cluster.keys_led_by(1, "good").next().unwrap()
-}
-
-/// Tells the hostile to stop when dropped, also if the test fails.
-struct Stop<'s>(&'s AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Writes and reads one key for so long; prints how long the answers took.
@@ -84,10 +75,8 @@ fn behave(name: &str, cluster: &Cluster, key: &str, time: Duration) {
         let value = took.len().to_string();
         let asked = Instant::now();
         // To set it once more does no harm, should its leader change in between.
-        while client.call(&["SET", key, &value], PATIENCE) != Fate::Done(Reply::Text("OK".into())) {
-            assert!(asked.elapsed() < PATIENCE, "no answer to a SET");
-        }
-        assert_eq!(client.read(&["GET", key], PATIENCE), Reply::Text(value));
+        assert_eq!(client.read(&["SET", key, &value], TIMEOUT).text(), "OK");
+        assert_eq!(client.read(&["GET", key], TIMEOUT), Reply::Text(value));
         took.push(asked..Instant::now());
     }
     tell(name, &took);
@@ -186,8 +175,8 @@ fn dawdle(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
 
 #[test]
 fn the_hostile_do_not_keep_others_from_their_answers() {
-    let connections = setting("CONNECTIONS", 300);
-    let time = Duration::from_secs(setting("SECONDS", 3));
+    let connections = scaled(300_u64);
+    let time = Duration::from_secs(scaled(3));
     let cluster = started("hostile", connections);
     let other = std::env::var_os("APART").map(|_| started("apart", connections));
     let bothered = other.as_ref().unwrap_or(&cluster);
@@ -230,7 +219,7 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
             let stop = &stop;
             scope.spawn(move || pester(address, bytes, reads, stop));
         }
-        let stops = Stop(&stop);
+        let stops = StopOnDrop(&stop);
         let counted = || COUNTED.map(|name| info_number(address, name));
         let before = counted();
         behave("among the hostile", &cluster, &key, time);
@@ -246,7 +235,7 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
         grown >> 10
     );
     assert!(grown < COST_BYTES_MAX + connections * CONNECTION_BYTES_MAX, "{grown} bytes");
-    wait_for("every slot is served afterwards", PATIENCE, || is_ready(address));
+    wait_for("every slot is served afterwards", || is_ready(address));
     let told = info_number(address, "protocol_errors") > 0;
     assert!(told || !is_wanted("noise"), "nobody was told of the noise");
 }

@@ -7,9 +7,10 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use test_support::ports::dev_port;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
-use crate::support::cluster::fresh_folder;
-use crate::support::node::{PROGRAM, wait_for};
+use crate::support::node::PROGRAM;
 
 /// Exit code, standard output and standard error of `flaredb inspect wal`.
 fn inspect(verb: &str, dir: &Path, rest: &[&str]) -> (i32, String, String) {
@@ -53,7 +54,7 @@ fn flip(dir: &Path, offset: u64) {
 
 #[test]
 fn a_whole_log_is_shown_counted_and_exported() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let dir = written(folder.path());
     let (code, said, _) = inspect("verify", &dir, &[]);
     assert!(code == 0 && said.starts_with("sound: 1 segments, "), "{said}");
@@ -94,10 +95,10 @@ fn a_whole_log_is_shown_counted_and_exported() {
 
 #[test]
 fn a_log_in_use_is_only_looked_at_live() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let mut node = dev(folder.path(), "30s").spawn().unwrap();
     let dir = folder.path().join("node-1/core-000/wal");
-    wait_for("writes", std::time::Duration::from_secs(30), || {
+    wait_for("writes", || {
         let (code, said, _) = inspect("tail", &dir, &["--live", "-n", "30"]);
         code == 0 && said.matches(" NORMAL").count() >= 20
     });
@@ -124,7 +125,7 @@ fn a_log_in_use_is_only_looked_at_live() {
 
 #[test]
 fn damage_is_named_and_taken_away_only_when_asked() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let dir = written(folder.path());
     let (_, before) = json("verify", &dir);
     let (_, said, _) = inspect("dump", &dir, &["--group", "1", "--from", "9", "--to", "9"]);
@@ -173,7 +174,7 @@ fn damage_is_named_and_taken_away_only_when_asked() {
 
 #[test]
 fn mistakes_get_one_sentence() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     for verb in ["dump", "verify", "stat", "tail", "quarantine"] {
         let (code, said, why) = inspect(verb, folder.path(), &[]);
         assert!(code == 2 && said.is_empty() && why.lines().count() == 1, "{why}");

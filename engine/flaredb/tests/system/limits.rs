@@ -7,13 +7,14 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::disks::Disk;
-use crate::support::node::{info, info_number, wait_for};
-use crate::support::resp::{Connection, Reply, command, slot};
+use test_support::disks::Disk;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::support::client::{ClusterClient, Fate};
+use crate::support::cluster::Cluster;
+use crate::support::node::{info, info_number};
+use crate::support::resp::{Connection, Reply, command, slot};
 
 fn resident(address: SocketAddr) -> u64 {
     info_number(address, "used_memory_rss")
@@ -33,9 +34,9 @@ fn key_led_by(cluster: &Cluster, node: usize, number: usize) -> String {
 }
 
 fn set(client: &mut ClusterClient, key: &str, value: &str) {
-    let mut fate = client.call(&["SET", key, value], PATIENCE);
+    let mut fate = client.call(&["SET", key, value], TIMEOUT);
     while fate == Fate::Maybe {
-        fate = client.call(&["SET", key, value], PATIENCE);
+        fate = client.call(&["SET", key, value], TIMEOUT);
     }
     assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
 }
@@ -96,7 +97,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
     println!("resident memory grew by {} KiB at most", (peak - before) >> 10);
     // Who floods with questions has 128 answers of 20 KB under way at most, and there are four.
     assert!(peak - before < 300 << 20, "floods cost {} bytes", peak - before);
-    assert_eq!(client.read(&["GET", &small[1]], PATIENCE).text(), "x");
+    assert_eq!(client.read(&["GET", &small[1]], TIMEOUT).text(), "x");
 }
 
 #[test]
@@ -108,12 +109,12 @@ fn half_commands_cost_bounded_memory() {
     let half = &whole[..900_000];
     let mut open = Vec::new();
     for _ in 0..400 {
-        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        let mut connection = Connection::open(address, TIMEOUT).unwrap();
         // Some are cut off before they have said it all.
         let _ = connection.send(half);
         open.push(connection);
     }
-    wait_for("some are cut off", PATIENCE, || counted(address, "clients_cut_off") > 0);
+    wait_for("some are cut off", || counted(address, "clients_cut_off") > 0);
     let grown = resident(address).saturating_sub(before);
     println!("400 commands of 900 KB in part cost {} KiB", grown >> 10);
     // 64 MiB are allowed; a buffer that grows has up to twice the room that it needs.
@@ -134,19 +135,13 @@ fn a_byte_does_not_keep_the_room_of_what_came_before() {
     said.push(b'*');
     let mut open = Vec::new();
     for _ in 0..300 {
-        let mut connection = Connection::open(address, PATIENCE).unwrap();
+        let mut connection = Connection::open(address, TIMEOUT).unwrap();
         connection.send(&said).unwrap();
         connection.receive().unwrap();
         open.push(connection);
     }
     let grown = resident(address).saturating_sub(before);
     assert!(grown < 150 << 20, "{grown} bytes for 300 that are unread");
-}
-
-fn signal(cluster: &mut Cluster, node: usize, signal: i32) {
-    let pid = cluster.process(node).pid() as i32;
-    // SAFETY: a plain system call; the process is ours and was not waited for.
-    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
 }
 
 #[test]
@@ -156,7 +151,7 @@ fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
     let keys: Vec<String> = (0..10).map(|n| format!("key-{n}")).collect();
     keys.iter().for_each(|key| set(&mut client, key, "first"));
     let before = [1, 2].map(|node| resident(cluster.client(node)));
-    signal(&mut cluster, 3, libc::SIGSTOP);
+    cluster.process(3).pause();
     // Its groups get other leaders, and every log grows by much more than any buffer holds.
     let mut peak = before;
     for round in 0..120 {
@@ -170,8 +165,8 @@ fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
     let grown = [0, 1].map(|place| peak[place].saturating_sub(before[place]));
     println!("resident memory grew by {:?} KiB", grown.map(|bytes| bytes >> 10));
     assert!(grown.iter().all(|bytes| *bytes < 300 << 20), "{grown:?}");
-    signal(&mut cluster, 3, libc::SIGCONT);
-    wait_for("node 3 has all keys again", PATIENCE, || {
+    cluster.process(3).resume();
+    wait_for("node 3 has all keys again", || {
         let of = |node| cluster.groups(node).map(|g| g.values().map(|g| g.keys).sum::<u64>());
         of(3) == Some(10) && of(1) == Some(10)
     });
@@ -197,13 +192,13 @@ fn started_on(disk: &Disk, first: usize, name: &str) -> Cluster {
         }
         cluster.run(node, command);
     }
-    cluster.wait_until_ready();
+    cluster.wait_until_settled();
     cluster
 }
 
 #[test]
 fn full_disks_refuse_writes_answer_reads_and_recover() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let Some(disk) = small_disk(folder.path(), 160 << 20) else { return };
     let mut cluster = started_on(&disk, 2, "full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
@@ -215,18 +210,17 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
     disk.fill();
     // They wait in the same group in which others read.
     let write = command(&["SET", &format!("write-{{{key}}}"), &"v".repeat(100_000)]);
-    let until = Instant::now() + PATIENCE;
     let mut waiting = Vec::new();
-    let refusal = loop {
-        assert!(Instant::now() < until, "writes are not refused");
+    let refusal = wait_for("a write is refused", || {
         let mut connection = Connection::open(address, Duration::from_millis(100)).unwrap();
         connection.send(&write).unwrap();
         match connection.receive() {
-            Ok(Reply::Error(text)) => break text,
+            Ok(Reply::Error(text)) => return Some(text),
             Ok(_) => {}
             Err(_) => waiting.push(connection),
         }
-    };
+        None
+    });
     println!("{} writes wait, then a full disk answers: {refusal}", waiting.len());
     assert!(refusal.starts_with("OVERLOADED") || refusal.starts_with("CLUSTERDOWN"), "{refusal}");
     for node in 1..=3 {
@@ -235,13 +229,13 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
         println!("resident memory of node {node} grew by {} KiB", grown >> 10);
         assert!(grown < 100 << 20, "{grown} bytes");
     }
-    let mut reader = Connection::open(address, PATIENCE).unwrap();
+    let mut reader = Connection::open(address, TIMEOUT).unwrap();
     assert_eq!(reader.call(&["GET", &key]).unwrap().text(), "before", "reads go on");
 
     // Everything goes on by itself when there is room again.
     disk.empty();
     set(&mut client, &key, "after");
-    assert_eq!(client.read(&["GET", &key], PATIENCE).text(), "after");
+    assert_eq!(client.read(&["GET", &key], TIMEOUT).text(), "after");
     drop(waiting);
     drop(cluster);
     drop(disk);
@@ -249,7 +243,7 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
 
 #[test]
 fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
-    let folder = fresh_folder();
+    let folder = temp_dir();
     let Some(disk) = small_disk(folder.path(), 80 << 20) else { return };
     let cluster = started_on(&disk, 3, "one-full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
@@ -261,7 +255,7 @@ fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     // These take what room the log of node 3 had left.
     let value = "v".repeat(100_000);
     others.iter().for_each(|key| set(&mut client, key, &value));
-    wait_for("node 3 leads nothing", PATIENCE, || {
+    wait_for("node 3 leads nothing", || {
         cluster.groups(1).is_some_and(|groups| groups.values().all(|g| g.leader != 3))
     });
     led.iter().for_each(|key| set(&mut client, key, "written"));
@@ -269,7 +263,7 @@ fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     for group in 1..=5 {
         cluster.admin(1, &format!("group remove-replica {group} 3")).unwrap();
     }
-    wait_for("node 3 leads the group that it still has", PATIENCE, || {
+    wait_for("node 3 leads the group that it still has", || {
         cluster.groups(1).is_some_and(|groups| groups[&6].leader == 3)
     });
     drop(cluster);

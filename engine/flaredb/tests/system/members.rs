@@ -7,6 +7,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use linearizability::{Verdict, check};
+use test_support::settings::{scaled, seed};
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support;
 use crate::support::chaos::explain::explain;
@@ -14,10 +16,9 @@ use crate::support::chaos::nemesis::Nemesis;
 use crate::support::chaos::worker::{self, Log, Shared};
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::{Cluster, admin};
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 use crate::support::resp::Reply;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 /// How far the search may go for a single key.
 const PLACES: usize = 2_000_000;
 
@@ -43,7 +44,7 @@ impl Load {
     /// Every client is answered once more, then all that was said is judged.
     fn end(self) {
         let healed = self.shared.now();
-        wait_for("every client is answered again", PATIENCE, || {
+        wait_for("every client is answered again", || {
             assert!(self.clients.iter().all(|client| !client.is_finished()), "a client gave up");
             self.shared.answered.iter().all(|at| at.load(Ordering::Relaxed) > healed)
         });
@@ -73,7 +74,7 @@ impl Steady {
             let mut count = 0;
             while !stop.load(Ordering::Relaxed) {
                 let key = format!("steady-{}", count % 97);
-                let fate = client.call(&["INCR", &key], PATIENCE);
+                let fate = client.call(&["INCR", &key], TIMEOUT);
                 let expected = Reply::Integer(count / 97 + 1);
                 assert_eq!(fate, Fate::Done(expected), "{key}");
                 count += 1;
@@ -101,7 +102,7 @@ fn voters(cluster: &Cluster, node: usize, group: u64) -> Option<String> {
 }
 
 fn wait_for_voters(cluster: &Cluster, nodes: &[usize], expected: &str) {
-    wait_for(&format!("all groups have the voters {expected}"), PATIENCE, || {
+    wait_for(&format!("all groups have the voters {expected}"), || {
         nodes.iter().all(|node| {
             (1..=6).all(|group| voters(cluster, *node, group).as_deref() == Some(expected))
         })
@@ -110,7 +111,7 @@ fn wait_for_voters(cluster: &Cluster, nodes: &[usize], expected: &str) {
 
 /// CLUSTER NODES, SLOTS and INFO of these nodes tell of these nodes, and of leaders for all slots.
 fn wait_for_map(cluster: &Cluster, nodes: &[usize]) {
-    wait_for(&format!("{nodes:?} own all slots"), PATIENCE, || {
+    wait_for(&format!("{nodes:?} own all slots"), || {
         nodes.iter().all(|node| {
             let text = |words: &[&str]| match ask(cluster.client(*node), words) {
                 Ok(Reply::Text(text)) => text,
@@ -127,7 +128,7 @@ fn wait_for_map(cluster: &Cluster, nodes: &[usize]) {
 
 #[test]
 fn three_nodes_become_four_and_three_again_under_load() {
-    let mut cluster = Cluster::start("three-four-three");
+    let mut cluster = Cluster::start_small("three-four-three");
     assert_eq!(cluster.start_joiner(), 4);
     let steady = Steady::start(&cluster);
     let load = Load::start(&cluster, 3431, 6);
@@ -143,7 +144,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
     let again = cluster.admin(3, "group add-replica all 4").unwrap();
     assert_eq!(again, "done: 6 groups have the requested placement\n", "a repeat has no steps");
     // Leaders come to the new node by themselves.
-    wait_for("the new node leads", PATIENCE, || {
+    wait_for("the new node leads", || {
         let groups = cluster.groups(4).unwrap_or_default();
         groups.values().any(|group| group.leader == 4)
     });
@@ -171,15 +172,8 @@ fn three_nodes_become_four_and_three_again_under_load() {
 
 /// Runs a command by way of any of these nodes until it goes well: what was stopped goes on.
 fn insist(cluster: &Cluster, by: &[usize], words: &str) -> String {
-    let mut said = Vec::new();
-    for by in by.iter().cycle().take(20) {
-        match cluster.admin(*by, words) {
-            Ok(text) => return text,
-            Err(text) => said.push(text),
-        }
-        thread::sleep(Duration::from_millis(200));
-    }
-    panic!("{words} does not go well: {said:#?}");
+    let mut by = by.iter().cycle();
+    wait_for(&format!("`{words}` succeeds"), || cluster.admin(*by.next().unwrap(), words))
 }
 
 fn add_node(cluster: &Cluster, node: usize) {
@@ -192,14 +186,14 @@ fn fill(cluster: &Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let value = "x".repeat(4096);
     for n in 0..300 {
-        let fate = client.call(&["SET", &format!("fill-{n}"), &value], PATIENCE);
+        let fate = client.call(&["SET", &format!("fill-{n}"), &value], TIMEOUT);
         assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
     }
 }
 
 #[test]
 fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
-    let mut cluster = Cluster::start("killed-midway");
+    let mut cluster = Cluster::start_small("killed-midway");
     cluster.start_joiner();
     add_node(&cluster, 4);
     fill(&cluster);
@@ -222,12 +216,12 @@ fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
         let expected = if new == 4 { "1,2,4" } else { "1,2,3" };
         wait_for_voters(&cluster, &[1, 2, new], expected);
         let gone = |group| voters(&cluster, old, group).is_none();
-        wait_for("the old replicas are gone", PATIENCE, || (1..=6).all(gone));
+        wait_for("the old replicas are gone", || (1..=6).all(gone));
     }
     load.end();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..300 {
-        let Reply::Text(value) = client.read(&["GET", &format!("fill-{n}")], PATIENCE) else {
+        let Reply::Text(value) = client.read(&["GET", &format!("fill-{n}")], TIMEOUT) else {
             panic!("fill-{n} is lost");
         };
         assert_eq!(value.len(), 4096);
@@ -238,9 +232,8 @@ fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
 fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     let mut cluster = Cluster::prepare("removed-away");
     // Whatever one shard hears must reach the others of its node.
-    cluster.layout.cores = 2;
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.wait_until_ready();
+    (cluster.layout.cores, cluster.layout.segment_bytes) = (2, Some(4 << 20));
+    cluster.start_all();
     fill(&cluster);
     cluster.kill(3);
     cluster.prepare_joiner();
@@ -259,7 +252,7 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     println!("{both:?}");
     wait_for_voters(&cluster, &[1, 2, 4], "1,2,4");
     cluster.start_node(3);
-    wait_for("node 3 holds nothing", PATIENCE, || {
+    wait_for("node 3 holds nothing", || {
         (1..=6).all(|group| voters(&cluster, 3, group).is_none())
             && ask(cluster.client(3), &["PING"]).is_ok()
     });
@@ -275,15 +268,13 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     wait_for_voters(&cluster, &[3, 4], "3,4");
     // A node is emptied and leaves; what it held is elsewhere.
     println!("{}", insist(&cluster, &[2], "node drain 4"));
-    wait_for("node 4 holds nothing", PATIENCE, || {
-        (1..=6).all(|group| voters(&cluster, 4, group).is_none())
-    });
+    wait_for("node 4 holds nothing", || (1..=6).all(|group| voters(&cluster, 4, group).is_none()));
     println!("{}", insist(&cluster, &[1], "node remove 4"));
     wait_for_map(&cluster, &[1, 2, 3]);
     cluster.kill(4);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..300 {
-        let reply = client.read(&["STRLEN", &format!("fill-{n}")], PATIENCE);
+        let reply = client.read(&["STRLEN", &format!("fill-{n}")], TIMEOUT);
         assert_eq!(reply, Reply::Integer(4096));
     }
 }
@@ -291,14 +282,14 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
 /// What a lost disk had promised nobody knows: with an empty memory it must not vote.
 #[test]
 fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {
-    let mut cluster = Cluster::start("lost-disk");
+    let mut cluster = Cluster::start_small("lost-disk");
     fill(&cluster);
     cluster.kill(3);
     std::fs::remove_dir_all(cluster.data(3)).unwrap();
     let mut command = cluster.command(3);
     command.arg("--join");
     cluster.run(3, command);
-    wait_for("it answers", PATIENCE, || ask(cluster.client(3), &["PING"]).is_ok());
+    wait_for("it answers", || ask(cluster.client(3), &["PING"]).is_ok());
     let load = Load::start(&cluster, 3, 4);
     // Its leaders speak to it all the while.
     thread::sleep(Duration::from_secs(3));
@@ -309,14 +300,14 @@ fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {
     cluster.kill(1);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..300 {
-        let reply = client.read(&["STRLEN", &format!("fill-{n}")], PATIENCE);
+        let reply = client.read(&["STRLEN", &format!("fill-{n}")], TIMEOUT);
         assert_eq!(reply, Reply::Integer(4096));
     }
 }
 
 #[test]
 fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
-    let mut cluster = Cluster::start("made-anew");
+    let mut cluster = Cluster::start_small("made-anew");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let groups = cluster.groups(1).unwrap();
     let last = &groups[&6];
@@ -325,7 +316,7 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
         .find(|key| (last.first_slot..=last.last_slot).contains(&support::resp::slot(key)));
     let key = key.unwrap();
     for n in 1..=50 {
-        assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(n)));
+        assert_eq!(client.call(&["INCR", &key], TIMEOUT), Fate::Done(Reply::Integer(n)));
     }
     let sure = cluster.admin(1, "group destroy 6").unwrap_err();
     assert!(sure.contains("--yes"), "{sure}");
@@ -341,7 +332,7 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
         cluster.start_node(node);
     }
     cluster.start_node(3);
-    wait_for("node 3 has heard", PATIENCE, || {
+    wait_for("node 3 has heard", || {
         let there = |node| voters(&cluster, node, 6).is_some();
         ask(cluster.client(1), &["PING"]).is_ok()
             && ask(cluster.client(2), &["PING"]).is_ok()
@@ -351,8 +342,8 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     println!("{}", insist(&cluster, &[2], "group create 6 --on 1,2,3"));
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.read(&["GET", &key], PATIENCE), Reply::Nil);
-    assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(1)));
+    assert_eq!(client.read(&["GET", &key], TIMEOUT), Reply::Nil);
+    assert_eq!(client.call(&["INCR", &key], TIMEOUT), Fate::Done(Reply::Integer(1)));
     let there = cluster.admin(1, "group create 6 --on 1,2").unwrap_err();
     assert!(there.contains("already exists"), "{there}");
     let status = cluster.admin(3, "status").unwrap();
@@ -363,7 +354,7 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     }
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.call(&["INCR", &key], PATIENCE), Fate::Done(Reply::Integer(2)));
+    assert_eq!(client.call(&["INCR", &key], TIMEOUT), Fate::Done(Reply::Integer(2)));
 }
 
 /// How many groups each of these nodes leads, as the first one says.
@@ -375,11 +366,11 @@ fn led(cluster: &Cluster, nodes: &[usize]) -> Vec<usize> {
 
 #[test]
 fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
-    let mut cluster = Cluster::start("spread");
+    let mut cluster = Cluster::start_small("spread");
     cluster.kill(1);
-    wait_for("the others lead all", PATIENCE, || led(&cluster, &[2, 3]).iter().sum::<usize>() == 6);
+    wait_for("the others lead all", || led(&cluster, &[2, 3]).iter().sum::<usize>() == 6);
     cluster.start_node(1);
-    wait_for("leaders are spread", PATIENCE, || led(&cluster, &[2, 1, 3]) == [2, 2, 2]);
+    wait_for("leaders are spread", || led(&cluster, &[2, 1, 3]) == [2, 2, 2]);
     let elections = |cluster: &Cluster| {
         let won = |node| support::node::info_number(cluster.client(node), "elections_won");
         (1..=3).map(won).sum::<u64>()
@@ -389,10 +380,7 @@ fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
     assert_eq!(elections(&cluster), before, "what is even stays");
     // A node that ends hands over: nobody has to find out that it is gone.
     let load = Load::start(&cluster, 5, 2);
-    let pid = cluster.pid(1);
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    let status = cluster.process(1).wait(PATIENCE);
-    assert!(status.success(), "{status}");
+    cluster.process(1).terminate();
     assert_eq!(led(&cluster, &[2, 3]).iter().sum::<usize>(), 6, "all is led when it has ended");
     cluster.bury(1);
     cluster.start_node(1);
@@ -409,17 +397,10 @@ fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
     assert!(led(&cluster, &[2])[0] > 0);
 }
 
-/// For how long members change while nodes are killed and paused, in seconds.
-const SECONDS: u64 = 10;
-
 #[test]
 fn members_change_while_nodes_are_killed_and_paused() {
-    let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let nanos = std::time::UNIX_EPOCH.elapsed().unwrap().subsec_nanos();
-    let seed = number("FLAREDB_CHAOS_SEED").unwrap_or(u64::from(nanos));
-    let seconds = number("FLAREDB_CHAOS_SECONDS").unwrap_or(SECONDS);
-    println!("FLAREDB_CHAOS_SECONDS={seconds} FLAREDB_CHAOS_SEED={seed}");
-    let mut cluster = Cluster::start("restless");
+    let seed = seed(10);
+    let mut cluster = Cluster::start_small("restless");
     cluster.start_joiner();
     add_node(&cluster, 4);
     let load = Load::start(&cluster, seed, 6);
@@ -443,7 +424,7 @@ fn members_change_while_nodes_are_killed_and_paused() {
         (well, badly)
     });
     let mut nemesis = Nemesis::new(seed, load.shared.began);
-    while load.shared.began.elapsed() < Duration::from_secs(seconds) {
+    for _ in 0..scaled(4_u32) {
         nemesis.strike(&mut cluster);
     }
     end.store(true, Ordering::Relaxed);

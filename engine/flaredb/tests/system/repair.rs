@@ -12,13 +12,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::{GroupId, GroupReport};
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUPS: usize = 3;
 /// Longer than an election takes, including a redial.
 const OBSERVATION: Duration = Duration::from_secs(3);
@@ -32,10 +32,9 @@ fn prepare(name: &str) -> Cluster {
 
 fn start_with(cluster: &mut Cluster, node: usize, flags: &[&str]) {
     let mut command = cluster.command(node);
-    // Naming the method skips its benchmark.
-    command.args(flags).args(["--log-sync", "dsync"]);
+    command.args(flags);
     cluster.run(node, command);
-    wait_for("the node answers", TIMEOUT, || {
+    wait_for("the node answers", || {
         let process = cluster.process(node);
         assert!(process.is_running(), "node {node}: {}", process.output());
         ask(cluster.client(node), &["PING"]).is_ok()
@@ -56,7 +55,7 @@ fn start_all(cluster: &mut Cluster, action: &str) {
 fn wait_until_witnessed(cluster: &Cluster, node: usize) {
     let identity = fs::read_to_string(cluster.data(node).join("NODE")).unwrap();
     let incarnation = identity.lines().find_map(|line| line.strip_prefix("incarnation ")).unwrap();
-    wait_for("the peers store the incarnation", TIMEOUT, || {
+    wait_for("the peers store the incarnation", || {
         (1..=3).filter(|peer| *peer != node).all(|peer| {
             let stored = fs::read_to_string(cluster.data(peer).join("INCARNATIONS")).unwrap();
             stored.contains(&format!("peer {node} {incarnation}\n"))
@@ -71,7 +70,7 @@ fn reports(cluster: &Cluster, node: usize) -> Vec<GroupReport> {
 
 /// Waits until every group has three running voters that hold all of its leader's entries.
 fn wait_until_redundant(cluster: &Cluster) {
-    wait_for("every group has three up-to-date replicas", TIMEOUT, || {
+    wait_for("every group has three up-to-date replicas", || {
         let all: Vec<GroupReport> = (1..=3).flat_map(|node| reports(cluster, node)).collect();
         let is_complete = |leader: &&GroupReport| {
             let is_current = |r: &&GroupReport| r.group == leader.group && r.applied >= leader.last;
@@ -116,7 +115,7 @@ fn assert_no_leader(cluster: &Cluster, nodes: &[usize]) {
 }
 
 fn wait_until_stopped(cluster: &Cluster, node: usize) {
-    wait_for("all replicas stop", TIMEOUT, || reports(cluster, node).iter().all(|r| r.stopped));
+    wait_for("all replicas stop", || reports(cluster, node).iter().all(|r| r.stopped));
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -167,10 +166,7 @@ fn add_replica_replaces_a_stopped_replica() {
     corrupt_payload(&cluster, 3, "value-key-1.");
     start(&mut cluster, 3, "isolate");
     assert_eq!(reports(&cluster, 3).iter().filter(|report| report.stopped).count(), 1);
-    wait_for("the command succeeds", TIMEOUT, || {
-        let printed = cluster.admin(1, "group add-replica all 3");
-        printed.inspect(|printed| println!("{printed}")).is_ok()
-    });
+    println!("{}", cluster.retry_admin(1, "group add-replica all 3"));
     assert!(reports(&cluster, 3).iter().all(|report| !report.stopped));
     wait_until_redundant(&cluster);
     cluster.kill(1);
@@ -229,7 +225,7 @@ fn an_emptied_directory_is_repaired() {
     cluster.layout.cores = 2;
     start(&mut cluster, 3, "repair");
     wait_until_redundant(&cluster);
-    wait_for("the tombstone is restored", TIMEOUT, || next_id(&cluster) == expected);
+    wait_for("the tombstone is restored", || next_id(&cluster) == expected);
     cluster.kill(1);
     assert_keys(&cluster, "key", 30, 40);
     write_keys(&cluster, "later", 10, 40);
@@ -304,7 +300,7 @@ fn a_group_with_one_replica_does_not_restart_empty() {
     let mut command = cluster.command(2);
     command.args(flags);
     cluster.run(2, command);
-    assert!(!cluster.process(2).wait(TIMEOUT).success());
+    assert!(!cluster.process(2).wait().success());
     assert!(!cluster.data(2).join("quarantine").exists());
     start_with(&mut cluster, 3, &flags);
     wait_until_stopped(&cluster, 3);
@@ -337,7 +333,7 @@ fn an_operator_can_accept_the_rollback_of_a_whole_cluster() {
     (1..=3).for_each(|node| start(&mut cluster, node, "fail"));
     for node in [1, 2] {
         wait_until_stopped(&cluster, node);
-        cluster.process(node).terminate(TIMEOUT);
+        cluster.process(node).terminate();
         fs::write(cluster.data(node).join("ACCEPT_ROLLBACK"), "").unwrap();
         start(&mut cluster, node, "fail");
         assert!(!cluster.data(node).join("ACCEPT_ROLLBACK").exists());
@@ -377,9 +373,7 @@ fn an_old_copy_of_a_directory_does_not_vote() {
     assert!(reports(&cluster, 3).iter().all(|report| report.stopped));
     start(&mut cluster, 1, "fail");
     assert_keys(&cluster, "key", 300, 40);
-    wait_for("the command succeeds", TIMEOUT, || {
-        cluster.admin(1, "group add-replica all 3").is_ok()
-    });
+    cluster.retry_admin(1, "group add-replica all 3");
     wait_until_redundant(&cluster);
 }
 

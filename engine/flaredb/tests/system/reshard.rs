@@ -2,11 +2,8 @@
 //! while redis-py and ioredis run commands and pipelines. The history must be linearizable, no key
 //! may be lost, duplicated or revived, and memory must return to near its starting level.
 //!
-//! | Variable | Meaning | Default | Full size |
-//! |---|---|---|---|
-//! | `FLAREDB_RESHARD_GROUPS` | Groups after the last split | 5 | 48 |
-//! | `FLAREDB_RESHARD_MIB` | Size of the preloaded data | 2 | 16 or more |
-//! | `FLAREDB_RESHARD_SEED` | Seed of the commands, merges and faults | random | |
+//! `TEST_SCALE` multiplies the splits and the preloaded data, two groups and 2 MiB; the full size
+//! is 23. `TEST_SEED` selects the commands, merges and faults, and read leases if it is odd.
 //!
 //! Partitions need root and nftables. Without them, nodes are only killed and paused.
 
@@ -18,7 +15,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
+
+use test_support::hosts::Hosts;
+use test_support::settings::{scaled, seed};
 
 use crate::support::chaos::explain::assert_linearizable;
 use crate::support::chaos::history::{Action, Operation, Outcome};
@@ -28,7 +28,6 @@ use crate::support::chaos::probe::Answer;
 use crate::support::chaos::worker::{self, Log, Shared};
 use crate::support::chaos::{Rng, StopOnDrop};
 use crate::support::cluster::Cluster;
-use crate::support::hosts::Hosts;
 use crate::support::resp::Reply;
 use checks::{Memory, assert_keys};
 use clients::{Client, Libraries};
@@ -66,10 +65,6 @@ fn groups_split_and_merge_under_faults() {
     Run::start(cluster, libraries, true).split_and_merge();
 }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(format!("FLAREDB_RESHARD_{name}")).map_or(default, |text| text.parse().unwrap())
-}
-
 struct Run {
     seed: u64,
     groups_max: usize,
@@ -88,14 +83,9 @@ struct Run {
 
 impl Run {
     fn start(mut cluster: Cluster, libraries: &Libraries, faults: bool) -> Self {
-        let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos();
-        let seed = setting("SEED", nanos.into());
-        let (groups_max, mib) = (setting("GROUPS", 5) as usize, setting("MIB", 2));
-        assert!(groups_max > INITIAL_GROUPS && mib > 0);
-        println!(
-            "FLAREDB_RESHARD_GROUPS={groups_max} FLAREDB_RESHARD_MIB={mib} \
-             FLAREDB_RESHARD_SEED={seed}"
-        );
+        // Seed 14 selects two kills, a pause that outlasts an election, and a bridge.
+        let seed = seed(if faults { 14 } else { 1 });
+        let (groups_max, mib) = (INITIAL_GROUPS + scaled(2_usize), scaled(2_u64));
         cluster.layout.groups = INITIAL_GROUPS;
         // Small enough that snapshots are taken and installed in the middle of handoffs.
         cluster.layout.snapshot_log_bytes = (mib << 20) / 16;

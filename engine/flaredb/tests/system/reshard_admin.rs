@@ -3,16 +3,15 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use serde_json::Value;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, ask, info_number, wait_for};
+use crate::support::node::{PROGRAM, ask, info_number};
 use crate::support::resp::{Connection, Reply, slot};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: usize = 120;
 /// An expiry time in the year 2096, in Unix milliseconds.
 const EXPIRY: i64 = 4_000_000_000_000;
@@ -20,7 +19,7 @@ const EXPIRY: i64 = 4_000_000_000_000;
 /// Starts groups 1 (slots 0-5461), 2 (5462-10922) and 3 (10923-16383), and writes the test keys.
 fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name);
-    cluster.layout.groups = 3;
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (3, Some(4 << 20));
     cluster.start_all();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..KEYS {
@@ -37,7 +36,7 @@ fn start(name: &str) -> Cluster {
 
 fn write(client: &mut ClusterClient, words: &[&str]) {
     // The commands of these tests are idempotent.
-    wait_for(words[0], TIMEOUT, || matches!(client.call(words, TIMEOUT), Fate::Done(_)));
+    wait_for(words[0], || matches!(client.call(words, TIMEOUT), Fate::Done(_)));
 }
 
 /// Asserts the value and the expiry time of every test key.
@@ -102,7 +101,7 @@ fn replicas(cluster: &Cluster, node: usize) -> usize {
 }
 
 fn wait_for_replicas(cluster: &Cluster, count: usize) {
-    wait_for(&format!("every node has {count} replicas"), TIMEOUT, || {
+    wait_for(&format!("every node has {count} replicas"), || {
         (1..=3).all(|node| replicas(cluster, node) == count)
     });
 }
@@ -110,12 +109,10 @@ fn wait_for_replicas(cluster: &Cluster, count: usize) {
 /// Repeats a `FLARE.ADMIN` request to node 1 until it succeeds.
 fn request(cluster: &Cluster, words: &str) -> String {
     let all: Vec<&str> = ["FLARE.ADMIN"].into_iter().chain(words.split(' ')).collect();
-    let mut reply = Reply::Nil;
-    wait_for(words, TIMEOUT, || {
-        reply = ask(cluster.client(1), &all).unwrap_or(Reply::Nil);
-        matches!(reply, Reply::Text(_))
-    });
-    reply.text().to_owned()
+    wait_for(words, || match ask(cluster.client(1), &all) {
+        Ok(Reply::Text(text)) => Ok(text),
+        other => Err(other),
+    })
 }
 
 fn ownership(cluster: &Cluster, group: u64) -> Value {
@@ -124,16 +121,13 @@ fn ownership(cluster: &Cluster, group: u64) -> Value {
 
 /// Watches `key` on a new connection to the node that serves it.
 fn watch(cluster: &Cluster, key: &str) -> (usize, Connection) {
-    let mut watching = None;
-    wait_for("the key is watched", TIMEOUT, || {
-        watching = (1..=3).find_map(|node| {
+    wait_for("the key is watched", || {
+        (1..=3).find_map(|node| {
             let mut connection = Connection::open(cluster.client(node), TIMEOUT).unwrap();
             let reply = connection.call(&["WATCH", key]).unwrap();
             matches!(reply, Reply::Text(_)).then_some((node, connection))
-        });
-        watching.is_some()
-    });
-    watching.unwrap()
+        })
+    })
 }
 
 #[test]
@@ -245,12 +239,12 @@ fn a_split_can_be_cancelled_and_resumed() {
         request(cluster, &format!("HANDOFF 1 3000 16383 {target}"));
     };
     start_stalled_split(&mut cluster);
-    wait_for("status shows the handoff", TIMEOUT, || {
+    wait_for("status shows the handoff", || {
         admin(&cluster, "status").starts_with("group 1: moving slots 3000-5461 to group 4")
     });
     assert_refused(&cluster, "slots move 0-9 2", "group 1 is already moving slots to group 4");
     let cancel = spawn_admin(&cluster, "slots cancel 1");
-    wait_for("the job is cancelled", TIMEOUT, || ownership(&cluster, 1)["outgoing"].is_null());
+    wait_for("the job is cancelled", || ownership(&cluster, 1)["outgoing"].is_null());
     cluster.start_node(3);
     let output = output_of(cancel);
     assert!(output.ends_with("handoff cancelled: slots 3000-5461 stay in group 1\n"), "{output}");
@@ -284,7 +278,7 @@ fn a_merge_finishes_without_the_command_and_one_node() {
     merge.kill().unwrap();
     merge.wait().unwrap();
     cluster.kill(3);
-    wait_for("group 1 is destroyed", TIMEOUT, || (1..=2).all(|node| replicas(&cluster, node) == 2));
+    wait_for("group 1 is destroyed", || (1..=2).all(|node| replicas(&cluster, node) == 2));
     assert_eq!(owners(&cluster), "0-5461:2 5462-10922:2 10923-16383:3");
 
     assert_refused(&cluster, "group split 2 --timeout 100ms", "node 3 is unreachable; start it");
@@ -303,7 +297,7 @@ fn start_without_groups(cluster: &mut Cluster, node: usize) {
     assert!(config.contains("groups = 3\n"));
     fs::write(path, config.replace("groups = 3\n", "")).unwrap();
     cluster.run(node, command);
-    wait_for("the node answers", TIMEOUT, || ask(cluster.client(node), &["PING"]).is_ok());
+    wait_for("the node answers", || ask(cluster.client(node), &["PING"]).is_ok());
 }
 
 #[test]
@@ -318,7 +312,7 @@ fn a_node_joins_after_resharding_without_the_group_count() {
     admin(&cluster, &format!("node add 4 --peer {peer} --client {client}"));
 
     let wait_for_slots = |cluster: &Cluster| {
-        wait_for("the new node reports the same slots as node 1", TIMEOUT, || {
+        wait_for("the new node reports the same slots as node 1", || {
             let [old, new] = [1, 4].map(|node| ask(cluster.client(node), &["CLUSTER", "SLOTS"]));
             old.unwrap() == new.unwrap()
         });
@@ -326,7 +320,7 @@ fn a_node_joins_after_resharding_without_the_group_count() {
     wait_for_slots(&cluster);
     admin(&cluster, "slots move 100-199 3");
     // Both nodes may still have the old table, so equal replies alone prove nothing.
-    wait_for("the new node reports the moved slots", TIMEOUT, || {
+    wait_for("the new node reports the moved slots", || {
         let slots = ask(client, &["CLUSTER", "SLOTS"]).unwrap();
         slots.list().iter().any(|range| range.list()[..2] == [100, 199].map(Reply::Integer))
     });
@@ -373,11 +367,11 @@ fn a_merge_after_many_moves_takes_one_handoff() {
     let finished = |cluster: &mut Cluster| {
         cluster.process(1).output().matches("slot handoff finished").count()
     };
-    wait_for("node 1 has applied the moves", TIMEOUT, || finished(&mut cluster) == 20);
+    wait_for("node 1 has applied the moves", || finished(&mut cluster) == 20);
     admin(&cluster, "group merge 3 2");
     assert!(finished(&mut cluster) <= 21);
     (1..=3).for_each(|node| cluster.kill(node));
-    cluster.start_all();
+    cluster.restart_all();
     assert_eq!(ownership(&cluster, 2)["partitions"].as_array().unwrap().len(), 22);
     assert_keys(&cluster);
 }

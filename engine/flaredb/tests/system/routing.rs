@@ -3,18 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 use crate::support::resp::{Connection, Reply, command};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str, groups: usize) -> Cluster {
     let mut cluster = Cluster::prepare(name);
-    cluster.layout.groups = groups;
+    (cluster.layout.groups, cluster.layout.segment_bytes) = (groups, Some(4 << 20));
     cluster.start_all();
     cluster
 }
@@ -22,7 +21,7 @@ fn start(name: &str, groups: usize) -> Cluster {
 /// Offers each key to the nodes in turn, until one accepts it.
 fn fill(cluster: &Cluster, keys: usize) {
     let mut left: Vec<String> = (0..keys).map(|n| format!("key{n}")).collect();
-    wait_for("all keys are written", TIMEOUT, || {
+    wait_for("all keys are written", || {
         for node in 1..=3 {
             let mut connection = Connection::open(cluster.client(node), TIMEOUT).unwrap();
             for batch in std::mem::take(&mut left).chunks(1000) {
@@ -39,7 +38,7 @@ fn fill(cluster: &Cluster, keys: usize) {
 /// Transfers a group's leadership, and waits until all nodes know the new leader.
 fn transfer(cluster: &Cluster, group: u64, to: u64) {
     let words = ["FLARE.ADMIN", "TRANSFER", &group.to_string(), &to.to_string()];
-    wait_for("the leadership has moved", TIMEOUT, || {
+    wait_for("the leadership has moved", || {
         let done = (1..=3).all(|n| cluster.groups(n).is_some_and(|all| all[&group].leader == to));
         if !done {
             (1..=3).for_each(|node| drop(ask(cluster.client(node), &words)));
@@ -60,7 +59,7 @@ fn page(cluster: &Cluster, node: usize, cursor: u64, seen: &mut BTreeSet<String>
 fn begin_scans(cluster: &Cluster, prepare: impl Fn()) -> ([u64; 3], BTreeSet<String>) {
     let leaders = |node| cluster.groups(node).unwrap().values().map(|g| g.leader).collect();
     let (mut cursors, mut seen) = ([0; 3], BTreeSet::new());
-    wait_for("leadership is stable", TIMEOUT, || {
+    wait_for("leadership is stable", || {
         prepare();
         let before: [Vec<u64>; 3] = [1, 2, 3].map(leaders);
         cursors = [1, 2, 3].map(|node| page(cluster, node, 0, &mut seen));

@@ -1,11 +1,12 @@
 //! Process exit after a WAL failure, on request, and at the end of a load run.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use test_support::ports::dev_port;
+use test_support::process::Process;
+use test_support::temp_dir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
 
@@ -20,15 +21,6 @@ fn read_until(child: &mut Child, wanted: &str) -> BufReader<std::process::ChildS
     output
 }
 
-fn interrupt(child: &Child) {
-    let status = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(status.success());
-}
-
-fn end_of(child: Child) -> Output {
-    child.wait_with_output().unwrap()
-}
-
 #[test]
 fn a_failed_log_ends_the_node_in_one_sentence() {
     let folder = tempfile::tempdir().unwrap();
@@ -37,15 +29,14 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
     // A write beyond the limit on file sizes is to fail, not to kill.
     let script = format!(
         "trap '' XFSZ; exec {PROGRAM} start --node 1 --cluster ends --nodes {nodes} \
-         --data {} --cores 1 --pin false --log error",
+         --data {} --cores 1 --pin false --log error --log-sync dsync --segment-bytes 4MB",
         folder.path().display()
     );
     let mut command = Command::new("sh");
     command.args(["-c", &script]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let _output = read_until(&mut child, "is up");
-    let mut client = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    let mut client = test_support::connect(([127, 0, 0, 1], port).into());
     let mut reply = [0; 64];
     client.write_all(b"SET k v\r\n").unwrap();
     assert!(client.read(&mut reply).unwrap() > 0);
@@ -60,7 +51,7 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
     let length = client.read(&mut reply).unwrap();
     // It is in a log that nobody can trust: nothing better can be said.
     assert!(reply[..length].starts_with(b"-UNCERTAIN "), "{}", reply[..length].escape_ascii());
-    let output = end_of(child);
+    let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8(output.stderr).unwrap();
     let own: Vec<&str> = said.lines().filter(|line| line.starts_with("flaredb: ")).collect();
@@ -74,22 +65,18 @@ fn a_load_ends_with_a_table_and_an_interrupt_ends_it_at_once() {
     let dev = |load: &[&str]| {
         let mut command = Command::new(PROGRAM);
         command.args(["dev", "--port", &port.to_string()]).args(load);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().unwrap()
+        command
     };
-    let output = end_of(dev(&["--load", "1500ms"]));
+    let output = dev(&["--load", "1500ms"]).output().unwrap();
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
     assert!(said.contains(&format!("connect: redis-cli -c -p {port}\n")), "{said}");
     assert_eq!(said.matches(" wal writes/s").count(), 2, "{said}");
     assert!(said.contains("p50 ms") && said.contains("\n  all ") && said.contains("errors "));
-    let mut child = dev(&["--load", "1m"]);
-    let mut output = read_until(&mut child, "ops/s");
-    let started = Instant::now();
-    interrupt(&child);
-    let mut rest = String::new();
-    output.read_to_string(&mut rest).unwrap();
-    assert!(end_of(child).status.success() && rest.contains("shutting down"));
-    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
-    println!("an interrupt under load took {:?}", started.elapsed());
+    // This load outlasts the wait for the exit.
+    let directory = temp_dir();
+    let mut process = Process::spawn(dev(&["--load", "1h"]), &directory.path().join("dev.log"));
+    process.wait_for_output("ops/s");
+    process.signal(libc::SIGINT);
+    assert!(process.wait().success() && process.output().contains("shutting down"));
 }

@@ -4,28 +4,29 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use test_support::wait::{TIMEOUT, wait_for};
+
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::Cluster;
-use crate::support::node::{info_number, wait_for};
+use crate::support::node::info_number;
 use crate::support::resp::Reply;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const KEYS: u64 = 400;
+const KEYS: u64 = 100;
 
 fn key(number: u64) -> String {
     format!("key-{number}")
 }
 
-/// Sets every key once, to a value of two kilobytes that names the round.
+/// Sets every key once, to a value of seven kilobytes that names the round.
 fn set_all(client: &mut ClusterClient, round: u64) -> BTreeMap<u64, String> {
-    let value = |number| format!("{round}/{number} ").repeat(2000 / 8);
+    let value = |number| format!("{round}/{number:02} ").repeat(1400);
     let set = |number| {
         let value = value(number);
         // Done twice it is the same: what is uncertain is asked for again.
         let words = ["SET", &key(number), &value];
-        let mut fate = client.call(&words, PATIENCE);
+        let mut fate = client.call(&words, TIMEOUT);
         while fate == Fate::Maybe {
-            fate = client.call(&words, PATIENCE);
+            fate = client.call(&words, TIMEOUT);
         }
         assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
         (number, value)
@@ -35,19 +36,19 @@ fn set_all(client: &mut ClusterClient, round: u64) -> BTreeMap<u64, String> {
 
 #[test]
 fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
-    let mut cluster = Cluster::start("snapshots");
+    let mut cluster = Cluster::start_small("snapshots");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     set_all(&mut client, 0);
     let groups = cluster.layout.groups as u64;
     cluster.kill(3);
     // Every group's log grows by several times what is kept.
-    let mut expected = BTreeMap::new();
-    for round in 1..=3 {
-        expected = set_all(&mut client, round);
-    }
-    let taken = |cluster: &Cluster, node| info_number(cluster.client(node), "snapshots_taken");
-    wait_for("two snapshots of each group on both nodes", PATIENCE, || {
-        (1..=2).all(|node| taken(&cluster, node) >= 2 * groups)
+    let taken = |node| info_number(cluster.client(node), "snapshots_taken");
+    let (before, mut round) = ([1, 2].map(taken), 0);
+    let expected = wait_for("both nodes have taken two more snapshots per group", || {
+        round += 1;
+        let values = set_all(&mut client, round);
+        let is_compacted = |node: usize| taken(node) >= before[node - 1] + 2 * groups;
+        (round >= 3 && (1..=2).all(is_compacted)).then_some(values)
     });
     // In the middle of receiving it dies again, and its next life begins anew.
     cluster.start_node(3);
@@ -56,7 +57,7 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     cluster.start_node(3);
     cluster.wait_until_ready();
     let client_of_3 = cluster.client(3);
-    wait_for("node 3 has all keys of all groups", PATIENCE, || {
+    wait_for("node 3 has all keys of all groups", || {
         let of = |node| cluster.groups(node).map(|g| g.values().map(|g| g.keys).sum::<u64>());
         of(3) == Some(KEYS) && of(1) == Some(KEYS)
     });
@@ -66,7 +67,7 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     // Without node 1 there is no majority without node 3, and some groups are led by it.
     cluster.kill(1);
     for (number, value) in &expected {
-        let found = client.read(&["GET", &key(*number)], PATIENCE);
+        let found = client.read(&["GET", &key(*number)], TIMEOUT);
         assert_eq!(found, Reply::Text(value.clone()), "key {number}");
     }
     // Everybody dies, and comes back from snapshots and what follows them.
@@ -78,10 +79,9 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
         let files = test_support::modes::count_private_files(&cluster.data(node), 32 << 10);
         assert!(files.unwrap() as u64 > groups);
     }
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.wait_until_ready();
+    cluster.restart_all();
     for (number, value) in &expected {
-        let found = client.read(&["GET", &key(*number)], PATIENCE);
+        let found = client.read(&["GET", &key(*number)], TIMEOUT);
         assert_eq!(found, Reply::Text(value.clone()), "key {number} after all died");
     }
 }

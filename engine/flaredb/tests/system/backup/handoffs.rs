@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use flaredb::kv::handoff::Ownership;
 use flaredb::rdb::{Reader, Value, Writer};
+use test_support::settings::scaled;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use super::PATIENCE;
 use crate::support::client::ClusterClient;
-use crate::support::cluster::{Cluster, flaredb, fresh_folder};
-use crate::support::node::{ask, wait_for};
+use crate::support::cluster::{Cluster, flaredb};
+use crate::support::node::ask;
 use crate::support::resp::{Reply, slot};
 
 type Contents = BTreeMap<String, String>;
@@ -31,7 +33,7 @@ fn restore(cluster: &Cluster, contents: &Contents, flags: &[&str]) -> Result<Str
     for (key, value) in contents {
         dump.string(key.as_bytes(), value.as_bytes(), None).unwrap();
     }
-    let directory = fresh_folder();
+    let directory = temp_dir();
     let file = directory.path().join("input.rdb");
     fs::write(&file, dump.finish().unwrap()).unwrap();
     let at = cluster.client(2).to_string();
@@ -52,7 +54,7 @@ fn read(file: &Path) -> Contents {
 
 /// Runs a command that ends with a file name and `rest`. Returns the file and the command's error.
 fn export(command: &str, rest: &[&str]) -> (Option<Contents>, Option<String>) {
-    let directory = fresh_folder();
+    let directory = temp_dir();
     let file = directory.path().join("output.rdb");
     let error = flaredb(&[&[command, file.to_str().unwrap()], rest].concat()).err();
     (file.exists().then(|| read(&file)), error)
@@ -77,12 +79,10 @@ fn assert_complete((file, error): (Option<Contents>, Option<String>), expected: 
 /// Repeats a FLARE.ADMIN command until it succeeds.
 fn admin(at: SocketAddr, line: &str) -> Reply {
     let words: Vec<_> = ["FLARE.ADMIN"].into_iter().chain(line.split(' ')).collect();
-    let mut reply = None;
-    wait_for(line, PATIENCE, || {
-        reply = ask(at, &words).ok().filter(|reply| !matches!(reply, Reply::Error(_)));
-        reply.is_some()
-    });
-    reply.unwrap()
+    wait_for(line, || match ask(at, &words) {
+        failure @ (Ok(Reply::Error(_)) | Err(_)) => Err(failure),
+        Ok(reply) => Ok(reply),
+    })
 }
 
 fn ownership(at: SocketAddr, group: u64) -> Ownership {
@@ -99,20 +99,20 @@ fn create(cluster: &Cluster, group: u64, nodes: &[usize]) {
 /// Moves slots and waits until their source has deleted its copy.
 fn hand_off(at: SocketAddr, from: u64, first: u16, last: u16, to: u64) {
     admin(at, &format!("HANDOFF {from} {first} {last} {to}"));
-    wait_for("the handoff ends", PATIENCE, || ownership(at, from).is_idle());
+    wait_for("the handoff ends", || ownership(at, from).is_idle());
     assert!(ownership(at, to).slots().contains(first));
 }
 
 #[test]
 fn backup_and_salvage_follow_a_split_and_a_merge() {
-    let mut cluster = Cluster::start("resharded");
+    let mut cluster = Cluster::start_small("resharded");
     let at = cluster.client(1);
     restore(&cluster, &contents(2000, 0), &[]).unwrap();
     create(&cluster, 7, &[1, 2, 3]);
     create(&cluster, 8, &[1, 2, 3]);
     hand_off(at, 1, 1000, 1999, 7);
     admin(at, "HANDOFF 2 0 16383 7 RETIRE");
-    wait_for("group 2 is destroyed", PATIENCE, || {
+    wait_for("group 2 is destroyed", || {
         (1..=3).all(|node| {
             let groups = admin(cluster.client(node), "GROUPS");
             !groups.text().lines().any(|line| line.starts_with("group=2 "))
@@ -128,7 +128,7 @@ fn backup_and_salvage_follow_a_split_and_a_merge() {
 
 #[test]
 fn backup_and_restore_are_complete_while_slots_keep_moving() {
-    let cluster = Cluster::start("moving");
+    let cluster = Cluster::start_small("moving");
     let at = cluster.client(3);
     let (moves, mut latest) = (AtomicU64::new(0), Contents::new());
     thread::scope(|scope| {
@@ -151,13 +151,13 @@ fn backup_and_restore_are_complete_while_slots_keep_moving() {
     });
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (key, value) in latest.iter().step_by(50) {
-        assert_eq!(client.read(&["GET", key], PATIENCE).text(), value);
+        assert_eq!(client.read(&["GET", key], TIMEOUT).text(), value);
     }
 }
 
 #[test]
 fn slots_of_a_lost_group_fail_a_backup_and_are_named_by_a_salvage() {
-    let mut cluster = Cluster::start("partly lost");
+    let mut cluster = Cluster::start_small("partly lost");
     let (at, all) = (cluster.client(1), contents(2000, 0));
     restore(&cluster, &all, &[]).unwrap();
     create(&cluster, 7, &[3]);
@@ -185,18 +185,18 @@ fn slots_of_a_lost_group_fail_a_backup_and_are_named_by_a_salvage() {
     assert_complete((file, None), &rest);
 }
 
-/// `FLAREDB_SALVAGE_ROUNDS` sets how many points of a handoff are tried.
+/// Each round crashes at another point of the handoffs.
 #[test]
 fn salvage_is_complete_after_a_crash_during_handoffs() {
-    let rounds = std::env::var("FLAREDB_SALVAGE_ROUNDS").map_or(2, |text| text.parse().unwrap());
-    let mut cluster = Cluster::start("interrupted");
+    let rounds = scaled(2_u64);
+    let mut cluster = Cluster::start_small("interrupted");
     let (at, all) = (cluster.client(1), contents(3000, 0));
     restore(&cluster, &all, &[]).unwrap();
     for round in 0..rounds {
         if round > 0 {
-            cluster.start_all();
+            cluster.restart_all();
         }
-        wait_for("earlier handoffs end", PATIENCE, || (1..=6).all(|g| ownership(at, g).is_idle()));
+        wait_for("earlier handoffs end", || (1..=6).all(|g| ownership(at, g).is_idle()));
         // Three handoffs start one after another, so the crash finds them at different steps.
         for (a, b) in [(1, 2), (3, 4), (5, 6)] {
             let mut pair = [a, b].map(|group| (group, ownership(at, group).slots()));
@@ -211,18 +211,18 @@ fn salvage_is_complete_after_a_crash_during_handoffs() {
     }
 }
 
-/// A client sets `b`, then `a`, whose group is read later. `BACKUPS` sets the number of backups.
+/// A client sets `b`, then `a`, whose group is read later.
 #[test]
 fn a_backup_holds_a_state_that_existed_while_leaders_and_slots_move() {
-    let backups = std::env::var("BACKUPS").map_or(10, |count| count.parse().unwrap());
-    let cluster = Cluster::start("cut");
+    let backups = scaled(10_u32);
+    let cluster = Cluster::start_small("cut");
     let (at, acknowledged) = (cluster.client(2), AtomicU64::new(0));
     assert!(slot("b") > GROUP_1_LAST && slot("b") < slot("a"));
     thread::scope(|scope| {
         let checker = scope.spawn(|| {
             for _ in 0..backups {
                 let before = acknowledged.load(Ordering::SeqCst);
-                wait_for("a write", PATIENCE, || acknowledged.load(Ordering::SeqCst) > before);
+                wait_for("a write", || acknowledged.load(Ordering::SeqCst) > before);
                 let (file, error) = backup(&cluster, "60s");
                 assert_eq!(error, None);
                 let [b, a] =

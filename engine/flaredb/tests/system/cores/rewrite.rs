@@ -8,13 +8,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use test_support::disks::Disks;
 use test_support::ports;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use super::{KEYS, TIMEOUT, assert_filled, fill, prepare, run, start, start_all};
+use super::{KEYS, assert_filled, fill, prepare, run, start, start_all};
+use crate::support::chaos::StopOnDrop;
 use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::disks::Disks;
-use crate::support::node::{ask, info_number, wait_for};
+use crate::support::cluster::Cluster;
+use crate::support::node::{ask, info_number};
 use crate::support::tools;
 
 fn shard_dirs(data: &Path) -> Vec<String> {
@@ -39,6 +42,7 @@ fn kill_during_rewrite(cluster: &mut Cluster, node: usize, delay: Option<Duratio
     let (data, started) = (cluster.data(node), Instant::now());
     let (cores, staging) = (engine::shards_of(&data).unwrap() % 4 + 1, data.join("cores.new"));
     start(cluster, node, cores, &[]);
+    // The rewrite may be over before `wait_for` would look again.
     while engine::shards_of(&data) != Some(cores) && !(delay.is_some() && staging.exists()) {
         assert!(started.elapsed() < TIMEOUT, "the rewrite does not begin");
         thread::sleep(Duration::from_micros(200));
@@ -46,15 +50,6 @@ fn kill_during_rewrite(cluster: &mut Cluster, node: usize, delay: Option<Duratio
     thread::sleep(delay.unwrap_or_default());
     cluster.kill(node);
     staging.exists()
-}
-
-/// Ends the load also if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 #[test]
@@ -87,7 +82,7 @@ fn a_rolling_change_under_load_survives_kills_during_the_rewrite() {
             }
             restart(&mut cluster, node, cores);
             let target = writes.load(Ordering::Relaxed) + 100;
-            wait_for("more writes", TIMEOUT, || writes.load(Ordering::Relaxed) > target);
+            wait_for("more writes", || writes.load(Ordering::Relaxed) > target);
         }
     });
     assert!(interrupted > 0, "no kill hit a rewrite");
@@ -116,7 +111,7 @@ fn assert_serves_alone(cluster: &mut Cluster, cores: usize) {
 }
 
 fn assert_salvaged(data: &Path) {
-    let directory = fresh_folder();
+    let directory = temp_dir();
     let file = directory.path().join("salvaged.rdb");
     let said = run(&["salvage", file.to_str().unwrap(), data.to_str().unwrap()]);
     assert!(said.contains(&format!("salvaged {KEYS} keys")), "{said}");
@@ -124,7 +119,7 @@ fn assert_salvaged(data: &Path) {
 
 fn assert_refused(cluster: &mut Cluster, cores: usize, cause: &str) {
     start(cluster, 1, cores, &[]);
-    assert!(!cluster.process(1).wait(TIMEOUT).success());
+    assert!(!cluster.process(1).wait().success());
     let output = cluster.process(1).output();
     assert!(output.contains(cause) && output.contains("with 2"), "{output}");
     println!("{}", output.lines().last().unwrap());
@@ -163,7 +158,7 @@ fn a_crash_after_the_commit_is_completed_and_can_be_salvaged() {
 #[test]
 fn a_change_that_could_lose_data_is_refused() {
     let mut cluster = prepare("refused");
-    let disks = fresh_folder();
+    let disks = temp_dir();
     cluster.disks = Disks::mount(disks.path());
     filled_and_stopped(&mut cluster);
     let wal = cluster.data(1).join("core-001/wal");
@@ -198,7 +193,7 @@ fn a_change_that_could_lose_data_is_refused() {
 
     // A second process must not rewrite the WALs of a running node.
     start(&mut cluster, 1, 2, &[]);
-    wait_for("the node starts", TIMEOUT, || ask(cluster.client(1), &["PING"]).is_ok());
+    wait_for("the node starts", || ask(cluster.client(1), &["PING"]).is_ok());
     let own = (cluster.layout.peers[0], cluster.layout.clients[0]);
     let other = ports::addresses(2);
     (cluster.layout.peers[0], cluster.layout.clients[0], cluster.layout.cores) =

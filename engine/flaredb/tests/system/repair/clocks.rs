@@ -21,9 +21,7 @@ fn after_a_run_in_the_future(name: &str, action: &str) -> Cluster {
 }
 
 fn wait_until_rollback_is_detected(cluster: &mut Cluster) {
-    wait_for("the rollback is detected", TIMEOUT, || {
-        cluster.process(3).output().contains("the data directory is an old copy")
-    });
+    cluster.process(3).wait_for_output("the data directory is an old copy");
 }
 
 #[test]

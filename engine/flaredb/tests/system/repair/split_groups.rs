@@ -3,10 +3,12 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use super::{TIMEOUT, corrupt_payload, prepare, reports, start_with, wait_until_witnessed};
+use test_support::wait::{TIMEOUT, wait_for};
+
+use super::{corrupt_payload, prepare, reports, start_with, wait_until_witnessed};
 use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::{ask, wait_for};
-use crate::support::resp::{Reply, slot};
+use crate::support::node::ask;
+use crate::support::resp::{Connection, Reply, slot};
 
 const KEYS: usize = 100;
 
@@ -21,18 +23,15 @@ fn split(name: &str, flags: &[&str]) -> Cluster {
     cluster
 }
 
-/// Repeats a command until its reply is not an error.
-fn retry(addr: SocketAddr, words: &[&str]) -> Reply {
-    let mut reply = Reply::Nil;
-    wait_for(&words.join(" "), TIMEOUT, || {
-        reply = ask(addr, words).unwrap();
-        !matches!(reply, Reply::Error(_))
-    });
+/// Runs a command, which must succeed, on a new connection.
+fn call(addr: SocketAddr, words: &[&str]) -> Reply {
+    let reply = Connection::open(addr, TIMEOUT).unwrap().retry(words);
+    assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
     reply
 }
 
 fn lead(cluster: &Cluster, group: u64, node: usize) {
-    wait_for("the node leads the group", TIMEOUT, || {
+    wait_for("the node leads the group", || {
         for other in 1..=3 {
             let words = ["FLARE.ADMIN", "TRANSFER", &group.to_string(), &node.to_string()];
             ask(cluster.client(other), &words).unwrap();
@@ -53,22 +52,22 @@ fn a_rebuilt_replica_is_counted_and_flushed() {
     let mut cluster = split("split-rebuilt", &flags);
     wipe(&mut cluster, 3);
     start_with(&mut cluster, 3, &flags);
-    wait_for("both replicas are rebuilt", TIMEOUT, || {
+    wait_for("both replicas are rebuilt", || {
         reports(&cluster, 3).iter().filter(|r| !r.stopped && r.applied.0 > 0).count() == 2
     });
     lead(&cluster, 1, 1);
     lead(&cluster, 2, 3);
-    let on_all = |words: &[&str]| [1, 2, 3].map(|node| retry(cluster.client(node), words));
+    let on_all = |words: &[&str]| [1, 2, 3].map(|node| call(cluster.client(node), words));
     assert_eq!(on_all(&["DBSIZE"]).iter().map(Reply::integer).sum::<i64>(), KEYS as i64);
     assert_eq!(on_all(&["KEYS", "*"]).iter().map(|keys| keys.list().len()).sum::<usize>(), KEYS);
     let node = cluster.client(3);
-    let size = retry(node, &["DBSIZE"]).integer();
-    assert_eq!(retry(node, &["SCAN", "0", "COUNT", "1000"]).list()[1].list().len() as i64, size);
-    assert!(retry(node, &["INFO", "keyspace"]).text().contains(&format!("keys={size},")));
-    assert_ne!(retry(node, &["RANDOMKEY"]), Reply::Nil);
-    wait_for("the node is ready", TIMEOUT, || is_ready(node));
+    let size = call(node, &["DBSIZE"]).integer();
+    assert_eq!(call(node, &["SCAN", "0", "COUNT", "1000"]).list()[1].list().len() as i64, size);
+    assert!(call(node, &["INFO", "keyspace"]).text().contains(&format!("keys={size},")));
+    assert_ne!(call(node, &["RANDOMKEY"]), Reply::Nil);
+    wait_for("the node is ready", || is_ready(node));
     on_all(&["FLUSHALL"]);
-    assert_eq!(retry(cluster.standalone_addr(1), &["DBSIZE"]).integer(), 0);
+    assert_eq!(call(cluster.standalone_addr(1), &["DBSIZE"]).integer(), 0);
 }
 
 #[test]
@@ -77,7 +76,7 @@ fn a_node_without_its_replica_knows_the_leader() {
     let mut cluster = split("split-missing", &flags);
     wipe(&mut cluster, 3);
     start_with(&mut cluster, 3, &flags);
-    wait_for("the node lists the group with a leader", TIMEOUT, || {
+    wait_for("the node lists the group with a leader", || {
         cluster.groups(3).unwrap().get(&2).is_some_and(|group| group.leader != 0)
     });
 }
@@ -94,16 +93,14 @@ fn keyspace_commands_fail_on_a_stopped_replica() {
     cluster.kill(node);
     corrupt_payload(&cluster, node, &format!("value-key-{key}."));
     start_with(&mut cluster, node, &flags);
-    wait_for("the intact group has a leader", TIMEOUT, || {
+    wait_for("the intact group has a leader", || {
         reports(&cluster, node).iter().all(|report| report.stopped || report.established)
     });
     assert_eq!(reports(&cluster, node).iter().filter(|report| report.stopped).count(), 1);
     for words in [&["DBSIZE"][..], &["KEYS", "*"], &["RANDOMKEY"], &["FLUSHDB"], &["FLUSHALL"]] {
-        wait_for("the node has started", TIMEOUT, || {
-            match ask(cluster.client(node), words).unwrap() {
-                Reply::Error(text) => !text.starts_with("LOADING"),
-                reply => panic!("{words:?} skipped the stopped group: {reply:?}"),
-            }
+        wait_for("the node has started", || match ask(cluster.client(node), words).unwrap() {
+            Reply::Error(text) => !text.starts_with("LOADING"),
+            reply => panic!("{words:?} skipped the stopped group: {reply:?}"),
         });
     }
 }

@@ -12,12 +12,8 @@ const UPGRADED: [&str; 2] = ["FLARE.ADMIN", "UPGRADED"];
 
 /// Returns the first reply of a node that may be starting.
 fn first_reply(cluster: &Cluster, node: usize, words: &[&str]) -> String {
-    let mut connection = None;
-    wait_for("the node listens", TIMEOUT, || {
-        connection = Connection::open(cluster.client(node), TIMEOUT).ok();
-        connection.is_some()
-    });
-    format!("{:?}", connection.unwrap().call(words).unwrap())
+    let connect = || Connection::open(cluster.client(node), TIMEOUT);
+    format!("{:?}", wait_for("the node listens", connect).call(words).unwrap())
 }
 
 #[track_caller]
@@ -47,7 +43,7 @@ fn no_node_refuses_by_version_while_others_are_down() {
     start(&mut cluster, 1, "repair");
     assert!(first_reply(&cluster, 1, &UPGRADED).contains("version is unknown"));
     start(&mut cluster, 2, "repair");
-    wait_for("node 1 learns the versions", TIMEOUT, || {
+    wait_for("node 1 learns the versions", || {
         !first_reply(&cluster, 1, &UPGRADED).contains("version")
     });
 }
@@ -61,7 +57,7 @@ fn a_new_node_learns_the_version_of_one_that_is_down() {
     let (peer, client) = (cluster.peer(node), cluster.client(node));
     cluster.admin(1, &format!("node add {node} --peer {peer} --client {client}")).unwrap();
     assert_not_refused_by_version(&cluster, node, &[&MSET, &RPUSH]);
-    wait_for("the new node runs a transaction", TIMEOUT, || {
+    wait_for("the new node runs a transaction", || {
         ask(client, &MSET).is_ok_and(|reply| reply == Reply::Text("OK".into()))
     });
 }
@@ -80,11 +76,11 @@ fn a_downgrade_is_learned_by_a_node_that_missed_it() {
     let is_refused = |cluster: &Cluster, node| {
         first_reply(cluster, node, &["EXISTS", "a", "b"]).contains("node 3 runs an older version")
     };
-    wait_for("node 2 meets the older node", TIMEOUT, || is_refused(&cluster, 2));
+    wait_for("node 2 meets the older node", || is_refused(&cluster, 2));
     older.shutdown();
 
     start(&mut cluster, 1, "fail");
-    wait_for("node 1 hears of it", TIMEOUT, || is_refused(&cluster, 1));
+    wait_for("node 1 hears of it", || is_refused(&cluster, 1));
     start(&mut cluster, 3, "fail");
-    wait_for("the upgrade lifts the refusal", TIMEOUT, || !is_refused(&cluster, 1));
+    wait_for("the upgrade lifts the refusal", || !is_refused(&cluster, 1));
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use crate::support::chaos::eventually;
+use test_support::process::resident_bytes;
+use test_support::wait::{TIMEOUT, wait_for};
+
 use crate::support::cluster::Cluster;
-use crate::support::node::{info, info_number, resident_bytes};
+use crate::support::node::{info, info_number};
 use crate::support::resp::{Connection, Reply};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// How much the memory of the keys may differ from its starting level, in percent.
 const DATASET_PERCENT: u64 = 5;
 /// How much a process may grow: a share of its starting size, plus a fixed amount for the buffers
@@ -21,7 +21,7 @@ const RESIDENT_SLACK_BYTES: u64 = 16 << 20;
 /// replicas hold as many. Retries, because a leader that moves between two nodes' scans makes them
 /// overlap or leave a gap.
 pub(crate) fn assert_keys(nodes: &[SocketAddr], expected: &BTreeSet<String>) {
-    eventually(|| {
+    wait_for("every key is served once", || {
         let (mut found, mut counted) = (BTreeSet::new(), 0);
         for &node in nodes {
             let (keys, count) = scan(node)?;
@@ -94,7 +94,7 @@ impl Memory {
             now.dataset[node].abs_diff(dataset) <= dataset * DATASET_PERCENT / 100
                 && now.resident[node] <= resident_max
         };
-        eventually(|| {
+        wait_for("the memory returns", || {
             let now = Self::of(cluster);
             if (0..3).all(|node| is_near(&now, node)) {
                 return Ok(now);

@@ -14,17 +14,15 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value;
+use test_support::hosts::PASSWORD;
+use test_support::wait::TIMEOUT;
 
 use crate::support::chaos::Rng;
 use crate::support::chaos::history::{Action, Operation, Outcome};
 use crate::support::chaos::probe::Answer;
 use crate::support::chaos::worker::{self, Log, Shared};
-use crate::support::hosts::PASSWORD;
 use crate::support::resp::Reply;
 use crate::support::tools;
-
-/// How long a library may take for one command or pipeline, including its retries.
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Parts of errors after which a command was not applied.
 const REFUSALS: [&str; 15] = [

@@ -6,10 +6,11 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use test_support::wait::TIMEOUT;
+
 use crate::support::chaos::probe::{Answer, understand};
 use crate::support::resp::{Connection, Reply, command, slot};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// Commands per pipeline.
 const PIPELINE: usize = 100;
 /// The earliest deadline of keys and fields that outlive the test: 2100-01-01, in Unix ms.
