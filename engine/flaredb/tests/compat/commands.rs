@@ -8,11 +8,13 @@ use std::{env, fs};
 use bytes::Bytes;
 use engine::{Admission, EvaluationBatch, GroupId, Op, RequestError, StateMachine};
 use flaredb::resp::reply::{self, put_command};
-use serde_json::{Value, json};
+use serde_json::Value;
+use test_support::release::{Release, SECOND, THIRD};
+use test_support::wait::TIMEOUT;
 
 use crate::common::{Client, Host, OTHER, show};
-use crate::release::{Release, SECOND, THIRD, TIMEOUT};
-use crate::support::resp::{Connection, Reply};
+use crate::support::released::to_json;
+use crate::support::resp::Connection;
 
 /// Queries whose reply has changed on purpose since the second release.
 const CHANGED_SINCE_SECOND: &[&str] = &[
@@ -37,16 +39,6 @@ const CHANGED_SINCE_SECOND: &[&str] = &[
 
 /// The same since the third release.
 const CHANGED_SINCE_THIRD: &[&str] = &[];
-
-/// Converts a reply as the generator does.
-pub(crate) fn to_json(reply: &Reply) -> Value {
-    match reply {
-        Reply::Text(text) | Reply::Error(text) => json!(text),
-        Reply::Integer(number) => json!(number),
-        Reply::List(items) => items.iter().map(to_json).collect(),
-        Reply::Nil => Value::Null,
-    }
-}
 
 /// The second release had no users, so its ACL categories are not binding.
 fn remove_categories(info: &mut Value) {

@@ -1,187 +1,22 @@
 //! Data directories and a backup written by a release still open, with their whole content.
-//!
-//! Names that contain `snapshot` were written before the snapshots. Names that contain `tail` exist
-//! only in the WAL. The second release adds collections, scripts, the autopilot's record, a split
-//! and a move, and its nodes were killed during a transaction and a handoff. The third adds users,
-//! databases, field order, consumer groups, bits, HyperLogLog, geo and combined handoffs.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 
-use serde_json::{Value, json};
+use test_support::release::{self, FIRST, Release, SECOND, THIRD};
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::commands::to_json;
-use crate::release::{self, FIRST, Release, SECOND, THIRD, TIMEOUT};
 use crate::support::client::ClusterClient;
-use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::node::{PROGRAM, ask, wait_for};
-use crate::support::resp::{Connection, Reply};
-
-/// The base of the recorded session IDs. Their timestamp is in 2100, so they do not time out.
-const SESSIONS: u64 = 4_102_444_800_000 << 22;
-
-/// The expiry time and value of each key. A hash maps each field to its value and expiry time, and
-/// a collection is its type and its elements.
-type Content = BTreeMap<String, (i64, Value)>;
-
-fn released_content(release: Release) -> Content {
-    let entry = |line: &String| {
-        let (key, expiry, value) = serde_json::from_str(line).unwrap();
-        (key, (expiry, value))
-    };
-    release.lines("content.jsonl").iter().map(entry).collect()
-}
-
-fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
-    let mut read = |args: &[&str]| client.read(args, TIMEOUT);
-    let value = match read(&["TYPE", key]).text() {
-        "string" => json!(read(&["GET", key]).text()),
-        "hash" => {
-            let pairs = read(&["HGETALL", key]);
-            let field = |pair: &[Reply]| {
-                let expiry = read(&["HPEXPIRETIME", key, "FIELDS", "1", pair[0].text()]);
-                (pair[0].text().to_owned(), json!([pair[1].text(), expiry.list()[0].integer()]))
-            };
-            pairs.list().chunks(2).map(field).collect()
-        }
-        "list" => json!(["list", to_json(&read(&["LRANGE", key, "0", "-1"]))]),
-        "set" => {
-            let members = read(&["SMEMBERS", key]);
-            json!(["set", BTreeSet::from_iter(members.list().iter().map(Reply::text))])
-        }
-        "zset" => json!(["zset", to_json(&read(&["ZRANGE", key, "0", "-1", "WITHSCORES"]))]),
-        "stream" => json!(["stream", to_json(&read(&["XRANGE", key, "-", "+"]))]),
-        other => panic!("{key} has type {other}"),
-    };
-    (read(&["PEXPIRETIME", key]).integer(), value)
-}
-
-/// Repeats the reads in `replies.jsonl`, which cover the state that [`Content`] omits.
-fn assert_replies(release: Release, cluster: &Cluster) {
-    let mut connection = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
-    for line in release.lines("replies.jsonl") {
-        let (database, query, expected): (u8, String, Value) = serde_json::from_str(&line).unwrap();
-        read(&mut connection, &format!("SELECT {database}"));
-        assert_eq!(to_json(&read(&mut connection, &query)), expected, "{database}: {query}");
-    }
-}
-
-/// Retries after an error, because an election may start at any time.
-fn read(connection: &mut Connection, query: &str) -> Reply {
-    let mut reply = Reply::Nil;
-    wait_for(&format!("`{query}` succeeds"), TIMEOUT, || {
-        reply = connection.call(&Vec::from_iter(query.split(' '))).unwrap();
-        !matches!(reply, Reply::Error(_))
-    });
-    reply
-}
-
-/// Asserts that a node has the users of the third release, with their passwords and restrictions.
-fn assert_users(cluster: &Cluster, node: usize) {
-    let at = cluster.client(node);
-    wait_for("the node listens", TIMEOUT, || ask(at, &["PING"]).is_ok());
-    let mut connection = Connection::open(at, TIMEOUT).unwrap();
-    for user in ["snapshot", "tail"] {
-        read(&mut connection, &format!("AUTH {user} {user}-password"));
-        let refused = connection.call(&["CLIENT", "LIST"]).unwrap();
-        assert!(matches!(&refused, Reply::Error(it) if it.starts_with("NOPERM")), "{refused:?}");
-        let deleted = connection.call(&["AUTH", &format!("deleted-{user}"), "any"]).unwrap();
-        assert!(matches!(deleted, Reply::Error(_)), "{deleted:?}");
-    }
-}
-
-fn assert_content(release: Release, cluster: &Cluster, expected: &Content) {
-    if release == THIRD {
-        assert_replies(release, cluster);
-        (1..=3).for_each(|node| assert_users(cluster, node));
-    }
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    for (key, entry) in expected {
-        assert_eq!(&read_key(&mut client, key), entry, "{key}");
-    }
-    // A node lists the groups that it leads, so one pass can miss a group whose leader moves.
-    let mut keys = BTreeSet::new();
-    wait_for("all keys are listed", TIMEOUT, || {
-        for node in 1..=3 {
-            if let Ok(Reply::List(listed)) = ask(cluster.client(node), &["KEYS", "*"]) {
-                keys.extend(listed.iter().map(|key| key.text().to_owned()));
-            }
-        }
-        expected.keys().all(|key| keys.contains(key))
-    });
-    keys.retain(|key| !expected.contains_key(key));
-    assert!(keys.is_empty(), "unexpected keys: {keys:?}");
-}
-
-/// Asserts that the open transaction took effect entirely or not at all, and deletes its keys.
-fn assert_transaction_ended(cluster: &Cluster) {
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    let keys = ["{a}open", "{c}open"];
-    let [a, c] = [1, 2].map(|n| {
-        let session = (SESSIONS + 3).to_string();
-        client.once(&session, n, &["GETDEL", keys[n as usize - 1]], TIMEOUT).unwrap()
-    });
-    assert!(a == c && !matches!(a, Reply::Error(_)), "{a:?} and {c:?}");
-}
-
-/// Checks the released content, writes to every group, restarts all nodes and checks again.
-fn assert_usable(release: Release, cluster: &mut Cluster) {
-    assert_transaction_ended(cluster);
-    let mut content = released_content(release);
-    assert_content(release, cluster, &content);
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    for n in 1..=16 {
-        let key = format!("new-{n}");
-        let reply = client.once(&SESSIONS.to_string(), n, &["APPEND", &key, "new"], TIMEOUT);
-        assert_eq!(reply, Some(Reply::Integer(3)), "{key}");
-        content.insert(key, (-1, json!("new")));
-    }
-    (1..=3).for_each(|node| cluster.kill(node));
-    cluster.start_all();
-    assert_content(release, cluster, &content);
-}
-
-fn assert_restores(release: Release, file: &Path) {
-    let mut cluster = Cluster::prepare("restored").with_standalone();
-    cluster.start_all();
-    let at = cluster.client(1).to_string();
-    release::run(Command::new(PROGRAM).args(["restore", "--at", &at]).arg(file));
-    assert_usable(release, &mut cluster);
-}
-
-/// Group 1 lost node 3 before its snapshot. Group 2 lost nodes 4 and 1 after its snapshot.
-fn assert_membership(cluster: &Cluster) {
-    let admin = |node, args: &[&str]| {
-        ask(cluster.client(node), &[&["FLARE.ADMIN"], args].concat()).unwrap()
-    };
-    for node in 1..=3 {
-        for (group, voters) in [("1", "1,2"), ("2", "2,3"), ("3", "1,2,3"), ("4", "1,2,3")] {
-            let status = admin(node, &["STATUS", group]);
-            if voters.contains(&node.to_string()) {
-                assert!(status.text().contains(&format!(" voters={voters} ")), "{status:?}");
-            } else {
-                assert!(matches!(status, Reply::Error(_)), "node {node}: {status:?}");
-            }
-        }
-        let nodes = admin(node, &["NODES"]);
-        let removed = |line: &str| line.starts_with("node=4 ") && line.contains("removed=1");
-        assert!(nodes.text().lines().any(removed), "{nodes:?}");
-    }
-}
-
-fn released_nodes(release: Release) -> Cluster {
-    let mut cluster = Cluster::prepare("release").with_standalone();
-    (cluster.layout.cores, cluster.layout.groups) = (2, 4);
-    cluster.layout.segment_bytes = Some(8 << 20);
-    release.unpack(cluster.data(1).parent().unwrap());
-    cluster
-}
+use crate::support::cluster::Cluster;
+use crate::support::node::ask;
+use crate::support::released::{
+    SESSIONS, assert_membership, assert_restores, assert_usable, assert_users, released_nodes,
+};
+use crate::support::resp::Reply;
 
 fn assert_opens(release: Release) -> Cluster {
     let mut cluster = released_nodes(release);
-    cluster.start_all();
+    cluster.restart_all();
     assert_membership(&cluster);
 
     // A retry returns the stored reply instead of incrementing again.
@@ -222,7 +57,7 @@ fn released_users_load_from_their_file_alone_and_from_their_group_alone() {
         cluster.start_node(node);
     }
     // A node may load the snapshot's users first. This command waits for the current ones.
-    wait_for("the users are confirmed", TIMEOUT, || {
+    wait_for("the users are confirmed", || {
         matches!(ask(cluster.client(1), &["ACL", "USERS"]), Ok(Reply::List(_)))
     });
     assert_users(&cluster, 1);
@@ -232,7 +67,7 @@ fn released_users_load_from_their_file_alone_and_from_their_group_alone() {
 fn assert_placement(cluster: &Cluster, moving: &str) {
     let autopilot = cluster.admin(1, "autopilot status").unwrap();
     assert!(autopilot.contains("grace 7m"), "{autopilot}");
-    wait_for("the open handoff has finished", TIMEOUT, || {
+    wait_for("the open handoff has finished", || {
         let slots = cluster.admin(1, "slots list").unwrap();
         let owners = slots.lines().map(|line| Vec::from_iter(line.split_whitespace().take(2)));
         let owners = Vec::from_iter(owners);
@@ -240,41 +75,8 @@ fn assert_placement(cluster: &Cluster, moving: &str) {
     });
 }
 
-/// Starts the released nodes, which have two cores each, with these counts.
-fn assert_usable_with_cores(release: Release, cores: [usize; 3]) {
-    let mut cluster = released_nodes(release);
-    for node in 1..=3 {
-        assert_eq!(engine::shards_of(&cluster.data(node)), Some(2));
-        cluster.layout.cores = cores[node - 1];
-        cluster.start_node(node);
-    }
-    cluster.wait_until_ready();
-    assert_eq!([1, 2, 3].map(|node| engine::shards_of(&cluster.data(node))), cores.map(Some));
-    assert_membership(&cluster);
-    // The restart in here changes the counts again.
-    cluster.layout.cores = 2;
-    assert_usable(release, &mut cluster);
-    assert_membership(&cluster);
-    println!("{} released keys found with {cores:?} cores", released_content(release).len());
-}
-
-#[test]
-fn released_data_directories_open_with_one_core() {
-    assert_usable_with_cores(FIRST, [1, 1, 1]);
-}
-
-#[test]
-fn released_data_directories_open_with_three_cores() {
-    assert_usable_with_cores(FIRST, [3, 3, 3]);
-}
-
-#[test]
-fn released_data_directories_open_with_unequal_cores() {
-    assert_usable_with_cores(SECOND, [1, 2, 3]);
-}
-
 fn assert_backup_restores(release: Release) {
-    let directory = fresh_folder();
+    let directory = temp_dir();
     release.unpack(directory.path());
     assert_restores(release, &directory.path().join("backup.rdb"));
 }
@@ -282,25 +84,4 @@ fn assert_backup_restores(release: Release) {
 #[test]
 fn released_backups_restore() {
     release::ALL.into_iter().for_each(assert_backup_restores);
-}
-
-#[test]
-fn released_data_directories_can_be_salvaged() {
-    release::ALL.into_iter().for_each(assert_salvages);
-}
-
-fn assert_salvages(release: Release) {
-    let directory = fresh_folder();
-    release.unpack(directory.path());
-    let salvage = || {
-        let mut command = Command::new(PROGRAM);
-        command.args(["salvage", "salvaged.rdb", "node-2"]).current_dir(&directory);
-        command
-    };
-    release::run(&mut salvage());
-    assert_restores(release, &directory.path().join("salvaged.rdb"));
-
-    // The WAL alone is not enough, so these tests do depend on the snapshot format.
-    fs::remove_dir_all(directory.path().join("node-2/core-000/snapshots")).unwrap();
-    assert_eq!(salvage().output().unwrap().status.code(), Some(1));
 }

@@ -7,10 +7,13 @@ use std::process::Command;
 
 use serde_json::Value;
 use test_support::ports::address;
+use test_support::process::run;
+use test_support::release::{self, assert_supported, http};
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
-use crate::release::{self, TIMEOUT, assert_supported, http};
-use crate::support::cluster::{Cluster, fresh_folder};
-use crate::support::node::{PROGRAM, ask, wait_for};
+use crate::support::cluster::Cluster;
+use crate::support::node::{PROGRAM, ask};
 use crate::support::resp::Reply;
 
 #[test]
@@ -21,12 +24,12 @@ fn released_command_lines_parse() {
 #[test]
 fn released_config_keys_are_accepted() {
     for release in release::ALL {
-        release::run(Command::new(PROGRAM).arg("check-config").arg(release.path("config.toml")));
+        run(Command::new(PROGRAM).arg("check-config").arg(release.path("config.toml")));
     }
     let path = release::SECOND.path("config.toml");
 
     // Acceptance proves something only while unknown keys are rejected.
-    let directory = fresh_folder();
+    let directory = temp_dir();
     let unknown = directory.path().join("unknown.toml");
     fs::write(&unknown, format!("unknown = 1\n{}", fs::read_to_string(path).unwrap())).unwrap();
     let output = Command::new(PROGRAM).arg("check-config").arg(unknown).output().unwrap();
@@ -42,7 +45,7 @@ fn released_flags_and_environment_variables_override_the_config_file() {
         command
     };
     // `--check` prints the origin of each setting, so an override changes the output.
-    let from_file = release::run(&mut check());
+    let from_file = run(&mut check());
     assert_supported("settings.txt", "FLAREDB_UNKNOWN=1", |line| {
         let output = match line.split_once('=').filter(|_| line.starts_with("FLAREDB_")) {
             Some((name, value)) => check().env(name, value).output().unwrap(),
@@ -64,7 +67,7 @@ fn admin_reads_the_password_from_the_environment() {
         admin.args(["admin", "--at", &at, "node", "list"]).env("FLAREDB_PASSWORD", password);
         admin.output().unwrap().status.success()
     };
-    wait_for("admin authenticates", TIMEOUT, || accepts("secret"));
+    wait_for("admin authenticates", || accepts("secret"));
     assert!(!accepts("wrong"));
 }
 
@@ -77,13 +80,13 @@ fn released_routes_metrics_and_commands_are_served() {
     cluster.run(1, start);
     (2..=3).for_each(|node| cluster.start_node(node));
     cluster.wait_until_ready();
-    wait_for("the node is ready", TIMEOUT, || {
-        http(web, "GET /readyz").is_ok_and(|response| response.status != 503)
+    wait_for("the node is ready", || {
+        http(web, "GET /readyz").is_ok_and(|response| response.status() != 503)
     });
 
     assert_supported("routes.txt", "GET /unknown", |route| {
         // An election may start at any time.
-        matches!((route, http(web, route).unwrap().status), (_, 200) | ("GET /readyz", 503))
+        matches!((route, http(web, route).unwrap().status()), (_, 200) | ("GET /readyz", 503))
     });
     release::assert_metrics_are_served(web);
     let keys = state_keys(web);

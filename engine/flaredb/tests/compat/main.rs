@@ -7,9 +7,5 @@ mod commands;
 mod common;
 mod data;
 mod interface;
-mod many_groups;
-#[path = "../../../tests/release/mod.rs"]
-mod release;
 #[path = "../support/mod.rs"]
 mod support;
-mod upgrade;

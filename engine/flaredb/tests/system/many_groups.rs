@@ -1,6 +1,6 @@
 //! Pipelined counters in so many active groups that the shards are crowded, while each node is
-//! killed in turn. With `OLD_BIN_DIR`, node 3 runs that release. Set `FLAREDB_GROUPS` for another
-//! number of groups.
+//! killed in turn. With `OLD_BIN_DIR`, node 3 runs that release.
+//! `TEST_SCALE` multiplies the groups.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,9 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use crate::release::{self, TIMEOUT};
+use test_support::release;
+use test_support::settings::scaled;
+use test_support::wait::{TIMEOUT, wait_for};
+
+use crate::support::chaos::StopOnDrop;
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, wait_for};
+use crate::support::node::PROGRAM;
 use crate::support::resp::{Connection, Reply, command};
 
 const GROUPS: usize = 900;
@@ -89,18 +93,9 @@ fn count(mut counters: Vec<Counter>, nodes: &[SocketAddr], writes: &AtomicU64, s
     }
 }
 
-/// Stops the clients, also if the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
-}
-
 #[test]
 fn no_increment_is_lost_or_repeated_in_crowded_shards() {
-    let groups = std::env::var("FLAREDB_GROUPS").map_or(GROUPS, |count| count.parse().unwrap());
+    let groups = scaled(GROUPS);
     let programs = [PROGRAM.into(), PROGRAM.into(), release::old_program(Path::new(PROGRAM))];
     let mut cluster = Cluster::prepare("many-groups");
     cluster.layout.groups = groups;
@@ -113,7 +108,7 @@ fn no_increment_is_lost_or_repeated_in_crowded_shards() {
     let (nodes, writes, stop) =
         (cluster.layout.clients.clone(), AtomicU64::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
-        let _stop = Stop(&stop);
+        let _stop = StopOnDrop(&stop);
         let clients = Vec::from_iter((0..CLIENTS).map(|client| {
             let counter = |key| Counter { key: format!("{client}:{key}"), ..Counter::default() };
             let counters = (0..groups / 2).map(counter).collect();
@@ -122,7 +117,7 @@ fn no_increment_is_lost_or_repeated_in_crowded_shards() {
         // About twice per counter.
         let wait_for_writes = || {
             let goal = writes.load(Relaxed) + (CLIENTS * groups) as u64;
-            wait_for("writes are acknowledged", 2 * TIMEOUT, || {
+            wait_for("writes are acknowledged", || {
                 assert!(!clients.iter().any(|client| client.is_finished()), "a client failed");
                 writes.load(Relaxed) >= goal
             });

@@ -10,10 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::release::{self, TIMEOUT};
+use test_support::process::run;
+use test_support::release;
+use test_support::wait::{TIMEOUT, wait_for};
+
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, ask, info_number, wait_for};
+use crate::support::node::{PROGRAM, ask, info_number};
 use crate::support::resp::{Connection, Reply};
 
 /// Keys per writer: enough to reach every group.
@@ -75,7 +78,7 @@ impl Writer {
 fn wait_for_writes(writers: &[Writer], count: u64) {
     let writes = |writer: &Writer| writer.progress.writes.load(Ordering::Relaxed);
     let targets: Vec<_> = writers.iter().map(|writer| writes(writer) + count).collect();
-    wait_for("writes are acknowledged", TIMEOUT, || {
+    wait_for("writes are acknowledged", || {
         assert!(!writers.iter().any(|writer| writer.thread.is_finished()), "a writer failed");
         writers.iter().zip(&targets).all(|(writer, target)| writes(writer) >= *target)
     });
@@ -88,7 +91,7 @@ fn administer(cluster: &Cluster, writers: &[Writer], program: &Path, via: usize,
     let admin = |args: &str| {
         let mut command = Command::new(program);
         command.env_remove("FLAREDB_PASSWORD").args(["admin", "--at", &at]).args(args.split(' '));
-        release::run(&mut command)
+        run(&mut command)
     };
     let status = admin("status");
     for client in &cluster.layout.clients {
@@ -106,9 +109,9 @@ fn administer(cluster: &Cluster, writers: &[Writer], program: &Path, via: usize,
     }
     let report = || ask(cluster.client(minority), &["FLARE.ADMIN", "STATUS", "1"]).unwrap();
     admin(&format!("group remove-replica 1 {minority}"));
-    wait_for("the replica is removed", TIMEOUT, || matches!(report(), Reply::Error(_)));
+    wait_for("the replica is removed", || matches!(report(), Reply::Error(_)));
     admin(&format!("group add-replica 1 {minority}"));
-    wait_for("the replica votes", TIMEOUT, || report().text().contains(" voters=1,2,3 "));
+    wait_for("the replica votes", || report().text().contains(" voters=1,2,3 "));
 }
 
 /// Asserts that a split is refused, through a new and an old node, while node 3 is old.
@@ -133,7 +136,7 @@ fn set_across_slots(cluster: &Cluster) -> String {
 fn assert_version_5_is_refused(cluster: &Cluster) {
     let script = ["EVAL", "return redis.call('SET', KEYS[1], 1)", "1", "queue"];
     for command in [&["RPUSH", "queue", "job"][..], &["LLEN", "queue"], &script] {
-        wait_for("a new node leads the key and refuses the command", TIMEOUT, || {
+        wait_for("a new node leads the key and refuses the command", || {
             let _ = cluster.admin(1, "group transfer all 1");
             let reply = ask(cluster.client(1), command).unwrap();
             let Reply::Error(text) = reply else { panic!("{command:?} ran") };
@@ -144,9 +147,9 @@ fn assert_version_5_is_refused(cluster: &Cluster) {
 
 /// Asserts that a transaction across slots and a script that writes a collection succeed.
 fn assert_version_5_works(cluster: &Cluster) {
-    wait_for("a transaction succeeds", TIMEOUT, || set_across_slots(cluster) == "OK");
+    wait_for("a transaction succeeds", || set_across_slots(cluster) == "OK");
     let push = ["EVAL", "return redis.call('SADD', KEYS[1], 'job')", "1", "queue"];
-    wait_for("a script succeeds", TIMEOUT, || {
+    wait_for("a script succeeds", || {
         (1..=3).any(|node| matches!(ask(cluster.client(node), &push), Ok(Reply::Integer(_))))
     });
 }
@@ -178,6 +181,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
     let old = release::old_program(new);
     let mut cluster = Cluster::prepare("upgrade");
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 8 << 10);
+    cluster.layout.segment_bytes = Some(4 << 20);
     cluster.program = old.clone();
     cluster.start_all();
     let about = ask(cluster.client(1), &["FLARE.ADMIN", "ME"]).unwrap();
@@ -190,7 +194,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
 
     cluster.program = new.to_owned();
     for node in 1..=3 {
-        cluster.process(node).terminate(TIMEOUT);
+        cluster.process(node).terminate();
         wait_for_writes(&writers, 100);
         cluster.start_node(node);
         cluster.wait_until_ready();
@@ -235,7 +239,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
         }
         let lost: Vec<_> = numbers.difference(&applied).collect();
         assert!(lost.is_empty(), "{key}: acknowledged writes {lost:?} were lost");
-        wait_for(&format!("all replicas agree on {key}"), TIMEOUT, || {
+        wait_for(&format!("all replicas agree on {key}"), || {
             (1..=3).all(|node| read_replica(cluster.client(node), key) == value)
         });
     }
