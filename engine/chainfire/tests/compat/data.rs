@@ -4,22 +4,24 @@
 //! leases. Keys under `snapshot/` were written before the snapshots. Keys under `tail/` exist only
 //! in the WAL. The third release adds users and roles with those names, and requires a login.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::{fs, thread};
 
 use chainfire::api::{LeaseRevokeRequest, MemberListResponse};
 use serde_json::{Value, json};
+use test_support::process::run;
+use test_support::release::{self, Release, THIRD};
+use test_support::wait::{wait_for, wait_for_async};
 
-use crate::release::{self, Release, THIRD};
 use crate::support::client::{Client, Failure};
-use crate::support::process::{PROGRAM, Processes};
-use crate::support::{post, until};
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
+use crate::support::post;
 
-async fn assert_content(release: Release, nodes: &Processes) {
-    for place in 0..3 {
-        nodes.ready_client(place).await;
+fn assert_content(release: Release, nodes: &Cluster) {
+    for place in 0..nodes.clients.len() {
         for line in release.lines("content.jsonl") {
             let (path, request, expected): (String, Value, Value) =
                 serde_json::from_str(&line).unwrap();
@@ -34,21 +36,19 @@ async fn assert_content(release: Release, nodes: &Processes) {
 
 async fn log_in(node: SocketAddr, user: &str) -> Client {
     let request = json!({ "name": user, "password": format!("{user}-password") }).to_string();
-    let mut token = None;
-    until("the user logs in", || {
+    let token = wait_for("the user logs in", || {
         let (_, reply) = post(node, "/v3/auth/authenticate", &request);
-        token = serde_json::from_str::<Value>(&reply).unwrap()["token"].as_str().map(str::to_owned);
-        std::future::ready(token.is_some())
-    })
-    .await;
+        let parsed: Value = serde_json::from_str(&reply).unwrap();
+        parsed["token"].as_str().map(str::to_owned).ok_or(reply)
+    });
     let mut client = Client::connect(node).await.unwrap();
-    client.token = token;
+    client.token = Some(token);
     client
 }
 
 /// Waits until a read of `history`, which only root may read, is refused with this message.
 async fn wait_for_refusal(client: &Client, message: &str) {
-    until(message, async || {
+    wait_for_async(message, async || {
         let failure = client.get("history").await.unwrap_err();
         matches!(failure, Failure::Refused(it) if it.contains(message))
     })
@@ -56,36 +56,37 @@ async fn wait_for_refusal(client: &Client, message: &str) {
 }
 
 /// Checks the passwords and permissions, then disables authentication for the other checks.
-async fn assert_users_and_disable_authentication(nodes: &Processes) {
-    for (&node, user) in nodes.clients.iter().zip(["snapshot", "tail", "root"]) {
-        until("the node listens", async || Client::connect(node).await.is_ok()).await;
+async fn assert_users_and_disable_authentication(nodes: &Cluster) {
+    for (&node, user) in nodes.clients.iter().cycle().zip(["snapshot", "tail", "root"]) {
         let client = log_in(node, user).await;
         wait_for_refusal(&Client::connect(node).await.unwrap(), "user name is empty").await;
         if user == "root" {
             let disable = async || client.call::<()>("Auth/AuthDisable", &()).await.is_ok();
-            until("authentication is disabled", disable).await;
+            wait_for_async("authentication is disabled", disable).await;
         } else {
             let read = async || client.get(&format!("{user}/leased")).await.is_ok();
-            until("the user reads its key", read).await;
+            wait_for_async("the user reads its key", read).await;
             wait_for_refusal(&client, "permission denied").await;
         }
     }
+    // Its reads make every member apply the change.
+    nodes.wait_settled();
 }
 
-async fn restart(nodes: &mut Processes) -> Client {
-    (0..3).for_each(|place| nodes.kill(place));
-    (0..3).for_each(|place| nodes.boot(place));
-    nodes.ready_client(0).await
+async fn restart(nodes: &mut Cluster) -> Client {
+    (0..nodes.clients.len()).for_each(|place| nodes.kill(place));
+    nodes.boot_all();
+    nodes.client(0).await
 }
 
 /// Checks the released content before and after a restart, then that new writes survive another.
-async fn assert_usable(release: Release, nodes: &mut Processes) {
+async fn assert_usable(release: Release, nodes: &mut Cluster) {
     if release == THIRD {
         assert_users_and_disable_authentication(nodes).await;
     }
-    assert_content(release, nodes).await;
+    assert_content(release, nodes);
     let client = restart(nodes).await;
-    assert_content(release, nodes).await;
+    assert_content(release, nodes);
 
     let revision = client.put("history", "new").await.unwrap();
     client.call::<()>("Lease/LeaseRevoke", &LeaseRevokeRequest { id: 10 }).await.unwrap();
@@ -97,69 +98,79 @@ async fn assert_usable(release: Release, nodes: &mut Processes) {
     assert_eq!(client.get("tail/leased").await.unwrap().unwrap().lease, 20);
 }
 
-/// Asserts that nodes 1 to 3 are the voters and that the learners have these peer URLs.
-async fn assert_members(nodes: &Processes, learner_urls: &[&str]) {
-    let client = nodes.ready_client(0).await;
+/// Asserts that the configured nodes are the voters, and the learners have these peer URLs.
+async fn assert_members(nodes: &Cluster, learner_urls: &[&str]) {
+    let client = nodes.client(0).await;
     let list: MemberListResponse = client.call("Cluster/MemberList", &()).await.unwrap();
     let (learners, voters): (Vec<_>, Vec<_>) = list.members.iter().partition(|m| m.is_learner);
-    assert_eq!(voters.iter().map(|voter| voter.id).collect::<Vec<_>>(), [1, 2, 3]);
+    let ids: Vec<_> = voters.iter().map(|voter| voter.id).collect();
+    assert_eq!(ids, Vec::from_iter(1..=nodes.clients.len() as u64));
     let urls: Vec<_> = learners.iter().map(|learner| learner.peer_urls.join(",")).collect();
     assert_eq!(urls, learner_urls);
 }
 
+/// Restores into one node, since every member of a new cluster starts from the same file.
 async fn assert_restores(release: Release, file: &Path) {
-    let mut nodes = Processes::restored_as("restored", file);
+    let mut nodes = Cluster::restored(file, 1, FREQUENT_SNAPSHOTS);
     assert_usable(release, &mut nodes).await;
     assert_members(&nodes, &[]).await;
 }
 
-fn released_nodes(release: Release) -> Processes {
-    let nodes = Processes::prepare("release");
-    release.unpack(nodes.folder());
+fn released_nodes(release: Release) -> Cluster {
+    let mut nodes = Cluster::prepare(ChainFire, 3, FREQUENT_SNAPSHOTS);
+    nodes.name = "release";
+    release.unpack(nodes.dir.path());
     nodes
 }
 
 async fn assert_opens(release: Release) {
     let mut nodes = released_nodes(release);
-    (0..3).for_each(|place| nodes.boot(place));
+    nodes.boot_all();
     assert_usable(release, &mut nodes).await;
     // Voter 4 was removed before the snapshots, and a learner was added after them.
     assert_members(&nodes, &["http://127.0.0.5:0"]).await;
 }
 
 async fn assert_backup_restores(release: Release) {
-    assert_restores(release, &released_nodes(release).folder().join("backup.db")).await;
+    assert_restores(release, &released_nodes(release).dir.path().join("backup.db")).await;
 }
 
 async fn assert_salvages(release: Release) {
     let stopped = released_nodes(release);
     let mut salvage = Command::new(PROGRAM);
-    salvage.args(["salvage", "salvaged.db", "node-2"]).current_dir(stopped.folder());
-    release::run(&mut salvage);
-    assert_restores(release, &stopped.folder().join("salvaged.db")).await;
+    salvage.args(["salvage", "salvaged.db", "node-2"]).current_dir(stopped.dir.path());
+    run(&mut salvage);
+    assert_restores(release, &stopped.dir.path().join("salvaged.db")).await;
 
     // The WAL alone is not enough, so these tests do depend on the snapshot format.
-    fs::remove_dir_all(stopped.folder().join("node-2/snapshots")).unwrap();
+    fs::remove_dir_all(stopped.dir.path().join("node-2/snapshots")).unwrap();
     assert_eq!(salvage.output().unwrap().status.code(), Some(1));
 }
 
-#[tokio::test]
-async fn released_data_directories_open() {
-    for release in release::ALL {
-        assert_opens(release).await;
-    }
+/// Checks all releases at the same time, because a check mostly waits for elections.
+fn for_each_release<F: Future<Output = ()>>(check: fn(Release) -> F) {
+    thread::scope(|scope| {
+        for release in release::ALL {
+            let body = move || {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                runtime.unwrap().block_on(check(release));
+            };
+            thread::Builder::new().name(format!("{release:?}")).spawn_scoped(scope, body).unwrap();
+        }
+    });
 }
 
-#[tokio::test]
-async fn released_backup_restores() {
-    for release in release::ALL {
-        assert_backup_restores(release).await;
-    }
+#[test]
+fn released_data_directories_open() {
+    for_each_release(assert_opens);
 }
 
-#[tokio::test]
-async fn released_data_directories_can_be_salvaged() {
-    for release in release::ALL {
-        assert_salvages(release).await;
-    }
+#[test]
+fn released_backup_restores() {
+    for_each_release(assert_backup_restores);
+}
+
+#[test]
+fn released_data_directories_can_be_salvaged() {
+    for_each_release(assert_salvages);
 }

@@ -4,12 +4,13 @@ use std::fs;
 
 use chainfire::Config;
 use chainfire::api::DeleteRangeRequest;
+use test_support::release::{self, assert_supported, http};
+use test_support::wait::wait_for_async;
 use tokio::runtime::Runtime;
 
-use crate::release::{self, assert_supported, http};
 use crate::support::client::Client;
-use crate::support::process::{PROGRAM, Processes};
-use crate::support::until;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, PROGRAM};
 
 #[test]
 fn released_command_lines_parse() {
@@ -36,10 +37,13 @@ async fn prepare_queue(client: &Client, route: &str) {
             let all =
                 DeleteRangeRequest { key: "/".into(), range_end: "0".into(), ..Default::default() };
             let delete = async || client.call::<()>("KV/DeleteRange", &all).await.is_ok();
-            until("the queue is empty", delete).await;
+            wait_for_async("the queue is empty", delete).await;
         }
         Some("observe") => {
-            until("the election has a leader", async || client.put("/1", "").await.is_ok()).await;
+            wait_for_async("the election has a leader", async || {
+                client.put("/1", "").await.is_ok()
+            })
+            .await;
         }
         _ => {}
     }
@@ -47,9 +51,8 @@ async fn prepare_queue(client: &Client, route: &str) {
 
 #[test]
 fn released_routes_and_metrics_are_served() {
-    let (runtime, nodes) = (Runtime::new().unwrap(), Processes::start());
-    let address = nodes.clients[runtime.block_on(nodes.leader())];
-    let client = runtime.block_on(Client::connect(address)).unwrap();
+    let (runtime, cluster) = (Runtime::new().unwrap(), Cluster::start(ChainFire, 1, ""));
+    let (address, client) = (cluster.clients[0], runtime.block_on(cluster.client(0)));
     let served = |route: &str| {
         runtime.block_on(prepare_queue(&client, route));
         if let Some(path) = route.strip_prefix("GRPC ") {
@@ -59,11 +62,11 @@ fn released_routes_and_metrics_are_served() {
         let response = http(address, route).unwrap_or_else(|error| panic!("{route}: {error}"));
         if route.starts_with("POST ") {
             // A call may reject the empty request, even with 404, but it does so in JSON.
-            response.is_json && response.status != 501
+            response.is_json() && response.status() != 501
         } else {
             // A probe also fails while a new leader waits for a slow disk.
             let is_probe = matches!(route, "GET /health" | "GET /livez" | "GET /readyz");
-            response.status == 200 || is_probe && response.status == 503
+            response.status() == 200 || is_probe && response.status() == 503
         }
     };
     assert_supported("routes.txt", "GET /unknown", served);

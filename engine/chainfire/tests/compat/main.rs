@@ -1,12 +1,10 @@
 //! Compatibility with the releases. See `engine/docs/COMPATIBILITY.md`.
 
 #![cfg(feature = "server")]
-#![expect(clippy::unwrap_used, reason = "test code")]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
 mod data;
 mod interface;
-#[path = "../../../tests/release/mod.rs"]
-mod release;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrade;

@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chainfire::api::{MoveLeaderRequest, RangeRequest, RangeResponse};
+use test_support::release;
+use test_support::settings::scaled;
+use test_support::wait::wait_for_async;
 
-use crate::release;
 use crate::support::client::Client;
-use crate::support::process::{PROGRAM, Processes};
-use crate::support::{post, until};
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
+use crate::support::post;
 
 #[derive(Default)]
 struct Load {
@@ -38,24 +42,24 @@ impl Load {
         }
     }
 
-    /// Waits until each of these nodes has acknowledged `count` more writes.
+    /// Waits until each of these nodes has acknowledged `scaled(count)` more writes.
     async fn wait_for_writes(&self, places: impl Iterator<Item = usize>, count: usize) {
         let writes = |place: usize| self.acknowledged[place].lock().unwrap().len();
-        let targets: Vec<_> = places.map(|place| (place, writes(place) + count)).collect();
+        let targets: Vec<_> = places.map(|place| (place, writes(place) + scaled(count))).collect();
         let reached = || async { targets.iter().all(|(place, target)| writes(*place) >= *target) };
-        until("writes are acknowledged", reached).await;
+        wait_for_async("writes are acknowledged", reached).await;
     }
 }
 
 /// The padding fills the WAL, so that nodes take snapshots during the upgrade.
 fn value_of(key: &str) -> String {
-    format!("{key:<1000}")
+    format!("{key:<3000}")
 }
 
-async fn move_leader(nodes: &Processes, place: usize) {
-    until("leadership is transferred", || async {
-        let leader = nodes.leader().await;
-        let client = nodes.ready_client(leader).await;
+async fn move_leader(nodes: &Cluster, place: usize) {
+    wait_for_async("leadership is transferred", || async {
+        let [leader, ..] = nodes.roles();
+        let client = nodes.client(leader).await;
         let request = MoveLeaderRequest { target_id: place as u64 + 1 };
         leader == place || client.call::<()>("Maintenance/MoveLeader", &request).await.is_ok()
     })
@@ -63,35 +67,33 @@ async fn move_leader(nodes: &Processes, place: usize) {
 }
 
 async fn add_role(node: SocketAddr, name: &str) {
-    until("the cluster accepts a role", async || {
+    wait_for_async("the cluster accepts a role", async || {
         let (code, reply) = post(node, "/v3/auth/role/add", &format!(r#"{{"name":"{name}"}}"#));
         code == 200 || reply.contains("already exists")
     })
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn acknowledged_writes_are_applied_exactly_once() {
     let old = release::old_program(Path::new(PROGRAM));
-    let mut nodes = Processes::prepare("upgrade");
-    nodes.program = old.clone();
-    (0..3).for_each(|place| nodes.boot(place));
+    let mut nodes = Cluster::prepare(ChainFire, 3, FREQUENT_SNAPSHOTS);
+    (0..3).for_each(|place| nodes.boot_with(place, Command::new(&old)));
     let load = Arc::new(Load::default());
     let writers =
         [0, 1, 2].map(|place| tokio::spawn(Arc::clone(&load).write(place, nodes.clients[place])));
-    load.wait_for_writes(0..3, 20).await;
+    load.wait_for_writes(0..3, 10).await;
 
-    nodes.program = PROGRAM.into();
     for place in 0..3 {
         // An old node leads, then the upgraded one.
         move_leader(&nodes, place).await;
-        load.wait_for_writes(0..3, 20).await;
-        nodes.terminate(place).await;
-        load.wait_for_writes((0..3).filter(|other| *other != place), 150).await;
+        load.wait_for_writes(0..3, 10).await;
+        nodes.process(place).terminate();
+        load.wait_for_writes((0..3).filter(|other| *other != place), 50).await;
         nodes.boot(place);
-        load.wait_for_writes(0..3, 20).await;
+        load.wait_for_writes(0..3, 10).await;
         move_leader(&nodes, place).await;
-        load.wait_for_writes(0..3, 20).await;
+        load.wait_for_writes(0..3, 10).await;
         if place == 2 || !release::is_before_third(&old) {
             add_role(nodes.clients[place], &format!("role-{place}")).await;
         } else {
@@ -105,12 +107,13 @@ async fn acknowledged_writes_are_applied_exactly_once() {
         writer.await.unwrap();
     }
 
+    nodes.wait_settled();
     let acknowledged = load.acknowledged.each_ref().map(|keys| keys.lock().unwrap().clone());
     let acknowledged = acknowledged.concat();
     let range =
         RangeRequest { key: "load/".into(), range_end: "load0".into(), ..RangeRequest::default() };
     for place in 0..3 {
-        let client = nodes.ready_client(place).await;
+        let client = nodes.client(place).await;
         let reply: RangeResponse = client.call("KV/Range", &range).await.unwrap();
         let stored: BTreeMap<_, _> = reply.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
         let node = place + 1;

@@ -8,10 +8,12 @@ use std::path::Path;
 use chainfire::{
     Bytes, EngineAdapter, EngineMachine, GroupId, Index, LogId, NodeId, RaftNode, StateMachine,
 };
-use engine::{AdminStep, Engine, EngineConfig, GroupSpec, NodeSpec, SNAPSHOT_PART_BYTES};
+use engine::{AdminStep, Engine, EngineConfig, GroupSpec, LogSync, NodeSpec, SNAPSHOT_PART_BYTES};
+use test_support::temp_dir;
+use test_support::wait::wait_for_async;
 use wal::snapshot::FileReader;
 
-use crate::support::{List, config, members, start, until};
+use crate::support::{List, config, members, start};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -81,6 +83,7 @@ impl Member for Engine {
         let spec = |(&id, &peer_addr)| NodeSpec { id, peer_addr, client_addr: None };
         let config = EngineConfig {
             groups: vec![GroupSpec { id: GROUP, replicas: members.keys().copied().collect() }],
+            log_sync: LogSync::Dsync,
             pin: false,
             segment_bytes: 1 << 20,
             ..EngineConfig::new(
@@ -103,10 +106,10 @@ impl Member for Engine {
         let status = || async { client.admin_step(GROUP, AdminStep::status()).await.unwrap() };
         // Of two running members, both have every acknowledged entry.
         let last = status().await.last;
-        until("the log is applied", || async { status().await.applied >= last }).await;
+        wait_for_async("the log is applied", || async { status().await.applied >= last }).await;
         let latest =
             || async { client.admin_step(GROUP, AdminStep::snapshot(last)).await.unwrap() };
-        until("the snapshot is durable", || async { latest().await >= last }).await;
+        wait_for_async("the snapshot is durable", || async { latest().await >= last }).await;
         let (index, mut file): (Index, _) = (latest().await, Vec::new());
         loop {
             let step = AdminStep::snapshot_part(index, file.len() as u64);
@@ -120,17 +123,16 @@ impl Member for Engine {
     }
 
     async fn read(nodes: &[Self], place: usize) -> Summary {
-        let (target, reply) = (nodes[place].client(), std::cell::OnceCell::new());
-        until("the member leads and replies", || async {
+        let target = nodes[place].client();
+        let reply = wait_for_async("the member leads and replies", || async {
             for node in nodes {
                 // Only the leader accepts it.
                 let transfer = AdminStep::transfer(target.view().node());
                 let _ = node.client().admin_step(GROUP, transfer).await;
             }
-            target.read(GROUP, "").await.is_ok_and(|bytes| reply.set(bytes).is_ok())
+            target.read(GROUP, "").await
         })
         .await;
-        let reply = reply.get().unwrap();
         std::array::from_fn(|word| u64::from_le_bytes(reply[word * 8..][..8].try_into().unwrap()))
     }
 
@@ -166,7 +168,7 @@ async fn assert_state<M: Member>(nodes: &[M], place: usize, model: &List, applie
 }
 
 async fn snapshots_catch_up_and_restart<M: Member>() {
-    let (root, members) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), members(3));
+    let (root, members) = (temp_dir(), members(3));
     let start = |id| M::start(id, &members, root.path());
     let mut model = List::default();
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];

@@ -1,20 +1,22 @@
 //! `RaftNode` and the engine name each other's data directories and leave them unchanged. An
 //! incomplete directory is refused.
 
-#[path = "../../../tests/support/listing.rs"]
-mod listing;
-
 use std::io;
 use std::path::Path;
 
 use chainfire::{EngineAdapter, GroupId, NodeConfig, RaftNode, StartError};
-use engine::{Engine, EngineConfig, OfflineError, OfflineNode};
+use engine::{Engine, EngineConfig, LogSync, OfflineError, OfflineNode};
+use test_support::listing::Listing;
+use test_support::temp_dir;
 
 use crate::support::{List, config, members, start};
-use listing::Listing;
 
 fn start_engine(data: &Path) -> Result<Engine, engine::StartError> {
-    let config = EngineConfig { segment_bytes: 1 << 20, ..EngineConfig::single(data, 1) };
+    let config = EngineConfig {
+        log_sync: LogSync::Dsync,
+        segment_bytes: 1 << 20,
+        ..EngineConfig::single(data, 1)
+    };
     Engine::builder(config).state_machine(|_| Box::new(EngineAdapter::new(List::default()))).start()
 }
 
@@ -36,7 +38,7 @@ fn assert_names(owner: &str, error: &impl ToString) {
 
 #[tokio::test]
 async fn the_engine_names_a_raft_node_directory() {
-    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let root = temp_dir();
     // Alone it catches up. As one of three it does not, and its identity file has another line.
     for count in [1, 3] {
         let config = config(1, &members(count), &root.path().join(count.to_string()));
@@ -60,7 +62,7 @@ async fn the_engine_names_a_raft_node_directory() {
 
 #[tokio::test]
 async fn raft_node_names_an_engine_directory() {
-    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let root = temp_dir();
     let config = engine_directory(root.path());
     let before = Listing::of(root.path());
     let owner = "FlareDB or another Multi-Raft engine program";
@@ -77,7 +79,7 @@ async fn raft_node_names_an_engine_directory() {
 
 #[tokio::test]
 async fn a_restored_directory_does_not_start_without_its_snapshot() {
-    let root = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let root = temp_dir();
     let [source, target] =
         ["source", "target"].map(|it| config(1, &members(1), &root.path().join(it)));
     let node = start(source.clone()).await;
@@ -101,25 +103,26 @@ async fn a_restored_directory_does_not_start_without_its_snapshot() {
 #[cfg(feature = "server")]
 #[test]
 fn the_chainfire_commands_name_an_engine_directory() {
-    use crate::support::process::{PROGRAM, Processes};
+    use crate::support::cluster::{Cluster, Kind, PROGRAM};
     use test_support::ports::port_with;
 
-    let nodes = Processes::prepare("test");
-    let root = nodes.folder().join("engine");
+    let nodes = Cluster::prepare(Kind::ChainFire, 3, "");
+    nodes.write_config(0);
+    let root = nodes.dir.path().join("engine");
     engine_directory(&root);
-    std::fs::write(nodes.folder().join("backup.db"), "").unwrap();
+    std::fs::write(nodes.dir.path().join("backup.db"), "").unwrap();
     let before = Listing::of(&root);
     let port = port_with(&[10_000]);
     for line in [
-        "start --config node.toml --node 1 --data engine/node-1",
-        "restore --config node.toml --node 1 --data engine/node-1 --from backup.db",
+        "start --config node-1.toml --node 1 --data engine/node-1",
+        "restore --config node-1.toml --node 1 --data engine/node-1 --from backup.db",
         "salvage salvaged.db engine/node-1",
         &format!("dev --nodes 1 --port {port} --data engine"),
         &format!("dev --nodes 1 --port {port} --data engine/node-1"),
     ] {
         // A command that wrongly accepts the directory would never exit.
         let mut command = std::process::Command::new("timeout");
-        command.args(["60", PROGRAM]).args(line.split(' ')).current_dir(nodes.folder());
+        command.args(["60", PROGRAM]).args(line.split(' ')).current_dir(nodes.dir.path());
         let output = command.output().unwrap();
         assert_names("FlareDB", &String::from_utf8_lossy(&output.stderr));
         assert_eq!(output.status.code(), Some(1), "{line}");

@@ -15,9 +15,12 @@ use chainfire::api::{
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use linearizability::{Operation, Verdict, check};
+use test_support::settings::scaled;
+use test_support::wait::wait_for_async;
 
 use crate::support::client::{Client, Failure};
-use crate::support::process::Processes;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS};
 
 const WRITERS: usize = 6;
 const REGISTERS: usize = 3;
@@ -85,6 +88,24 @@ impl Run {
         self.begun.elapsed().as_nanos() as u64
     }
 
+    /// Returns the number of completed operations on a register.
+    fn completed(&self, register: usize) -> usize {
+        let history = self.history.lock().unwrap();
+        history.iter().filter(|did| did.register == register && did.ended.is_some()).count()
+    }
+
+    /// Waits for 200 more acknowledged puts, and 30 more operations on each register.
+    async fn wait_for_progress(&self) {
+        let puts = || self.acknowledged.lock().unwrap().len();
+        let target = puts() + 200;
+        let targets = Vec::from_iter((0..REGISTERS).map(|register| self.completed(register) + 30));
+        wait_for_async("puts are acknowledged", async || puts() >= target).await;
+        for (register, target) in targets.into_iter().enumerate() {
+            wait_for_async("operations complete", async || self.completed(register) >= target)
+                .await;
+        }
+    }
+
     /// A connection to the next node that takes one.
     async fn connect(&self, place: &mut usize) -> Client {
         loop {
@@ -101,12 +122,14 @@ impl Run {
 async fn write(run: Arc<Run>, writer: usize) {
     let mut place = writer;
     let mut client = run.connect(&mut place).await;
+    // Long enough for the nodes to take snapshots.
+    let value = "x".repeat(200);
     for number in 0.. {
         if run.over.load(Ordering::Relaxed) {
             return;
         }
         let key = format!("load/{writer}/{number:06}");
-        match client.put(&key, "x").await {
+        match client.put(&key, &value).await {
             Ok(revision) => drop(run.acknowledged.lock().unwrap().insert(key, revision)),
             Err(_) => client = run.connect(&mut place).await,
         }
@@ -194,7 +217,7 @@ async fn watch(run: Arc<Run>) -> Vec<(i64, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_are_killed_and_nothing_acknowledged_is_lost() {
-    let mut nodes = Processes::start();
+    let mut nodes = Cluster::start(ChainFire, 3, FREQUENT_SNAPSHOTS);
     let run = Arc::new(Run {
         nodes: nodes.clients.clone(),
         over: AtomicBool::new(false),
@@ -203,7 +226,6 @@ async fn leaders_are_killed_and_nothing_acknowledged_is_lost() {
         history: Mutex::default(),
         acknowledged: Mutex::default(),
     });
-    nodes.leader().await;
     let first = run.connect(&mut 0).await;
     for register in 0..REGISTERS {
         // A key that is not there has no value, not even this one.
@@ -213,22 +235,18 @@ async fn leaders_are_killed_and_nothing_acknowledged_is_lost() {
     let writers = (0..WRITERS).map(|writer| tokio::spawn(write(Arc::clone(&run), writer)));
     let users = (0..4).map(|user| tokio::spawn(use_registers(Arc::clone(&run), user)));
     let load: Vec<_> = writers.chain(users).collect();
-    for _ in 0..KILLS {
-        tokio::time::sleep(Duration::from_millis(700)).await;
-        let led = nodes.leader().await;
-        nodes.kill(led);
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        nodes.boot(led);
-        // The next one is killed when there is a leader again, and writes go on.
-        let before = run.acknowledged.lock().unwrap().len();
-        while run.acknowledged.lock().unwrap().len() < before + 50 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    run.wait_for_progress().await;
+    for _ in 0..scaled(KILLS) {
+        let [leader, ..] = nodes.roles();
+        nodes.kill(leader);
+        nodes.boot(leader);
+        run.wait_for_progress().await;
     }
     run.over.store(true, Ordering::Relaxed);
     for one in load {
         one.await.unwrap();
     }
+    nodes.wait_settled();
     let client = run.connect(&mut 0).await;
     client.put("load/end", "").await.unwrap();
 
@@ -256,7 +274,7 @@ async fn leaders_are_killed_and_nothing_acknowledged_is_lost() {
     let history = run.history.lock().unwrap().clone();
     for register in 0..REGISTERS {
         let of: Vec<_> = history.iter().filter(|did| did.register == register).cloned().collect();
-        let known = of.iter().filter(|did| did.ended.is_some()).count();
+        let known = run.completed(register);
         assert!(known > 50, "{known} operations are no history");
         assert_eq!(check(&of, 0, 5_000_000), Verdict::Linearizable, "register {register}");
     }

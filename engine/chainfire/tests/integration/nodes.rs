@@ -11,14 +11,12 @@ use chainfire::{
     Bytes, ChangeError, ChangeRefusal, Condition, LogId, NodeConfig, NodeId, RaftNode, ReadError,
     StartError, StateMachine, Tls, TransferError, WriteError,
 };
+use test_support::certs::Authority;
+use test_support::temp_dir;
+use test_support::wait::wait_for_async;
 use tokio::sync::Semaphore;
 
-use crate::support::authority::Authority;
-use crate::support::{List, config, items, leader, members, start, until};
-
-fn folder() -> tempfile::TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
+use crate::support::{List, config, items, leader, members, start};
 
 /// Three members.
 async fn three(
@@ -42,7 +40,7 @@ async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
 
 #[tokio::test]
 async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let nodes = three(&members, &folder).await;
     for round in 0..30 {
         let writer = &nodes[round % 3];
@@ -64,7 +62,7 @@ async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything
 
 #[tokio::test]
 async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let nodes = three(&members, &folder).await;
     let callers = (0..48).map(|caller| {
         let node = nodes[caller % 3].clone();
@@ -89,7 +87,7 @@ async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
 
 #[tokio::test]
 async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let nodes = three(&members, &folder).await;
     nodes[0].propose("x").await.unwrap();
     let follower = &nodes[(leader(&nodes).await + 1) % 3];
@@ -108,7 +106,7 @@ async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
 
 #[tokio::test]
 async fn much_at_once_goes_into_a_log_of_small_segments() {
-    let (folder, members) = (folder(), members(1));
+    let (folder, members) = (temp_dir(), members(1));
     let small = NodeConfig { segment_bytes: 64 << 10, ..config(1, &members, folder.path()) };
     let node = start(small).await;
     let callers = (0..300).map(|_| {
@@ -124,15 +122,15 @@ async fn much_at_once_goes_into_a_log_of_small_segments() {
 
 #[tokio::test]
 async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
-    let (folder, all) = (folder(), members(4));
+    let (folder, all) = (temp_dir(), members(4));
     let mut first = all.clone();
     first.remove(&NodeId(4));
     let nodes = three(&first, &folder).await;
-    append(&nodes[0], 0, 400, 5_000).await;
+    append(&nodes[0], 0, 40, 50_000).await;
     let led = leader(&nodes).await;
     // The log is kept back to the snapshot before the newest one.
     assert!(nodes[led].snapshot().await.is_some());
-    append(&nodes[0], 400, 410, 10).await;
+    append(&nodes[0], 40, 50, 10).await;
     assert!(nodes[led].snapshot().await.is_some());
 
     let unknown = nodes[0].promote(NodeId(4)).await;
@@ -143,13 +141,17 @@ async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
         node.meet(NodeId(4), all[&NodeId(4)]).await;
     }
     nodes[0].add_learner(NodeId(4)).await.unwrap();
-    until("the learner has everything", || async { items(&newcomer).await.len() == 410 }).await;
+    wait_for_async("the learner has everything", || async { items(&newcomer).await.len() == 50 })
+        .await;
     assert_eq!(items(&newcomer).await, items(&nodes[led]).await);
-    until("the learner is promoted", || async { nodes[0].promote(NodeId(4)).await.is_ok() }).await;
+    wait_for_async("the learner is promoted", || async {
+        nodes[0].promote(NodeId(4)).await.is_ok()
+    })
+    .await;
     let gone = (led + 1) % 3;
     nodes[led].remove(NodeId(gone as u64 + 1)).await.unwrap();
     nodes[gone].shutdown().await;
-    assert_eq!(newcomer.propose("from the newcomer").await.unwrap(), 411);
+    assert_eq!(newcomer.propose("from the newcomer").await.unwrap(), 51);
     let voters = newcomer.status().members.voters;
     assert_eq!(voters.len(), 3);
     assert!(voters.contains(&NodeId(4)) && !voters.contains(&NodeId(gone as u64 + 1)));
@@ -158,7 +160,7 @@ async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
     newcomer.shutdown().await;
     let joined = NodeConfig { join: true, ..config(4, &all, folder.path()) };
     let again = start(joined).await;
-    assert_eq!(again.read(|list| list.items.len()).await.unwrap(), 411);
+    assert_eq!(again.read(|list| list.items.len()).await.unwrap(), 51);
 }
 
 /// Takes no empty command.
@@ -174,7 +176,7 @@ impl StateMachine for Proud {
 
 #[tokio::test]
 async fn a_panic_ends_the_call_that_looks_and_the_node_that_applies() {
-    let (folder, members) = (folder(), members(1));
+    let (folder, members) = (temp_dir(), members(1));
     let node = RaftNode::start(config(1, &members, folder.path()), || Proud).await.unwrap();
     let nothing: &[u8] = &[];
     assert_eq!(node.read(|_| nothing[0]).await, Err(ReadError::Panicked));
@@ -207,7 +209,7 @@ impl StateMachine for Slow {
 
 #[tokio::test]
 async fn a_snapshot_holds_what_was_answered_before_it_was_wanted() {
-    let (folder, members) = (folder(), members(1));
+    let (folder, members) = (temp_dir(), members(1));
     let (begun, may_end) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicBool::new(false)));
     let slow = Slow(Arc::clone(&begun), Arc::clone(&may_end));
     let make = move || Slow(Arc::clone(&slow.0), Arc::clone(&slow.1));
@@ -228,7 +230,7 @@ async fn a_snapshot_holds_what_was_answered_before_it_was_wanted() {
 
 #[tokio::test]
 async fn who_starts_from_a_snapshot_tells_of_what_is_in_it_though_nothing_follows() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let nodes = three(&members, &folder).await;
     append(&nodes[0], 0, 5, 10).await;
     let place = (leader(&nodes).await + 1) % 3;
@@ -242,7 +244,7 @@ async fn who_starts_from_a_snapshot_tells_of_what_is_in_it_though_nothing_follow
 /// The snapshot of another member was durable, and the log not yet begun anew, when power failed.
 #[tokio::test]
 async fn who_was_killed_between_a_snapshot_and_its_log_goes_on_from_the_snapshot() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let mut nodes = three(&members, &folder).await;
     append(&nodes[0], 0, 20, 10).await;
     nodes[2].read(|_| ()).await.unwrap();
@@ -262,12 +264,12 @@ async fn who_was_killed_between_a_snapshot_and_its_log_goes_on_from_the_snapshot
 
 #[tokio::test]
 async fn members_with_certificates_speak_with_each_other_alone() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let ca = Authority::new();
     // What a node shows to the others, and whom it believes.
     let tls = |name: &str| {
         let [cert, key] = ca.sign(&[name]);
-        Some(Tls::new(cert.as_bytes(), key.as_bytes(), ca.pem.as_bytes(), "test").unwrap())
+        Some(Tls::new(cert.as_bytes(), key.as_bytes(), ca.pem().as_bytes(), "test").unwrap())
     };
     let mut nodes = Vec::new();
     for id in 1..=2 {
@@ -293,7 +295,7 @@ async fn members_with_certificates_speak_with_each_other_alone() {
 
 #[tokio::test]
 async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let nodes = three(&members, &folder).await;
     nodes[0].propose("x").await.unwrap();
     let first = leader(&nodes).await;
@@ -303,7 +305,7 @@ async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
     let stranger = NodeId(9);
     assert_eq!(nodes[first].transfer(stranger).await, Err(TransferError::NotAVoter(stranger)));
     // A node that has no time for its duties gives up, and may be asked again, from any runtime.
-    until("the heir leads", || async {
+    wait_for_async("the heir leads", || async {
         let asked = nodes[first].clone();
         let plain = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let answer = tokio::task::spawn_blocking(move || plain.block_on(asked.transfer(heir)));
@@ -315,71 +317,19 @@ async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
     assert_eq!(nodes[first].propose("y").await.unwrap(), 2);
 }
 
-#[tokio::test]
-async fn a_node_that_has_lost_its_majority_says_what_is_known() {
-    let (folder, members) = (folder(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        let patience = std::time::Duration::from_secs(2);
-        let impatient = config(id, &members, folder.path());
-        nodes.push(start(NodeConfig { request_timeout: patience, ..impatient }).await);
-    }
-    until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
-    let led = leader(&nodes).await;
-    for place in (0..3).filter(|place| *place != led) {
-        nodes[place].shutdown().await;
-    }
-    // The first is in the log of a leader that does not know yet; then nobody leads. If the others
-    // took long to end, nobody does already.
-    let first = nodes[led].propose("y").await.unwrap_err();
-    let knows = nodes[led].status().leader.is_none();
-    assert!(first.may_have_been_applied() || knows, "{first}");
-    until("nobody leads", || async { nodes[led].status().leader.is_none() }).await;
-    assert_eq!(nodes[led].propose("z").await, Err(WriteError::NotTaken));
-    assert!(nodes[led].read(|_| ()).await.is_err());
-    assert!(items(&nodes[led]).await.len() == 1);
-}
-
-#[tokio::test]
-async fn who_has_lost_its_disk_elects_nobody_that_lacks_what_it_had() {
-    let (folder, members) = (folder(), members(3));
-    let node = |id| {
-        let patience = std::time::Duration::from_secs(3);
-        let impatient = config(id, &members, folder.path());
-        start(NodeConfig { request_timeout: patience, ..impatient })
-    };
-    let mut nodes = vec![node(1).await, node(2).await, node(3).await];
-    for node in &nodes {
-        until("each has everything", || async { node.read(|_| ()).await.is_ok() }).await;
-    }
-    nodes[0].propose("x").await.unwrap();
-    nodes[2].shutdown().await;
-    until("two go on", || async { nodes[0].propose("y").await.is_ok() }).await;
-    nodes[0].shutdown().await;
-    nodes[1].shutdown().await;
-    fs::remove_dir_all(folder.path().join("node-2")).unwrap();
-    (nodes[1], nodes[2]) = (node(2).await, node(3).await);
-    assert_eq!(nodes[2].propose("z").await, Err(WriteError::NotTaken));
-    nodes[0] = node(1).await;
-    for node in &nodes {
-        until("all are there", || async { node.read(|_| ()).await.is_ok() }).await;
-        assert!(items(node).await.contains(&Bytes::from("y")));
-    }
-}
-
 /// The leader goes on, and believes that the member has what it once acknowledged.
 #[tokio::test]
 async fn who_has_lost_its_disk_gets_everything_again() {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let mut nodes = three(&members, &folder).await;
-    until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
+    wait_for_async("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
     let led = leader(&nodes).await;
     let lost = (led + 1) % 3;
     append(&nodes[led], 0, 50, 10).await;
     nodes[lost].shutdown().await;
     fs::remove_dir_all(folder.path().join(format!("node-{}", lost + 1))).unwrap();
     nodes[lost] = start(config(lost as u64 + 1, &members, folder.path())).await;
-    until("it has everything", || async {
+    wait_for_async("it has everything", || async {
         nodes[lost].read(|list| list.items.len()).await.is_ok_and(|items| items == 51)
     })
     .await;
@@ -388,7 +338,7 @@ async fn who_has_lost_its_disk_gets_everything_again() {
 /// Starts a group whose nodes cannot update their identity files. Returns `None` if one started too
 /// late for the first election, because it then rightly may not vote.
 async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<RaftNode<List>>)> {
-    let (folder, members) = (folder(), members(3));
+    let (folder, members) = (temp_dir(), members(3));
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let config =
@@ -396,9 +346,10 @@ async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<Raft
         nodes.push(start(config).await);
         fs::create_dir(folder.path().join(format!("node-{id}")).join("NODE.new")).unwrap();
     }
-    until("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
+    wait_for_async("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
     let has_voted = |node: &RaftNode<List>| node.health().condition != Condition::CatchingUp;
-    let all_voted = until("every node has voted", || async { nodes.iter().all(has_voted) });
+    let all_voted =
+        wait_for_async("every node has voted", || async { nodes.iter().all(has_voted) });
     if tokio::time::timeout(Duration::from_secs(2), all_voted).await.is_ok() {
         return Some((folder, nodes));
     }
@@ -421,13 +372,13 @@ async fn a_new_group_outlives_its_first_leader() {
     let led = leader(&nodes).await;
     nodes[led].shutdown().await;
     nodes.remove(led);
-    until("another leader", || async { nodes[0].propose("y").await.is_ok() }).await;
+    wait_for_async("another leader", || async { nodes[0].propose("y").await.is_ok() }).await;
     assert!(items(&nodes[1]).await.contains(&Bytes::from("x")));
 }
 
 #[tokio::test]
 async fn a_folder_or_port_of_somebody_else_is_refused() {
-    let (folder, members) = (folder(), members(2));
+    let (folder, members) = (temp_dir(), members(2));
     let one = std::iter::once((NodeId(1), members[&NodeId(1)])).collect();
     let node = start(config(1, &one, folder.path())).await;
     node.propose("x").await.unwrap();

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use chainfire::{Bytes, GroupId, Index, LogId, RaftNode, StateMachine};
-use engine::{ApplyBatch, Engine, EngineConfig};
+use engine::{ApplyBatch, Engine, EngineConfig, LogSync};
 use raft_core::Entry;
+use test_support::temp_dir;
 
 use crate::support::{config, members};
 
@@ -58,7 +59,7 @@ fn written(folder: &Path) -> Vec<Entry> {
 
 #[tokio::test]
 async fn the_same_inputs_make_the_same_log() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (one, among) = (Applied::default(), Applied::default());
     let members = members(1);
     for run in runs() {
@@ -72,7 +73,11 @@ async fn the_same_inputs_make_the_same_log() {
         node.shutdown().await;
     }
     let data = folder.path().join("engine");
-    let engine_config = EngineConfig::single(&data, 1);
+    let engine_config = EngineConfig {
+        log_sync: LogSync::Dsync,
+        segment_bytes: 1 << 20,
+        ..EngineConfig::single(&data, 1)
+    };
     let notes = Arc::clone(&among);
     std::thread::spawn(move || {
         for run in runs() {

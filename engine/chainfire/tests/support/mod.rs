@@ -2,37 +2,26 @@
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
-#[path = "../../../../net/tests/support/authority.rs"]
-pub(crate) mod authority;
 #[cfg(feature = "server")]
 pub(crate) mod client;
 #[cfg(feature = "server")]
-pub(crate) mod process;
+pub(crate) mod cluster;
+#[cfg(feature = "server")]
+pub(crate) mod server;
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::io::{Read, Write};
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine};
 pub(crate) use test_support::ports::addresses;
-
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+use test_support::wait::{TIMEOUT, wait_for_async};
 
 /// Members numbered from 1 at such addresses.
 pub(crate) fn members(count: usize) -> BTreeMap<NodeId, SocketAddr> {
     (1..).map(NodeId).zip(addresses(count)).collect()
-}
-
-/// Waits until something holds; panics saying what did not.
-pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    let late = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < late, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 /// A list to which commands are appended; a snapshot of it is large enough to travel in pieces.
@@ -96,7 +85,7 @@ pub(crate) fn config(id: u64, members: &BTreeMap<NodeId, SocketAddr>, folder: &P
         heartbeat_interval_ticks: 5,
         segment_bytes: 1 << 20,
         command_bytes_max: 200 << 10,
-        request_timeout: PATIENCE,
+        request_timeout: TIMEOUT,
         ..NodeConfig::new(NodeId(id), members.clone(), folder.join(format!("node-{id}")))
     }
 }
@@ -112,38 +101,38 @@ pub(crate) async fn items(node: &RaftNode<List>) -> Vec<Bytes> {
 
 /// The member that leads, by its place.
 pub(crate) async fn leader(nodes: &[RaftNode<List>]) -> usize {
-    let late = Instant::now() + PATIENCE;
-    loop {
-        let led = nodes.iter().position(|node| node.status().leader == Some(node.status().node));
-        if let Some(place) = led {
-            return place;
-        }
-        assert!(Instant::now() < late, "nobody leads");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let leads = |node: &RaftNode<List>| node.status().leader == Some(node.status().node);
+    wait_for_async("a node leads", async || nodes.iter().position(leads)).await
 }
 
-/// Posts a text; the code and the text of the answer.
-pub(crate) fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
-    try_post(address, path, body, PATIENCE).unwrap_or_else(|error| panic!("{path}: {error}"))
+/// Returns the status code and body of the response. `head` is the request line and any headers.
+pub(crate) fn http(address: SocketAddr, head: &str, body: &str) -> (u16, String) {
+    try_http(address, head, body, TIMEOUT).unwrap_or_else(|error| panic!("{head}: {error}"))
 }
 
-/// Like [`post`], but returns an error if the server is silent for `timeout`.
-pub(crate) fn try_post(
+/// Like [`http`], but returns an error if the server is down, or silent for `timeout`.
+pub(crate) fn try_http(
     address: SocketAddr,
-    path: &str,
+    head: &str,
     body: &str,
     timeout: Duration,
-) -> std::io::Result<(u16, String)> {
-    let mut stream = posting(address, path, body);
+) -> io::Result<(u16, String)> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(timeout))?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, text) = answer.split_once("\r\n\r\n").unwrap();
-    Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), text.to_owned()))
+    let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(request.as_bytes())?;
+    let response = io::read_to_string(stream)?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
+    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
+    Ok((code.ok_or(io::ErrorKind::InvalidData)?, body.to_owned()))
 }
 
-/// The same; the answer is still to come. HTTP/1.0 has no chunks.
+/// Posts a body with HTTP/1.0, whose responses have no chunks.
+pub(crate) fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
+    http(address, &format!("POST {path} HTTP/1.0"), body)
+}
+
+/// Like [`post`], but leaves the response unread.
 pub(crate) fn posting(address: SocketAddr, path: &str, body: &str) -> TcpStream {
     let mut stream = test_support::connect(address);
     let length = body.len();

@@ -1,8 +1,8 @@
 //! Clusters whose members get new IP addresses.
 
-use super::moving_hosts::Site;
+use test_support::moving_hosts::Site;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_chainfire");
+use crate::support::cluster::PROGRAM;
 
 /// Returns a `nodes` setting with these peer hosts, and `client` or the same hosts for clients.
 fn nodes(ids: &[u64], hosts: &[String], client: Option<&str>) -> String {

@@ -11,14 +11,14 @@ use chainfire::api::{
 };
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
+use test_support::certs::Authority;
 use test_support::hanging_disk::HangingDisk;
+use test_support::wait::{TIMEOUT, wait_for, wait_for_async};
 
-use super::cluster::Kind::{ChainFire, Etcd};
-use super::cluster::{Cluster, base64, has_etcd, wait};
-use crate::support::PATIENCE;
-use crate::support::authority::Authority;
+use super::etcd::has_etcd;
 use crate::support::client::{Client, Failure};
-use crate::support::process::PROGRAM;
+use crate::support::cluster::Kind::{ChainFire, Etcd};
+use crate::support::cluster::{Cluster, PROGRAM, base64};
 
 const PASSWORD: &str = "a clear password";
 const ANONYMOUS: &str = "etcdserver: user name is empty";
@@ -42,14 +42,11 @@ impl Cluster {
     ) -> Result<Value, String> {
         let header = if token.is_empty() { "X-None" } else { "Authorization" };
         let head = format!("POST /v3/{path} HTTP/1.0\r\n{header}: {token}");
-        let mut result = Err(String::new());
-        wait(path, || {
-            result = self.post(member, &head, &body);
-            let is_transient =
-                |e: &String| e.is_empty() || e.contains("leader") || e.contains("timed");
-            !result.as_ref().is_err_and(is_transient)
-        });
-        result
+        let is_transient = |e: &String| e.is_empty() || e.contains("leader") || e.contains("timed");
+        wait_for(path, || match self.post(member, &head, &body) {
+            Err(error) if is_transient(&error) => Err(error),
+            result => Ok(result),
+        })
     }
 
     fn login(&self, member: usize, name: &str) -> String {
@@ -104,19 +101,18 @@ impl Cluster {
     /// Returns the error of the first serializable read that a member answers, unless it is served.
     fn local_read_error(&self, member: usize, token: &str) -> Option<String> {
         let head = head_with_token("kv/range", token);
-        let (range, mut error) = (json!({ "key": base64("key"), "serializable": true }), None);
-        wait("the member answers", || {
-            error = self.post(member, &head, &range).err();
-            error.as_deref() != Some("")
-        });
-        error
+        let range = json!({ "key": base64("key"), "serializable": true });
+        wait_for("the member answers", || {
+            let error = self.post(member, &head, &range).err();
+            (error.as_deref() != Some("")).then_some(error)
+        })
     }
 
     /// Starts three members. Member 0 leads, and member 2 uses the returned disk.
     fn start_with_hanging_disk(&mut self) -> Option<HangingDisk> {
         let disk = HangingDisk::mount(&self.data(2))?;
         self.boot_all();
-        wait("member 0 leads", || {
+        wait_for("member 0 leads", || {
             let target = json!({ "targetID": 1 });
             (0..3).any(|at| self.call(at, "maintenance/transfer-leadership", &target).is_ok())
         });
@@ -152,12 +148,8 @@ async fn every_member_accepts_a_token_and_none_serves_without_one() {
         }
         let booted = Instant::now();
         cluster.boot(2);
-        let client = loop {
-            if let Ok(client) = Client::connect(cluster.clients[2]).await {
-                break client;
-            }
-            sleep(Duration::from_millis(1));
-        };
+        let connect = async || Client::connect(cluster.clients[2]).await;
+        let client = wait_for_async("the member listens", connect).await;
         let watch = async {
             client.stream("Watch/Watch", &watch_key()).await?.next::<WatchResponse>().await
         };
@@ -185,14 +177,14 @@ async fn every_member_accepts_a_token_and_none_serves_without_one() {
 async fn watch_ends_when_its_permission_is_revoked() {
     let cluster = Cluster::start(ChainFire, 1, "");
     cluster.enable("app");
-    let mut client = Client::connect(cluster.clients[0]).await.unwrap();
+    let mut client = cluster.client(0).await;
     client.token = Some(cluster.login(0, "app"));
     let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
     while watch.next::<WatchResponse>().await.unwrap().unwrap().events.is_empty() {}
 
     let root = cluster.login(0, "root");
     cluster.call_as(0, &root, "auth/role/delete", json!({ "role": "role" })).unwrap();
-    let next = tokio::time::timeout(PATIENCE, watch.next::<WatchResponse>()).await.unwrap();
+    let next = tokio::time::timeout(TIMEOUT, watch.next::<WatchResponse>()).await.unwrap();
     assert_eq!(next, Err(Failure::Refused(DENIED.to_owned())));
     let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
     let reason = watch.next::<WatchResponse>().await.unwrap().unwrap().cancel_reason;
@@ -202,7 +194,7 @@ async fn watch_ends_when_its_permission_is_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_and_keep_alive_streams_end_when_their_user_is_deleted() {
     let cluster = Cluster::start(ChainFire, 1, "");
-    let mut client = Client::connect(cluster.clients[0]).await.unwrap();
+    let mut client = cluster.client(0).await;
     // More than the buffers of a stream hold.
     for key in ["a", "b", "c", "d"] {
         client.put(key, &"x".repeat(1 << 20)).await.unwrap();
@@ -257,7 +249,9 @@ fn follower_whose_disk_hangs_refuses_a_deleted_user_and_can_be_diagnosed() {
             }
         });
         drop(disk);
-        wait("the member catches up", || cluster.local_read_error(2, &token).unwrap() == INVALID);
+        wait_for("the member catches up", || {
+            cluster.local_read_error(2, &token).unwrap() == INVALID
+        });
         Ok(())
     });
 }
@@ -267,18 +261,18 @@ fn follower_serves_while_its_peers_are_silent_and_then_learns_of_a_deleted_user(
     let mut cluster = Cluster::prepare(ChainFire, 3, "");
     let Some(mut disk) = cluster.start_with_hanging_disk() else { return };
     let token = cluster.delete_app([0, 2], |_| disk.hang());
-    let peers =
-        [0, 1].map(|member| Pid::from_raw(cluster.pid(member).try_into().unwrap()).unwrap());
+    let peers = [0, 1]
+        .map(|member| Pid::from_raw(cluster.process(member).pid().try_into().unwrap()).unwrap());
     for peer in peers {
         kill_process(peer, Signal::STOP).unwrap();
         waitpid(Some(peer), WaitOptions::UNTRACED).unwrap();
     }
     (0..3).for_each(|_| assert_eq!(cluster.local_read_error(2, &token), None));
-    wait("the member logs it", || cluster.log(2).contains(UNANSWERED));
+    wait_for("the member logs it", || cluster.log(2).contains(UNANSWERED));
     for peer in peers {
         kill_process(peer, Signal::CONT).unwrap();
     }
-    wait("the member refuses", || {
+    wait_for("the member refuses", || {
         cluster.local_read_error(2, &token).is_some_and(|error| error.contains(BEHIND))
     });
 }
@@ -352,11 +346,7 @@ fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
     cluster.boot_all();
     assert_eq!(cluster.get_as(0, &token, "key"), Ok(json!(base64("value"))));
 
-    let mut restored = Cluster::prepare(ChainFire, 1, "auth_token_seconds = 1");
-    restored.name = "restored";
-    let restore = restored.chainfire("restore", 0).arg("--from").arg(&backup).output();
-    assert!(restore.unwrap().status.success());
-    restored.boot_all();
+    let restored = Cluster::restored(&backup, 1, "auth_token_seconds = 1");
     assert_eq!(restored.get_as(0, "", "key"), Err(ANONYMOUS.to_owned()));
     let token = restored.login(0, "app");
     sleep(Duration::from_millis(1100));
@@ -368,7 +358,7 @@ fn a_member_without_a_quorum_does_not_back_up_its_users() {
     let mut cluster = Cluster::start(ChainFire, 2, "");
     cluster.enable("app");
     let head = head_with_token("maintenance/snapshot", &cluster.login(0, "root"));
-    wait("a backup", || cluster.http(0, &head, "{}").1.contains("blob"));
+    wait_for("a backup", || cluster.http(0, &head, "{}").1.contains("blob"));
     cluster.kill(1);
     let (_, body) = cluster.http(0, &head, "{}");
     assert!(body.contains("without a quorum") && !body.contains("blob"), "{body}");
@@ -382,7 +372,9 @@ fn first_user_needs_every_member_to_support_authentication() {
     assert!(add(&cluster).unwrap_err().starts_with("etcdserver: not capable"));
     cluster.call_as(0, "", "auth/disable", json!({})).unwrap();
     cluster.boot(2);
-    wait("the role is added", || !add(&cluster).is_err_and(|error| error.contains("not capable")));
+    wait_for("the role is added", || {
+        !add(&cluster).is_err_and(|error| error.contains("not capable"))
+    });
 }
 
 #[test]
@@ -399,7 +391,7 @@ fn users_are_imported_from_etcd() {
     assert!(save.arg(&file).output().unwrap().status.success());
 
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
-    let output = cluster.chainfire("restore", 0).arg("--from").arg(&file).output().unwrap();
+    let output = cluster.restore(0, &file);
     let summary = "imported users: 2, roles: 1; authentication is enabled";
     assert!(String::from_utf8_lossy(&output.stdout).contains(summary), "{output:?}");
     cluster.boot_all();
@@ -417,7 +409,7 @@ fn common_name_of_a_client_certificate_is_the_user() {
     cluster.kill(0);
     let authority = Authority::new();
     let [cert, key, ca] = ["cert", "key", "ca"].map(|name| cluster.dir.path().join(name));
-    let texts = authority.sign(&["127.0.0.1"]).into_iter().chain([authority.pem]);
+    let texts = authority.sign(&["127.0.0.1"]).into_iter().chain([authority.pem().to_owned()]);
     [&cert, &key, &ca].iter().zip(texts).for_each(|(file, text)| fs::write(file, text).unwrap());
     cluster.settings = format!("client_tls = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}");
     cluster.boot(0);
@@ -426,7 +418,7 @@ fn common_name_of_a_client_certificate_is_the_user() {
         etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints=https://{}", cluster.clients[0]));
         etcdctl.arg("--cert").arg(&cert).arg("--key").arg(&key).arg("--cacert").arg(&ca);
         etcdctl.args(arguments);
-        wait(text, || format!("{:?}", etcdctl.output().unwrap()).contains(text));
+        wait_for(text, || format!("{:?}", etcdctl.output().unwrap()).contains(text));
     };
     says(&["put", "key", "new"], "OK");
     says(&["get", "other"], DENIED);

@@ -4,10 +4,12 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
+use test_support::wait::wait_for;
 
-use super::cluster::Kind::ChainFire;
-use super::cluster::{Cluster, base64, number, on_both, wait};
-use crate::support::{PATIENCE, posting};
+use super::etcd::on_both;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, base64, number};
+use crate::support::posting;
 
 /// A request whose response is still to come. Dropping it cancels the request.
 struct Pending(BufReader<TcpStream>);
@@ -15,7 +17,6 @@ struct Pending(BufReader<TcpStream>);
 impl Pending {
     fn start(cluster: &Cluster, path: &str, request: &Value) -> Self {
         let stream = posting(cluster.clients[0], &format!("/v3/{path}"), &request.to_string());
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Self(BufReader::new(stream))
     }
 
@@ -28,7 +29,7 @@ impl Pending {
 fn wait_for_length(cluster: &Cluster, length: i128) {
     let queue = json!({ "key": base64("q/"), "range_end": base64("q0") });
     let count = || cluster.call(0, "kv/range", &queue).map(|found| number(&found["count"]));
-    wait("the queue has its length", || count() == Ok(length));
+    wait_for("the queue has its length", || count() == Ok(length));
 }
 
 /// Queues the leases 1 to `count`, in this order. Each one's value is its ID.
@@ -79,7 +80,7 @@ fn a_cancelled_request_leaves_the_key_that_its_retry_uses() {
     };
     let mut retry = Pending::start(&cluster, "lock/lock", &lock(2));
     let abandoned = Pending::start(&cluster, "lock/lock", &lock(4));
-    wait("the retries have arrived", || version("q/2") == 2 && version("q/4") == 2);
+    wait_for("the retries have arrived", || version("q/2") == 2 && version("q/4") == 2);
     drop(waiters.remove(1));
     // A retry that is cancelled while it waits gives up the place.
     drop(abandoned);
@@ -116,5 +117,5 @@ fn idle_watch_is_told_the_revision_periodically() {
     let mut watch = Pending::start(&cluster, "watch", &create);
     assert_eq!(watch.next()["result"]["created"], true);
     let revision = cluster.put(0, "other", "value");
-    wait("progress", || number(&watch.next()["result"]["header"]["revision"]) == revision);
+    wait_for("progress", || number(&watch.next()["result"]["header"]["revision"]) == revision);
 }

@@ -1,118 +1,62 @@
 //! Runs single nodes as operators deploy them.
 
-#[path = "../../../tests/support/restrictions.rs"]
-mod restrictions;
-
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
+
+use test_support::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
+use test_support::temp_dir;
+use test_support::wait::TIMEOUT;
 
 use crate::support::client::Client;
-use crate::support::process::PROGRAM;
-use crate::support::{PATIENCE, addresses, until};
-use restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, PROGRAM};
 
-/// A one-node cluster. Its process is killed on drop.
-struct Site {
-    dir: tempfile::TempDir,
-    cluster: &'static str,
-    client: SocketAddr,
-    peer: SocketAddr,
-    process: Option<Child>,
+fn one_node() -> Cluster {
+    Cluster::prepare(ChainFire, 1, "")
 }
 
-impl Site {
-    fn new() -> Self {
-        let (dir, all) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), addresses(2));
-        Self { dir, cluster: "site", client: all[0], peer: all[1], process: None }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    /// Runs `start` in the site's directory, with these settings and the required others.
-    fn spawn(&mut self, mut command: Command, settings: &str) {
-        self.stop();
-        let Self { cluster, client, peer, .. } = self;
-        let nodes = format!("nodes = [{{ id = '1', peer = '{peer}', client = '{client}' }}]");
-        let text = format!("node = '1'\ncluster = '{cluster}'\n{nodes}\n{settings}");
-        fs::write(self.path("node.toml"), text).unwrap();
-        command.args(["start", "--config", "node.toml"]).current_dir(&self.dir);
-        command.stdout(Stdio::null()).stderr(File::create(self.path("log")).unwrap());
-        self.process = Some(command.spawn().unwrap());
-    }
-
-    /// Starts the node and waits until it has served a write.
-    async fn start(&mut self, command: Command, settings: &str) -> Client {
-        self.spawn(command, settings);
-        self.writer().await
-    }
-
-    async fn writer(&self) -> Client {
-        until("the node serves a write", async || {
-            let Ok(client) = Client::connect(self.client).await else { return false };
-            client.put("ready", "yes").await.is_ok()
-        })
-        .await;
-        Client::connect(self.client).await.unwrap()
-    }
-
-    fn stop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-
-    fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
-    }
-
-    /// Asserts that the log has `expected`, and prints the line.
-    #[track_caller]
-    fn shows(&self, expected: &str) {
-        let log = self.log();
-        let line = log.lines().find(|line| line.contains(expected));
-        println!("{}", line.unwrap_or_else(|| panic!("no `{expected}` in the log")));
-    }
+/// Runs `start` in the site's directory, with only these settings and the required others.
+fn spawn(site: &mut Cluster, mut command: Command, settings: &str) {
+    let (cluster, client, peer) = (site.name, site.clients[0], site.peers[0]);
+    let nodes = format!("nodes = [{{ id = '1', peer = '{peer}', client = '{client}' }}]");
+    let text = format!("node = '1'\ncluster = '{cluster}'\n{nodes}\n{settings}");
+    fs::write(site.dir.path().join("node.toml"), text).unwrap();
+    command.args(["start", "--config", "node.toml"]).current_dir(&site.dir);
+    site.spawn(0, command);
 }
 
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.stop();
-        if std::thread::panicking() {
-            println!("{}", self.log());
-        }
-    }
+/// Starts the node and waits until it has served a write.
+async fn start(site: &mut Cluster, command: Command, settings: &str) -> Client {
+    spawn(site, command, settings);
+    site.put(0, "ready", "yes");
+    site.client(0).await
 }
 
 #[tokio::test]
 async fn a_relative_data_path_is_shown_in_full_and_still_opens() {
-    let mut site = Site::new();
+    let mut site = one_node();
     let settings = "data = 'data'\nquota_bytes = '1GB'\nsnapshot_log_bytes = '1 MiB'\njoin = 'no'";
     let absolute = site.dir.path().canonicalize().unwrap().join("data");
-    site.start(Command::new(PROGRAM), settings).await.put("k", "v").await.unwrap();
-    site.shows(&format!("{}, which holds no store", absolute.display()));
-    let client = site.start(Command::new(PROGRAM), settings).await;
-    site.shows("which holds an existing store");
+    start(&mut site, Command::new(PROGRAM), settings).await.put("k", "v").await.unwrap();
+    site.wait_log(0, &format!("{}, which holds no store", absolute.display()));
+    let client = start(&mut site, Command::new(PROGRAM), settings).await;
+    site.wait_log(0, "which holds an existing store");
     assert!(client.get("k").await.unwrap().is_some());
 }
 
-#[tokio::test]
-async fn an_empty_data_path_and_equal_ports_are_refused() {
-    let mut site = Site::new();
+#[test]
+fn an_empty_data_path_and_equal_ports_are_refused() {
+    let mut site = one_node();
     for (settings, cause) in [("data = ''", "`data` is empty"), ("data = 'data'", "the same port")]
     {
-        site.spawn(Command::new(PROGRAM), settings);
-        until("the node reports an error", async || site.log().ends_with('\n')).await;
-        site.shows(cause);
-        assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(1));
+        spawn(&mut site, Command::new(PROGRAM), settings);
+        site.wait_log(0, cause);
+        assert_eq!(site.process(0).wait().code(), Some(1));
         assert_eq!(fs::read_dir(&site.dir).unwrap().count(), 2, "files were created");
-        site.peer = site.client;
+        site.peers[0] = site.clients[0];
     }
 }
 
@@ -124,52 +68,53 @@ async fn data_on_tmpfs_gets_a_warning_at_level_warning() {
     if free.split(' ').map(|number| number.parse::<u64>().unwrap()).product::<u64>() < 140 << 20 {
         return test_support::skip("/dev/shm has no room for two WAL segments");
     }
-    let (memory, mut site) = (tempfile::tempdir_in("/dev/shm").unwrap(), Site::new());
+    let (memory, mut site) = (tempfile::tempdir_in("/dev/shm").unwrap(), one_node());
     let mut command = Command::new(PROGRAM);
     command.env("CHAINFIRE_SERVICE_HOST", "127.0.0.1");
-    site.start(command, &format!("data = {:?}\nlog = 'warning'", memory.path())).await;
-    site.shows("in-memory file system");
-    assert!(!site.log().contains("INFO"));
+    start(&mut site, command, &format!("data = {:?}\nlog = 'warning'", memory.path())).await;
+    site.wait_log(0, "in-memory file system");
+    assert!(!site.log(0).contains("INFO"));
 }
 
 #[tokio::test]
 async fn fast_commit_and_a_faulty_debian_kernel_get_warnings() {
-    let mut site = Site::new();
+    let mut site = one_node();
     let Some(command) = on_ext4(PROGRAM, site.dir.path(), "fast_commit", "6.1.64-1") else {
         return;
     };
-    site.start(command, "data = 'data/node'").await;
-    site.shows("ext4 fast_commit is enabled");
-    site.shows("this kernel (6.1.64)");
+    start(&mut site, command, "data = 'data/node'").await;
+    site.wait_log(0, "ext4 fast_commit is enabled");
+    site.wait_log(0, "this kernel (6.1.64)");
 }
 
 #[tokio::test]
 async fn a_denied_io_uring_call_is_named_and_the_node_serves() {
     for (call, name) in IO_URING_CALLS {
-        let (mut site, mut command) = (Site::new(), Command::new(PROGRAM));
+        let (mut site, mut command) = (one_node(), Command::new(PROGRAM));
         deny(&mut command, call);
-        site.start(command, "data = 'data'").await;
-        site.shows(&format!("{name} failed"));
-        assert!(site.log().contains("allows io_uring_setup, io_uring_enter and io_uring_register"));
-        assert!(!site.log().contains("ext4"));
+        start(&mut site, command, "data = 'data'").await;
+        site.wait_log(0, &format!("{name} failed"));
+        assert!(
+            site.log(0).contains("allows io_uring_setup, io_uring_enter and io_uring_register")
+        );
+        assert!(!site.log(0).contains("ext4"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_above_the_file_limit_are_refused() {
-    let mut site = Site::new();
-    let writer = site.start(with_file_limit(PROGRAM, 128, 256), "data = 'data'").await;
+    let mut site = one_node();
+    let writer = start(&mut site, with_file_limit(PROGRAM, 128, 256), "data = 'data'").await;
     writer.put("k", "v").await.unwrap();
-    let served = Vec::from_iter((0..250).map_while(|_| probe(site.client)));
+    let served = Vec::from_iter((0..250).map_while(|_| probe(site.clients[0])));
     assert!((150..250).contains(&served.len()), "{} clients were served", served.len());
-    site.shows("client connection limit reached");
+    site.wait_log(0, "client connection limit reached");
     writer.put("k", "v").await.unwrap();
 }
 
 /// Requests `/version`. Returns the open connection, or `None` if the node closed it.
 fn probe(address: SocketAddr) -> Option<TcpStream> {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut stream = test_support::connect(address);
     stream.write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n").ok()?;
     let mut status = [0; 12];
     stream.read_exact(&mut status).ok()?;
@@ -179,48 +124,47 @@ fn probe(address: SocketAddr) -> Option<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_lock_out_neither_probes_nor_clients() {
-    let mut site = Site::new();
-    let writer = site.start(with_file_limit(PROGRAM, 128, 128), "data = 'data'").await;
+    let mut site = one_node();
+    let writer = start(&mut site, with_file_limit(PROGRAM, 128, 128), "data = 'data'").await;
     writer.put("k", "v").await.unwrap();
-    let _silent = Vec::from_iter((0..300).map(|_| TcpStream::connect(site.client).unwrap()));
-    assert!(probe(site.client).is_some());
-    Client::connect(site.client).await.unwrap().put("k", "new").await.unwrap();
+    let _silent = Vec::from_iter((0..300).map(|_| TcpStream::connect(site.clients[0]).unwrap()));
+    assert!(probe(site.clients[0]).is_some());
+    site.client(0).await.put("k", "new").await.unwrap();
     writer.put("k", "old").await.unwrap();
 }
 
-#[tokio::test]
-async fn an_empty_cluster_name_is_refused() {
-    let mut site = Site::new();
-    site.cluster = "";
-    site.spawn(Command::new(PROGRAM), "data = 'data'");
-    until("the node prints a line", async || site.log().ends_with('\n')).await;
-    site.shows("`cluster` is empty");
-    assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(1));
+#[test]
+fn an_empty_cluster_name_is_refused() {
+    let mut site = one_node();
+    site.name = "";
+    spawn(&mut site, Command::new(PROGRAM), "data = 'data'");
+    site.wait_log(0, "`cluster` is empty");
+    assert_eq!(site.process(0).wait().code(), Some(1));
 }
 
 #[test]
 fn systemd_accepts_the_unit_for_any_path() {
-    check_unit(PROGRAM, Site::new().dir.path());
+    check_unit(PROGRAM, temp_dir().path());
     let script = Command::new(PROGRAM).args(["generate", "completions", "bash"]).output().unwrap();
     assert!(String::from_utf8_lossy(&script.stdout).contains("salvage"));
 }
 
 #[test]
 fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
-    let (mut site, sockets) = (Site::new(), tempfile::tempdir().unwrap());
+    let (mut site, sockets) = (one_node(), tempfile::tempdir().unwrap());
     let manager = UnixDatagram::bind(sockets.path().join("notify")).unwrap();
-    manager.set_read_timeout(Some(PATIENCE)).unwrap();
+    manager.set_read_timeout(Some(TIMEOUT)).unwrap();
     let managed = || {
         let mut command = Command::new(PROGRAM);
         command.env("NOTIFY_SOCKET", sockets.path().join("notify"));
         command
     };
-    site.spawn(managed(), "data = 'data'");
+    spawn(&mut site, managed(), "data = 'data'");
     let mut message = [0; 7];
     manager.recv(&mut message).unwrap();
     assert_eq!(&message, b"READY=1");
-    TcpStream::connect(site.client).unwrap();
-    assert!(!site.log().contains("does not require TLS"));
+    TcpStream::connect(site.clients[0]).unwrap();
+    assert!(!site.log(0).contains("does not require TLS"));
 
     for (settings, code) in [
         ("unknown = 1", 78),
@@ -228,7 +172,7 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
         // A missing file may appear later.
         ("data = 'data'\nclient_tls = { cert = 'no', key = 'no' }", 1),
     ] {
-        site.spawn(managed(), settings);
-        assert_eq!(site.process.take().unwrap().wait().unwrap().code(), Some(code), "{settings}");
+        spawn(&mut site, managed(), settings);
+        assert_eq!(site.process(0).wait().code(), Some(code), "{settings}");
     }
 }

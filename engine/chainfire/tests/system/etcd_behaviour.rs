@@ -1,17 +1,19 @@
 //! Behaviour that etcd documents. Each scenario also runs against etcd, except for the checks that
 //! need a version after 3.4.
 
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::{WatchCreateRequest, WatchRequest, WatchResponse};
 use serde_json::json;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use super::cluster::Kind::{ChainFire, Etcd};
-use super::cluster::{Cluster, base64, number, on_both, wait};
+use super::etcd::on_both;
 use crate::support::addresses;
-use crate::support::client::Client;
+use crate::support::cluster::Kind::{ChainFire, Etcd};
+use crate::support::cluster::{Cluster, PROGRAM, base64, number};
 
 #[test]
 fn membership_changes_that_endanger_the_quorum_are_refused() {
@@ -29,7 +31,7 @@ fn membership_changes_that_endanger_the_quorum_are_refused() {
         cluster.call(leader, "maintenance/transfer-leadership", &target).unwrap();
         // etcd calls the cluster unhealthy for its first five seconds.
         let duplicate = Err("etcdserver: Peer URLs already exists".to_owned());
-        wait("a duplicate is refused", || {
+        wait_for("a duplicate is refused", || {
             call(&cluster, "add", add(url(cluster.peers[live]))) == duplicate
         });
         let update = json!({ "ID": ids[dead], "peerURLs": url(cluster.peers[live]) });
@@ -43,7 +45,7 @@ fn membership_changes_that_endanger_the_quorum_are_refused() {
         let unhealthy = Err("etcdserver: unhealthy cluster".to_owned());
         if kind == Etcd {
             // etcd notices the failure only when it next sends to that member.
-            wait("etcd notices", || cluster.log(leader).contains("became inactive"));
+            wait_for("etcd notices", || cluster.log(leader).contains("became inactive"));
         }
         for member in [live, leader] {
             assert_eq!(call(&cluster, "remove", json!({ "ID": ids[member] })), unhealthy);
@@ -53,7 +55,7 @@ fn membership_changes_that_endanger_the_quorum_are_refused() {
         assert_eq!(call(&cluster, "add", add(url(spare))), unhealthy);
         cluster.put(live, "key", "value");
         call(&cluster, "remove", json!({ "ID": ids[dead] })).unwrap();
-        wait("a replacement is added", || call(&cluster, "add", add(url(spare))).is_ok());
+        wait_for("a replacement is added", || call(&cluster, "add", add(url(spare))).is_ok());
     });
 }
 
@@ -65,7 +67,7 @@ fn member_without_quorum_answers_local_requests() {
         cluster.put(0, "key", "value");
         cluster.kill(1);
         cluster.kill(2);
-        wait("the leader is lost", || cluster.metric(0, "etcd_server_has_leader") == Some(0));
+        wait_for("the leader is lost", || cluster.metric(0, "etcd_server_has_leader") == Some(0));
 
         let list = cluster.call(0, "cluster/member/list", &json!({})).unwrap();
         assert_eq!(list["members"].as_array().unwrap().len(), 3);
@@ -101,10 +103,10 @@ fn exceeded_quota_fails_health_and_grants_until_compaction() {
             if kind == Etcd { "--quota-backend-bytes=500000" } else { "quota_bytes = 500000" };
         let cluster = Cluster::start(kind, 1, quota);
         let full = "etcdserver: mvcc: database space exceeded".to_owned();
-        wait("the quota is reached", || {
+        wait_for("the quota is reached", || {
             cluster.try_put(0, "key", &"x".repeat(100_000)) == Err(full.clone())
         });
-        wait("the probe fails", || cluster.page(0, "/health").0 == 503);
+        wait_for("the probe fails", || cluster.page(0, "/health").0 == 503);
         let grant = || cluster.call(0, "lease/grant", &json!({ "TTL": 60 })).map(drop);
         assert_eq!(grant(), Err(full));
         let revision = &cluster.status(0)["header"]["revision"];
@@ -137,14 +139,14 @@ fn history_is_compacted_automatically() {
         cluster.put(0, "key", "new");
         let old = json!({ "key": base64("key"), "revision": first.to_string() });
         let compacted = Err("etcdserver: mvcc: required revision has been compacted".to_owned());
-        wait("the history is compacted", || cluster.call(0, "kv/range", &old) == compacted);
+        wait_for("the history is compacted", || cluster.call(0, "kv/range", &old) == compacted);
         cluster.assert_value(0, "key", "new");
 
         let watch = async {
             let create =
                 WatchCreateRequest { key: "key".into(), start_revision: -1, ..Default::default() };
             let request = WatchRequest { request_union: Some(RequestUnion::Create(create)) };
-            let client = Client::connect(cluster.clients[0]).await.unwrap();
+            let client = cluster.client(0).await;
             let mut stream = client.stream("Watch/Watch", &request).await.unwrap();
             loop {
                 let next = stream.next::<WatchResponse>().await.unwrap().unwrap();
@@ -153,7 +155,7 @@ fn history_is_compacted_automatically() {
                 }
             }
         };
-        let watch = async { tokio::time::timeout(crate::support::PATIENCE, watch).await };
+        let watch = async { tokio::time::timeout(TIMEOUT, watch).await };
         let canceled = tokio::runtime::Runtime::new().unwrap().block_on(watch).unwrap();
         // etcd 3.4 gives the revision, and later versions the reason.
         assert!(canceled.compact_revision > 0 || Err(canceled.cancel_reason) == compacted);
@@ -171,12 +173,12 @@ fn members_agree_on_a_ttl_after_a_restart() {
         let mut cluster = Cluster::start(kind, 3, "");
         let [leader, _, restarted] = cluster.roles();
         cluster.call(leader, "lease/grant", &json!({ "ID": 7, "TTL": 600 })).unwrap();
-        wait("the lease ages", || ttl(&cluster, leader, 7).is_some_and(|ttl| ttl <= 597));
+        wait_for("the lease ages", || ttl(&cluster, leader, 7).is_some_and(|ttl| ttl <= 597));
         cluster.kill(restarted);
         cluster.boot(restarted);
         cluster.wait_healthy(restarted);
         let mut ttls = [None; 3];
-        wait("the TTL lies between two readings on the leader", || {
+        wait_for("the TTL lies between two readings on the leader", || {
             ttls = [leader, restarted, leader].map(|member| ttl(&cluster, member, 7));
             ttls[0] >= ttls[1] && ttls[1] >= ttls[2] && ttls[2] > Some(0)
         });
@@ -193,7 +195,7 @@ fn lease_expires_although_the_leader_keeps_changing() {
         cluster.call(0, "lease/grant", &json!({ "ID": id, "TTL": seconds })).unwrap();
     }
     let mut changes = 0;
-    wait("the lease expires", || {
+    wait_for("the lease expires", || {
         sleep(Duration::from_secs(2));
         // Each new leader has just restarted, and must have taken over its peers' timers.
         let [leader, next, _] = cluster.roles();
@@ -206,7 +208,7 @@ fn lease_expires_although_the_leader_keeps_changing() {
         ttl(&cluster, next, 6) == Some(-1)
     });
     assert!(granted.elapsed() >= Duration::from_secs(6) && changes > 0);
-    wait("the long lease has aged", || ttl(&cluster, 0, 600).is_some_and(|ttl| ttl <= 596));
+    wait_for("the long lease has aged", || ttl(&cluster, 0, 600).is_some_and(|ttl| ttl <= 596));
     println!("expired after {:?} and {changes} leader changes", granted.elapsed());
 }
 
@@ -214,9 +216,10 @@ fn lease_expires_although_the_leader_keeps_changing() {
 fn etcd_variables_get_a_warning() {
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     let variables = ["ETCD_DATA_DIR=secret", "ETCD_INITIAL_CLUSTER_STATE=new", "ETCD_ENABLE_V2=1"];
-    let launcher = ["env", "ETCD_SERVICE_HOST=127.0.0.1"].into_iter().chain(variables);
-    cluster.launcher = launcher.map(str::to_owned).collect();
-    cluster.boot_all();
+    let mut command = Command::new("env");
+    command.arg("ETCD_SERVICE_HOST=127.0.0.1").args(variables).arg(PROGRAM);
+    cluster.boot_with(0, command);
+    cluster.wait_settled();
     cluster.wait_log(0, "ETCD_DATA_DIR is ignored; use `data` or --data");
     cluster.wait_log(0, "ETCD_INITIAL_CLUSTER_STATE is ignored; use `join`");
     cluster.wait_log(0, "ETCD_ENABLE_V2 is ignored; ChainFire has no such setting");

@@ -4,9 +4,11 @@ use std::fs;
 
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
+use test_support::wait::wait_for;
 
-use super::cluster::Kind::{ChainFire, Etcd};
-use super::cluster::{Cluster, base64, has_etcd, number, wait};
+use super::etcd::has_etcd;
+use crate::support::cluster::Kind::{ChainFire, Etcd};
+use crate::support::cluster::{Cluster, base64, number};
 
 /// Returns all keys at a revision, with the store's current revision.
 fn keys_at(cluster: &Cluster, revision: i128) -> Result<[Value; 2], String> {
@@ -44,7 +46,7 @@ fn etcd_snapshot_is_restored_with_revisions_and_leases() {
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     let restore = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
-        cluster.chainfire("restore", 0).arg("--from").arg(&file).output().unwrap()
+        cluster.restore(0, &file)
     };
     let good = fs::read(&file).unwrap();
     let database = &good[..good.len() - 32];
@@ -84,5 +86,5 @@ fn etcd_snapshot_is_restored_with_revisions_and_leases() {
         cluster.call(0, "lease/revoke", &json!({ "ID": 7 })).unwrap();
         assert_eq!(cluster.put(0, "k10", "next"), last + 2);
     }
-    wait("both hold the same keys", || keys_at(&cluster, 0) == keys_at(&etcd, 0));
+    wait_for("both hold the same keys", || keys_at(&cluster, 0) == keys_at(&etcd, 0));
 }

@@ -8,61 +8,25 @@ mod limits;
 mod services;
 
 use std::fmt::Debug;
-use std::io::Write;
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
+use chainfire::Bytes;
 use chainfire::api::compare::TargetUnion;
 use chainfire::api::request_op::Request;
 use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::*;
-use chainfire::{Bytes, Config, NodeEntry, Server};
 use prost::Message;
+use test_support::settings::{scaled, seed};
 
 use crate::support::client::{Answers, Client, Failure};
-use crate::support::{PATIENCE, addresses};
+use crate::support::cluster::{Cluster, Kind};
+use crate::support::http;
 
 const KEYS: [&str; 7] = ["a", "aa", "ab", "b", "c", "d", ""];
 const ENDS: [&str; 6] = ["", "\0", "ab", "b", "c", "z"];
 /// Transactions within transactions.
 const DEPTH: u32 = 2;
 const VALUES: [&str; 4] = ["", "1", "2", "x"];
-
-struct Etcd {
-    process: Child,
-    client: SocketAddr,
-    _folder: tempfile::TempDir,
-}
-
-impl Etcd {
-    /// Starts one; none if it is not installed.
-    fn start() -> Option<Self> {
-        let (all, folder) = (addresses(2), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")));
-        let folder = folder.unwrap();
-        let [client, peer] = [all[0], all[1]].map(|address| format!("http://{address}"));
-        let process = Command::new("etcd")
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("default={peer}"), "--data-dir"])
-            .arg(folder.path())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        let Ok(process) = process else {
-            test_support::skip("etcd is not installed");
-            return None;
-        };
-        Some(Self { process, client: all[0], _folder: folder })
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
 
 /// xorshift64 (Marsaglia).
 struct Numbers(u64);
@@ -185,15 +149,12 @@ impl Both {
     where
         R: Message + Default + PartialEq + Debug,
     {
-        let mut answers = Vec::new();
-        for client in &self.0 {
-            let answer = client.call::<R>(path, request).await;
-            answers.push(answer.map(|mut answer| {
-                plain(&mut answer);
-                answer
-            }));
-        }
-        let (theirs, ours) = (answers.remove(0), answers.remove(0));
+        let call = async |client: &Client| {
+            let mut reply = client.call::<R>(path, request).await;
+            reply.iter_mut().for_each(&plain);
+            reply
+        };
+        let (theirs, ours) = tokio::join!(call(&self.0[0]), call(&self.0[1]));
         // Of several things that are wrong each names another one.
         let puts = ["KV/Put", "KV/Txn"].contains(&path);
         let same = ours == theirs || puts && ours.is_err() && theirs.is_err();
@@ -255,9 +216,7 @@ async fn events(mut answers: Answers) -> Vec<Event> {
 
 /// A real etcd and a ChainFire of one node, which both answer.
 struct Pair {
-    _etcd: Etcd,
-    _server: Server,
-    _folder: tempfile::TempDir,
+    _clusters: [Cluster; 2],
     addresses: [SocketAddr; 2],
     both: Both,
 }
@@ -270,48 +229,23 @@ impl Pair {
     }
 }
 
-/// Returns the status code and body. `head` is the request line and any headers.
-fn http(address: SocketAddr, head: &str, body: &str) -> (u16, String) {
-    let mut stream = test_support::connect(address);
-    let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).unwrap();
-    let response = std::io::read_to_string(stream).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
-}
-
 /// None if there is no etcd.
 async fn pair() -> Option<Pair> {
-    let etcd = Etcd::start()?;
-    let (all, folder) = (addresses(2), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
-    let entry = NodeEntry { id: 1, client: all[0], peer: all[1] };
-    let server = Server::start(&Config::new(1, "parity", folder.path(), vec![entry])).await;
-    let late = Instant::now() + PATIENCE;
-    let mut clients = Vec::new();
-    let addresses = [etcd.client, all[0]];
-    for address in addresses {
-        clients.push(loop {
-            if let Ok(client) = Client::connect(address).await {
-                if client.get("a").await.is_ok() {
-                    break client;
-                }
-            }
-            assert!(Instant::now() < late, "{address} does not answer");
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        });
-    }
-    let both = Both(clients.try_into().ok().unwrap());
-    Some(Pair { _etcd: etcd, _server: server.unwrap(), _folder: folder, addresses, both })
+    test_support::find("etcd")?;
+    let clusters = [Kind::Etcd, Kind::ChainFire].map(|kind| Cluster::start(kind, 1, ""));
+    let addresses = clusters.each_ref().map(|cluster| cluster.clients[0]);
+    let both = Both([clusters[0].client(0).await, clusters[1].client(0).await]);
+    Some(Pair { _clusters: clusters, addresses, both })
 }
 
 #[tokio::test]
 async fn answers_are_those_of_etcd() {
     let Some(pair) = pair().await else { return };
     let both = &pair.both;
-    let seed = std::env::var("PARITY_SEED").ok().and_then(|seed| seed.parse().ok());
-    let (mut numbers, mut now) = (Numbers(seed.unwrap_or(0x9e37_79b9)), 1);
+    // xorshift never leaves the state 0.
+    let (mut numbers, mut now) = (Numbers(seed(0x9e37_79b9).max(1)), 1);
     let mut compacted = 0;
-    for _ in 0..2000 {
+    for _ in 0..scaled(2000_u32) {
         let header = match numbers.below(40) {
             0..12 => {
                 let plain = |done: &mut PutResponse| plain_header(&mut done.header);

@@ -2,11 +2,14 @@
 
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
-use crate::support::PATIENCE;
-use crate::support::authority::Authority;
-use crate::support::process::Processes;
+use test_support::certs::Authority;
+use test_support::process::Process;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
+
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS};
 
 struct Ctl {
     endpoints: String,
@@ -58,19 +61,18 @@ fn is_missing() -> bool {
     missing
 }
 
-async fn started() -> (Processes, Ctl) {
-    let nodes = Processes::start();
-    nodes.leader().await;
+fn started() -> (Cluster, Ctl) {
+    let nodes = Cluster::start(ChainFire, 3, FREQUENT_SNAPSHOTS);
     let all: Vec<_> = nodes.clients.iter().map(ToString::to_string).collect();
     (nodes, Ctl::of(all.join(",")))
 }
 
-#[tokio::test]
-async fn keys_transactions_and_leases() {
+#[test]
+fn keys_transactions_and_leases() {
     if is_missing() {
         return;
     }
-    let (_nodes, ctl) = started().await;
+    let (_nodes, ctl) = started();
     assert_eq!(ctl.ok("put a 1"), "OK\n");
     assert_eq!(ctl.ok("put --prev-kv a 2"), "OK\na\n1\n");
     ctl.ok("put b 3");
@@ -103,11 +105,7 @@ async fn keys_transactions_and_leases() {
     let short = ctl.ok("lease grant 1");
     let short = short.split_whitespace().nth(1).unwrap();
     ctl.ok(&format!("put --lease {short} brief x"));
-    let late = Instant::now() + PATIENCE;
-    while !ctl.ok("get brief").is_empty() {
-        assert!(Instant::now() < late, "the lease goes on");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    wait_for("the lease expires", || ctl.ok("get brief").is_empty());
 
     let status = ctl.ok("endpoint status -w json");
     let revision = status.split("\"revision\":").nth(1).unwrap().split(',').next().unwrap();
@@ -116,23 +114,22 @@ async fn keys_transactions_and_leases() {
     assert!(ctl.fails("get --rev 99999 b").contains("required revision is a future revision"));
 }
 
-#[tokio::test]
-async fn watches_members_and_maintenance() {
+#[test]
+fn watches_members_and_maintenance() {
     if is_missing() {
         return;
     }
-    let (nodes, ctl) = started().await;
+    let (nodes, ctl) = started();
     ctl.ok("put w 1");
     ctl.ok("put w 2");
     ctl.ok("del w");
-    // It ends when its time is up, having said what there was.
     let endpoint = nodes.clients[1].to_string();
-    let watching = Command::new("timeout")
-        .env("ETCDCTL_API", "3")
-        .args(["3", "etcdctl", "--endpoints", &endpoint, "watch", "w", "--rev", "2"])
-        .output()
-        .unwrap();
-    assert_eq!(String::from_utf8_lossy(&watching.stdout), "PUT\nw\n1\nPUT\nw\n2\nDELETE\nw\n\n");
+    let mut watch = Command::new("etcdctl");
+    watch.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint, "watch", "w", "--rev", "2"]);
+    let mut watch = Process::spawn(watch, &nodes.dir.path().join("watch.log"));
+    watch.wait_for_output("DELETE\nw\n\n");
+    watch.kill();
+    assert_eq!(watch.output(), "PUT\nw\n1\nPUT\nw\n2\nDELETE\nw\n\n");
 
     assert_eq!(ctl.ok("endpoint health").matches("is healthy").count(), 3);
     let status = ctl.ok("endpoint status");
@@ -151,27 +148,23 @@ async fn watches_members_and_maintenance() {
     }
 
     // Each says by itself who it is, soon after it has started.
-    let late = Instant::now() + PATIENCE;
-    let members = loop {
+    let members = wait_for("all members are listed as started", || {
         let members = ctl.ok("member list");
-        if members.matches(", started").count() == 3 {
-            break members;
-        }
-        assert!(Instant::now() < late, "{members}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+        if members.matches(", started").count() == 3 { Ok(members) } else { Err(members) }
+    });
     assert!(members.contains("node-1") && members.contains("http://127.0.0.1"), "{members}");
     assert_eq!(ctl.ok("endpoint status --cluster").lines().count(), 3);
-    let led = nodes.leader().await;
+    let led = nodes.roles()[0];
     let heir = (led + 1) % 3 + 1;
     let leader = Ctl::of(nodes.clients[led].to_string());
     assert!(leader.ok(&format!("move-leader {heir}")).contains("Leadership transferred"));
-    assert_eq!(nodes.leader().await, heir - 1);
+    assert_eq!(nodes.roles()[0], heir - 1);
 
-    let file = nodes.folder().join("backup");
+    let file = nodes.dir.path().join("backup");
     Ctl::of(endpoint).ok(&format!("snapshot save {}", file.display()));
-    let again = Processes::restored(&file);
-    again.leader().await;
+    let same_name = nodes.restore(0, &file);
+    assert!(String::from_utf8_lossy(&same_name.stderr).contains("of a cluster of this name"));
+    let again = Cluster::restored(&file, 3, FREQUENT_SNAPSHOTS);
     let found = Ctl::of(again.clients[1].to_string()).ok("get --rev 3 w");
     assert_eq!(found, "w\n2\n", "with its past");
     drop(again);
@@ -189,15 +182,15 @@ async fn watches_members_and_maintenance() {
     assert_eq!(ctl.ok("member list").lines().count(), 3);
 }
 
-#[tokio::test]
-async fn clients_speak_tls_and_show_who_they_are() {
+#[test]
+fn clients_speak_tls_and_show_who_they_are() {
     if is_missing() {
         return;
     }
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let authority = Authority::new();
-    std::fs::write(path("ca.pem"), &authority.pem).unwrap();
+    std::fs::write(path("ca.pem"), authority.pem()).unwrap();
     for name in ["127.0.0.1", "client"] {
         let [cert, key] = authority.sign(&[name]);
         std::fs::write(path(&format!("{name}.pem")), cert).unwrap();
@@ -205,9 +198,10 @@ async fn clients_speak_tls_and_show_who_they_are() {
     }
     let files = [path("127.0.0.1.pem"), path("127.0.0.1.key"), path("ca.pem")];
     let [cert, key, ca] = &files;
-    let nodes = Processes::start_with(&format!(
-        "[client_tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n"
-    ));
+    let settings = format!("[client_tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}");
+    // The harness cannot probe a TLS port, so `etcdctl` does the waiting.
+    let mut nodes = Cluster::prepare(ChainFire, 3, &settings);
+    (0..3).for_each(|member| nodes.boot(member));
     let all: Vec<_> = nodes.clients.iter().map(|client| format!("https://{client}")).collect();
     let mut ctl = Ctl { endpoints: all.join(","), always: vec!["--cacert".into(), ca.clone()] };
     ctl.fails("--command-timeout 2s put a 1");

@@ -1,33 +1,18 @@
 //! Edge cases of the gRPC, JSON and HTTP endpoints.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::SocketAddr;
 
 use chainfire::api::request_op::Request;
 use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::*;
 use chainfire::{Config, NodeEntry, Server};
+use test_support::temp_dir;
+use test_support::wait::wait_for_async;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::support::client::{Answers, Client, Failure};
-use crate::support::{addresses, post, posting, until};
-
-struct Node {
-    client: Client,
-    address: SocketAddr,
-    _server: Server,
-    _folder: tempfile::TempDir,
-}
-
-/// A node that leads.
-async fn started() -> Node {
-    let (all, folder) = (addresses(2), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
-    let entry = NodeEntry { id: 1, client: all[0], peer: all[1] };
-    let server = Server::start(&Config::new(1, "door", folder.path(), vec![entry])).await.unwrap();
-    let client = Client::connect(all[0]).await.unwrap();
-    until("somebody leads", async || client.get("a").await.is_ok()).await;
-    Node { client, address: all[0], _server: server, _folder: folder }
-}
+use crate::support::client::{Answers, Failure};
+use crate::support::server::LocalServer;
+use crate::support::{addresses, post, posting};
 
 fn refused<R>(text: &str) -> Result<R, Failure> {
     Err(Failure::Refused(text.to_owned()))
@@ -46,7 +31,7 @@ async fn told(answers: &mut Answers) -> WatchResponse {
 
 #[tokio::test]
 async fn a_watch_goes_on_when_its_client_has_no_more_wishes() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let first = node.client.put("a", "1").await.unwrap();
     let mut answers = node.client.stream("Watch/Watch", &watch("a", "", 0, first)).await.unwrap();
     answers.end_wishes();
@@ -58,7 +43,7 @@ async fn a_watch_goes_on_when_its_client_has_no_more_wishes() {
 
 #[tokio::test]
 async fn a_watch_that_cannot_be_is_refused_and_one_of_the_past_keeps_its_number() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let mut answers = node.client.stream("Watch/Watch", &watch("b", "a", 0, 0)).await.unwrap();
     let no_such = |answer: WatchResponse| {
         assert!(answer.created && answer.canceled && answer.watch_id == -1);
@@ -90,7 +75,7 @@ async fn a_watch_that_cannot_be_is_refused_and_one_of_the_past_keeps_its_number(
 /// A client takes progress for the place to go on from, on a member that is behind as well.
 #[tokio::test]
 async fn no_watch_is_told_of_progress_to_before_its_start() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let last = node.client.put("a", "0").await.unwrap();
     let progress = || {
         let progress = RequestUnion::Progress(WatchProgressRequest {});
@@ -111,7 +96,7 @@ async fn no_watch_is_told_of_progress_to_before_its_start() {
 
 #[tokio::test]
 async fn signs_of_life_are_answered_in_their_order_and_no_lease_is_too_short() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     for id in 1..=50 {
         let grant = LeaseGrantRequest { id, ttl: id - 3 };
         let granted = node.client.call::<LeaseGrantResponse>("Lease/LeaseGrant", &grant).await;
@@ -134,7 +119,7 @@ async fn signs_of_life_are_answered_in_their_order_and_no_lease_is_too_short() {
 
 #[tokio::test]
 async fn transactions_within_each_other_are_done_or_are_too_deep_for_the_log() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let nested = |depth: usize| {
         let put = PutRequest { key: format!("{depth}").into(), ..Default::default() };
         let within = |request, _| {
@@ -158,7 +143,7 @@ async fn transactions_within_each_other_are_done_or_are_too_deep_for_the_log() {
 
 #[tokio::test]
 async fn a_short_transaction_cannot_ask_for_everything_a_thousand_times() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     for key in ["a", "b", "c"] {
         node.client.put(key, &"v".repeat(1 << 20)).await.unwrap();
     }
@@ -176,7 +161,7 @@ async fn a_short_transaction_cannot_ask_for_everything_a_thousand_times() {
 
 #[tokio::test]
 async fn who_brings_a_password_learns_that_none_is_needed() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let asked = AuthRequest {};
     let told = node.client.call::<AuthResponse>("Auth/Authenticate", &asked).await;
     assert_eq!(told, refused("etcdserver: authentication is not enabled"));
@@ -193,7 +178,7 @@ async fn probes_and_monitors_learn_how_the_node_is() {
         status: i32,
     }
 
-    let node = started().await;
+    let node = LocalServer::start().await;
     let health = node.client.call("/grpc.health.v1.Health/Check", &AuthRequest {}).await;
     assert_eq!(health, Ok(Health { status: 1 }));
     let address = node.address;
@@ -211,7 +196,7 @@ async fn probes_and_monitors_learn_how_the_node_is() {
     assert!(health.starts_with("HTTP/1.1 200") && health.ends_with(r#"{"health":"true"}"#));
     assert!(page("/version").await.contains("etcdserver"));
     let changed = "\netcd_server_leader_changes_seen_total 1\n";
-    until("a leader was seen", async || page("/metrics").await.contains(changed)).await;
+    wait_for_async("a leader was seen", async || page("/metrics").await.contains(changed)).await;
     let metrics = page("/metrics").await;
     assert!(metrics.contains("\netcd_server_has_leader 1\n"));
     for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
@@ -226,7 +211,7 @@ async fn probes_and_monitors_learn_how_the_node_is() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_in_json_goes_on_line_by_line() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let watch = r#"{"create_request":{"key":"YQ=="}}"#;
     let mut lines = BufReader::new(posting(node.address, "/v3/watch", watch)).lines();
     let mut next = |text: &str| lines.find(|line| line.as_ref().unwrap().contains(text)).unwrap();
@@ -240,7 +225,7 @@ async fn a_watch_in_json_goes_on_line_by_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_in_json_that_fails_at_once_says_so_by_its_code() {
-    let (all, folder) = (addresses(4), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let (all, folder) = (addresses(4), temp_dir());
     let entry = |id, at| NodeEntry { id, client: all[at], peer: all[at + 1] };
     // The other one never starts: nobody leads.
     let config = Config::new(1, "alone", folder.path(), vec![entry(1, 0), entry(2, 2)]);
@@ -251,7 +236,7 @@ async fn a_stream_in_json_that_fails_at_once_says_so_by_its_code() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_come_and_go_and_a_backup_is_taken_in_json() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let json = |path: &str, body: &str| {
         let (code, text) = post(node.address, path, body);
         assert_eq!(code, 200, "{path} {body} {text}");
@@ -273,7 +258,7 @@ async fn members_come_and_go_and_a_backup_is_taken_in_json() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_speaks_no_grpc_gets_no_answer_in_it() {
-    let node = started().await;
+    let node = LocalServer::start().await;
     let stream = tokio::net::TcpStream::connect(node.address).await.unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
@@ -284,7 +269,7 @@ async fn who_speaks_no_grpc_gets_no_answer_in_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_speak_tls_without_http_2() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let path = |name: &str| folder.path().join(name);
     let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(path("cert"), own.cert.pem()).unwrap();

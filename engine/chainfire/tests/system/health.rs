@@ -4,30 +4,32 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
+use test_support::wait::wait_for;
 
-use super::cluster::Kind::ChainFire;
-use super::cluster::{Cluster, wait};
-use crate::support::client::{Client, Failure};
+use crate::support::client::Failure;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, PROGRAM};
 
 #[test]
 fn wiped_member_is_not_ready_and_lost_redundancy_is_reported() {
     let mut cluster = Cluster::start(ChainFire, 3, "");
     let [leader, other, wiped] = cluster.roles();
-    let healthy_voters = |cluster: &Cluster, count| {
-        let metric = || cluster.metric(leader, "chainfire_voters_healthy");
-        wait("the metric counts the healthy voters", || metric() == Some(count));
-    };
     cluster.put(leader, "key", "value");
-    healthy_voters(&cluster, 3);
     cluster.kill(wiped);
-    healthy_voters(&cluster, 2);
+    wait_for("the metric counts it", || {
+        cluster.metric(leader, "chainfire_voters_healthy") == Some(2)
+    });
     let unreachable =
         format!("2 of 3 voters are healthy, and a quorum is 2; node {} is unreachable", wiped + 1);
-    wait("the probe names it", || cluster.page(leader, "/readyz?verbose").1.contains(&unreachable));
+    wait_for("the probe names it", || {
+        cluster.page(leader, "/readyz?verbose").1.contains(&unreachable)
+    });
     cluster.wait_log(leader, &format!("redundancy is reduced: {unreachable}"));
 
     cluster.kill(other);
-    wait("the leader steps down", || cluster.metric(leader, "etcd_server_has_leader") == Some(0));
+    wait_for("the leader steps down", || {
+        cluster.metric(leader, "etcd_server_has_leader") == Some(0)
+    });
     fs::remove_dir_all(cluster.data(wiped)).unwrap();
     cluster.boot(wiped);
     cluster.wait_log(leader, "quorum is lost");
@@ -40,7 +42,7 @@ fn wiped_member_is_not_ready_and_lost_redundancy_is_reported() {
     }
 
     cluster.boot(other);
-    wait("the wiped member is ready", || cluster.page(wiped, "/readyz").0 == 200);
+    wait_for("the wiped member is ready", || cluster.page(wiped, "/readyz").0 == 200);
     cluster.kill(leader);
     cluster.assert_value(wiped, "key", "value");
 }
@@ -63,27 +65,28 @@ fn fill_the_leaders_disk(size: usize) {
     // A private file system with room for two segments.
     let script = "mount -t tmpfs -o size=280m tmpfs \"$0\" && fallocate -l 140m \"$0/filler\" \
                   && exec \"$@\"";
-    let launcher = ["unshare", "-rm", "sh", "-c", script, data.to_str().unwrap()];
-    let probe = Command::new(launcher[0]).args(&launcher[1..]).arg("true").status();
-    if !probe.is_ok_and(|status| status.success()) {
+    let launcher = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["-rm", "sh", "-c", script]).arg(&data).arg(program);
+        command
+    };
+    if !launcher("true").status().is_ok_and(|status| status.success()) {
         return test_support::skip("cannot mount a tmpfs in a user namespace");
     }
-    cluster.launcher = launcher.map(str::to_owned).to_vec();
-    cluster.boot(0);
-    cluster.wait_healthy(0);
-    wait("the member leads", || {
+    cluster.boot_with(0, launcher(PROGRAM));
+    cluster.wait_settled();
+    wait_for("the member leads", || {
         let target = json!({ "targetID": 1 });
         (0..size)
             .any(|member| cluster.call(member, "maintenance/transfer-leadership", &target).is_ok())
     });
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let client = runtime.block_on(Client::connect(cluster.clients[0]));
-    let (client, value) = (client.unwrap(), "x".repeat(1 << 20));
+    let (client, value) = (runtime.block_on(cluster.client(0)), "x".repeat(1 << 20));
     runtime.spawn(async move { while client.put("key", &value).await != Err(Failure::Broken) {} });
 
     cluster.wait_log(0, "WAL has no space");
     drop(runtime);
-    wait("the metric is set", || cluster.metric(0, "chainfire_wal_full") == Some(1));
+    wait_for("the metric is set", || cluster.metric(0, "chainfire_wal_full") == Some(1));
     let error = cluster.try_put(0, "small", "1").unwrap_err();
     assert!(
         error.contains("no space left on device") && error.contains("node 1 has a full disk"),
@@ -95,10 +98,11 @@ fn fill_the_leaders_disk(size: usize) {
     assert_eq!(alarms["alarms"][0]["alarm"], "NOSPACE");
 
     if size > 1 {
-        wait("another member leads", || cluster.roles()[0] != 0);
+        wait_for("another member leads", || cluster.roles()[0] != 0);
         cluster.put(1, "small", "1");
     }
-    fs::remove_file(format!("/proc/{}/root{}/filler", cluster.pid(0), data.display())).unwrap();
+    let pid = cluster.process(0).pid();
+    fs::remove_file(format!("/proc/{pid}/root{}/filler", data.display())).unwrap();
     cluster.put(0, "small", "2");
     cluster.wait_healthy(0);
 }

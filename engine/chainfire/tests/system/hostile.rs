@@ -2,36 +2,28 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use chainfire::Bytes;
 use chainfire::api::request_op::Request;
 use chainfire::api::response_op::Response;
 use chainfire::api::*;
-use chainfire::{Bytes, Config, NodeEntry, Server};
+use test_support::process::peak_bytes;
+use test_support::restrictions::with_file_limit;
+use test_support::wait::wait_for_async;
 
 use crate::support::client::Client;
-use crate::support::{addresses, post, until};
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
+use crate::support::post;
+use crate::support::server::LocalServer;
 
 /// Longer than anybody may take to say what he wants.
 const TOO_LONG: Duration = Duration::from_secs(46);
 
-async fn started(folder: &tempfile::TempDir) -> (Server, SocketAddr) {
-    let all = addresses(2);
-    let entry = NodeEntry { id: 1, client: all[0], peer: all[1] };
-    let config = Config::new(1, "hostile", folder.path(), vec![entry]);
-    let server = Server::start(&config).await.unwrap();
-    until("somebody leads", async || answers(all[0]).await).await;
-    (server, all[0])
-}
-
 async fn answers(address: SocketAddr) -> bool {
     let Ok(client) = Client::connect(address).await else { return false };
     client.put("a", "1").await.is_ok()
-}
-
-fn folder() -> tempfile::TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
 /// What is still said on a connection; `None` if it stays open.
@@ -46,8 +38,8 @@ fn last_words(stream: &mut TcpStream) -> Option<String> {
 
 #[tokio::test]
 async fn who_does_not_say_what_he_wants_is_not_waited_for() {
-    let folder = folder();
-    let (_server, address) = started(&folder).await;
+    let server = LocalServer::start().await;
+    let address = server.address;
     let begun = [
         "",
         "P",
@@ -74,67 +66,38 @@ async fn who_does_not_say_what_he_wants_is_not_waited_for() {
     assert!(answers(address).await);
 }
 
-/// The most memory that this process has ever had, in bytes.
-fn peak() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() << 10
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_in_json_takes_a_few_times_its_length() {
     if test_support::ran_in_own_process() {
         return;
     }
-    let folder = folder();
-    let (_server, address) = started(&folder).await;
+    let server = LocalServer::start().await;
+    let address = server.address;
     let many = |part: &str| part.repeat((4 << 20) / part.len() - 10);
     let texts = [
         format!(r#"{{"key":"YQ==","later":[{}0]}}"#, many(r#"{"a":0},"#)),
         format!(r#"{{"key":"YQ==","later":[{}0]}}"#, many("[],")),
     ];
     for text in texts {
-        let before = peak();
+        let before = peak_bytes(std::process::id());
         let (code, _) = post(address, "/v3/kv/txn", &text);
         assert!(code == 200 || code == 400, "{code}");
-        let more = peak() - before;
+        let more = peak_bytes(std::process::id()) - before;
         assert!(more < 100 << 20, "{} took {more} bytes", &text[..40]);
-    }
-}
-
-struct Node(Child);
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
     }
 }
 
 /// A node that can open no file cannot go on with its log, nor take a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_leave_files_to_the_node_and_room_to_others() {
-    let (folder, all) = (folder(), addresses(2));
-    let config = folder.path().join("node.toml");
-    let text = format!(
-        "node = 1\ncluster = 'few'\ndata = {:?}\nsnapshot_log_bytes = 100000\n\
-        nodes = [{{ id = 1, peer = '{}', client = '{}' }}]",
-        folder.path().join("data"),
-        all[1],
-        all[0]
-    );
-    std::fs::write(&config, text).unwrap();
-    let mut command = Command::new("prlimit");
-    command.args(["--nofile=200:200", env!("CARGO_BIN_EXE_chainfire"), "start", "--config"]);
-    let (log, quiet) = (folder.path().join("log"), Stdio::null());
-    let said = std::fs::File::create(&log).unwrap();
-    let _node = Node(command.arg(&config).stdout(quiet).stderr(said).spawn().unwrap());
-    until("the node serves", async || answers(all[0]).await).await;
-    let client = Client::connect(all[0]).await.unwrap();
+    let mut cluster = Cluster::prepare(ChainFire, 1, FREQUENT_SNAPSHOTS);
+    cluster.boot_with(0, with_file_limit(PROGRAM, 200, 200));
+    cluster.wait_settled();
+    let (client, address) = (cluster.client(0).await, cluster.clients[0]);
     // Until its first request, a connection can be evicted like those below.
     client.put("a", "first").await.unwrap();
     // More than there is room for.
-    let strangers = [vec![all[0]; 600], vec![all[1]; 140]].concat();
+    let strangers = [vec![address; 600], vec![cluster.peers[0]; 140]].concat();
     let connect = |at| TcpStream::connect_timeout(at, Duration::from_secs(5));
     let silent: Vec<_> = strangers.iter().map(|at| connect(at).unwrap()).collect();
     // Enough for new segments and snapshots.
@@ -143,8 +106,8 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
         client.put("a", &value).await.unwrap_or_else(|error| panic!("{n}: {error:?}"));
     }
     drop(silent);
-    until("the node accepts clients again", async || answers(all[0]).await).await;
-    let said = std::fs::read_to_string(log).unwrap();
+    wait_for_async("the node accepts clients again", async || answers(address).await).await;
+    let said = cluster.log(0);
     assert!(!said.contains("Too many open files"), "{said}");
     assert!(said.contains("client connection limit reached"), "{said}");
 }
@@ -152,9 +115,9 @@ async fn clients_leave_files_to_the_node_and_room_to_others() {
 /// Everything else a node does would have to wait for it, its heartbeats among them.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_waits_for_those_who_read_everything() {
-    let folder = folder();
-    let (_server, address) = started(&folder).await;
-    let client = Client::connect(address).await.unwrap();
+    let server = LocalServer::start().await;
+    let client = &server.client;
+    client.put("a", "1").await.unwrap();
     let txn = |ops: Vec<Request>| {
         let success = ops.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
         TxnRequest { success, ..TxnRequest::default() }

@@ -5,9 +5,9 @@
 mod addresses;
 mod auth;
 mod certificates;
-mod cluster;
 mod concurrency;
 mod deployment;
+mod etcd;
 mod etcd_behaviour;
 mod etcd_import;
 mod etcd_parity;
@@ -15,14 +15,9 @@ mod etcdctl;
 mod grpc;
 mod health;
 mod hostile;
-#[allow(dead_code, reason = "partitions are not used here")]
-#[path = "../../../tests/support/hosts.rs"]
-mod hosts;
 mod library;
 mod members;
 mod mirror;
-#[path = "../../../tests/support/moving_hosts.rs"]
-mod moving_hosts;
 mod repair;
 mod resources;
 mod restarts;

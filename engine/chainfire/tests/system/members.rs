@@ -8,10 +8,12 @@ use chainfire::api::{
     MemberRemoveRequest, MemberRemoveResponse,
 };
 use chainfire::{Config, NodeEntry, NodeId, Server};
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for_async};
 use tokio::time::timeout;
 
+use crate::support::addresses;
 use crate::support::client::Client;
-use crate::support::{PATIENCE, addresses, until};
 
 /// Nodes from this number on, where nobody listens yet.
 fn entries(from: u64, count: usize) -> Vec<NodeEntry> {
@@ -41,18 +43,17 @@ async fn client(server: &Server) -> Client {
 
 async fn leader(servers: &[Server]) -> usize {
     let leads = |server: &Server| server.status().leader == Some(server.status().node);
-    until("a leader", || async { servers.iter().any(leads) }).await;
-    servers.iter().position(leads).unwrap()
+    wait_for_async("a server leads", async || servers.iter().position(leads)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_comes_by_a_call_and_others_go_through_themselves() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let mut nodes = entries(1, 3);
     let mut servers = started(&nodes, folder.path()).await;
     let first = client(&servers[0]).await;
-    for number in 0..200 {
-        first.put(&format!("key/{number}"), &"x".repeat(200)).await.unwrap();
+    for number in 0..40 {
+        first.put(&format!("key/{number}"), &"x".repeat(2000)).await.unwrap();
     }
 
     let mut newcomer = entries(0, 1).remove(0);
@@ -65,9 +66,9 @@ async fn one_comes_by_a_call_and_others_go_through_themselves() {
     joining.join = true;
     servers.push(Server::start(&joining).await.unwrap());
     let members = |server: &Server| server.status().members;
-    until("the newcomer votes", || async { members(&servers[3]).voters.len() == 4 }).await;
-    let found = client(&servers[3]).await.get("key/199").await.unwrap();
-    assert_eq!(found.unwrap().value.len(), 200);
+    wait_for_async("the newcomer votes", || async { members(&servers[3]).voters.len() == 4 }).await;
+    let found = client(&servers[3]).await.get("key/39").await.unwrap();
+    assert_eq!(found.unwrap().value.len(), 2000);
 
     // The leader, and then a follower, is asked to remove itself, and says that it is done.
     for leads in [true, false] {
@@ -78,7 +79,7 @@ async fn one_comes_by_a_call_and_others_go_through_themselves() {
         let remove = MemberRemoveRequest { id };
         let left: MemberRemoveResponse = asked.call("Cluster/MemberRemove", &remove).await.unwrap();
         assert!(left.members.len() == servers.len() && left.members.iter().all(|m| m.id != id));
-        timeout(PATIENCE, gone.ended()).await.expect("it notices that it was removed, and ends");
+        timeout(TIMEOUT, gone.ended()).await.expect("it notices that it was removed, and ends");
         gone.shutdown().await;
         client(&servers[0]).await.put("after", &id.to_string()).await.unwrap();
     }
@@ -94,7 +95,7 @@ async fn one_comes_by_a_call_and_others_go_through_themselves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_may_move_at_once() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     for value in ["here", "there"] {
         // What the store knows of the members is out of date the second time.
         let servers = started(&entries(1, 3), folder.path()).await;
@@ -109,7 +110,7 @@ async fn all_may_move_at_once() {
             let own = servers.iter().map(|server| format!("http://{}", server.client_address()));
             urls.cloned().eq(own)
         };
-        until("each has said where it is", named).await;
+        wait_for_async("each has said where it is", named).await;
         for server in servers {
             server.shutdown().await;
         }
@@ -119,7 +120,7 @@ async fn all_may_move_at_once() {
 /// Two of three are enough after a restart too, whichever they are and whatever happened last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_is_down_is_replaced_and_the_new_one_counts() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let nodes = entries(1, 3);
     let mut servers = started(&nodes, folder.path()).await;
     client(&servers[0]).await.put("before", "1").await.unwrap();
@@ -138,10 +139,10 @@ async fn one_that_is_down_is_replaced_and_the_new_one_counts() {
     joining.join = true;
     servers.push(Server::start(&joining).await.unwrap());
     let votes = |server: &Server| server.status().members.voters.contains(&NodeId(newcomer.id));
-    until("the newcomer votes", async || servers.iter().all(votes)).await;
+    wait_for_async("the newcomer votes", async || servers.iter().all(votes)).await;
     // Clients that went on to ask the one that was removed would wait for nothing.
     let removed = Server::start(&config(3, &nodes, folder.path())).await.unwrap();
-    timeout(PATIENCE, removed.ended()).await.expect("it is told that it was removed, and ends");
+    timeout(TIMEOUT, removed.ended()).await.expect("it is told that it was removed, and ends");
     removed.shutdown().await;
     for server in servers {
         server.shutdown().await;

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use chainfire::api::request_op::Request;
 use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::*;
+use test_support::settings::scaled;
+use test_support::wait::wait_for_async;
 use tokio::time::{sleep, timeout};
 
 use crate::support::client::{Client, Failure};
-use crate::support::process::Processes;
-use crate::support::until;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS};
 
 const TTL: i64 = 3;
 /// How long an answer may take before another member is asked.
@@ -31,6 +33,18 @@ struct Run {
 impl Run {
     fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
+    }
+
+    async fn wait_for_revisions(&self, count: i64) {
+        let revision = || self.revision.load(Ordering::Relaxed);
+        let target = revision() + count;
+        wait_for_async("writes are acknowledged", async || revision() >= target).await;
+    }
+
+    /// Waits until a restarted member has caught up.
+    async fn wait_for_member(&self, place: usize) {
+        let read = async || soon(self.connect(place).await.get("k/end")).await;
+        wait_for_async("the member serves reads", read).await;
     }
 
     async fn connect(&self, place: usize) -> Client {
@@ -210,8 +224,7 @@ async fn mirror(run: Arc<Run>, place: usize) -> Copy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_are_right_and_leases_last_whatever_becomes_of_members() {
-    let mut nodes = Processes::start();
-    nodes.leader().await;
+    let mut nodes = Cluster::start(ChainFire, 3, FREQUENT_SNAPSHOTS);
     let run = Arc::new(Run {
         nodes: nodes.clients.clone(),
         over: AtomicBool::new(false),
@@ -224,39 +237,41 @@ async fn copies_are_right_and_leases_last_whatever_becomes_of_members() {
     let holders = (0..6).map(|holder| tokio::spawn(hold(Arc::clone(&run), holder)));
     let mut load: Vec<_> = writers.chain(holders).collect();
     load.push(tokio::spawn(compact(Arc::clone(&run))));
-    let rounds = std::env::var("CHAINFIRE_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(1);
-    for _ in 0..rounds {
+    for _ in 0..scaled(1_u32) {
         // One that is away for so long that only a snapshot helps.
-        let led = nodes.leader().await;
-        nodes.kill((led + 1) % 3);
-        sleep(Duration::from_secs(2)).await;
-        nodes.boot((led + 1) % 3);
-        sleep(Duration::from_secs(1)).await;
-        let led = nodes.leader().await;
-        nodes.pause(led, true);
-        sleep(Duration::from_secs(4)).await;
-        nodes.pause(led, false);
-        sleep(Duration::from_secs(1)).await;
-        let led = nodes.leader().await;
-        nodes.kill(led);
-        nodes.boot(led);
-        sleep(Duration::from_secs(2)).await;
+        let [_, follower, _] = nodes.roles();
+        nodes.kill(follower);
+        run.wait_for_revisions(600).await;
+        nodes.boot(follower);
+        run.wait_for_member(follower).await;
+        run.wait_for_revisions(200).await;
+        let [leader, ..] = nodes.roles();
+        nodes.process(leader).pause();
+        // The pause must outlast the leases.
+        sleep(Duration::from_secs(TTL as u64 + 1)).await;
+        nodes.process(leader).resume();
+        run.wait_for_revisions(200).await;
+        let [leader, ..] = nodes.roles();
+        nodes.kill(leader);
+        nodes.boot(leader);
+        run.wait_for_member(leader).await;
+        run.wait_for_revisions(200).await;
     }
     run.over.store(true, Ordering::Relaxed);
     for one in load {
         one.await.unwrap();
     }
-    // Until the last leases have ended: nothing is to happen after the end.
-    sleep(Duration::from_secs(2 * TTL as u64)).await;
     let client = run.connect(0).await;
     let all = RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() };
-    until("leases that nobody holds end", async || {
+    wait_for_async("leases that nobody holds end", async || {
         let found = client.call::<RangeResponse>("KV/Range", &all).await;
         found.is_ok_and(|found| found.kvs.iter().all(|kv| kv.lease == 0))
     })
     .await;
     let revision = client.put("k/end", "").await.unwrap();
-    let all: RangeResponse = client.call("KV/Range", &all).await.unwrap();
+    // A write that timed out may still be applied after the end.
+    let all: RangeResponse =
+        client.call("KV/Range", &RangeRequest { revision, ..all }).await.unwrap();
     let all: Copy = all.kvs.into_iter().map(|kv| (kv.key.to_vec(), kv)).collect();
     for mirror in mirrors {
         assert_eq!(mirror.await.unwrap(), all);

@@ -1,15 +1,16 @@
 //! Corrupt, incomplete and outdated data directories never lose an acknowledged write.
 
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
+use test_support::wait::wait_for;
 use wal::snapshot::{FileReader, FileWriter};
 
-use super::cluster::Kind::ChainFire;
-use super::cluster::{Cluster, corrupt, wait};
-use crate::support::process::PROGRAM;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, PROGRAM};
 
 const REPAIR: &str = "on_log_damage = 'repair'";
 
@@ -17,6 +18,21 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
     paths.sort();
     paths
+}
+
+/// Flips a bit in the first occurrence of `text` in a file of `dir`, and returns that file.
+fn corrupt(dir: &Path, text: &str) -> PathBuf {
+    for path in files(dir).into_iter().rev() {
+        let file = File::options().read(true).write(true).open(&path).unwrap();
+        let mut bytes = Vec::new();
+        (&file).take(1 << 20).read_to_end(&mut bytes).unwrap();
+        if let Some(at) = bytes.windows(text.len()).position(|found| found == text.as_bytes()) {
+            std::os::unix::fs::FileExt::write_all_at(&file, &[bytes[at] ^ 1], at as u64).unwrap();
+            file.sync_all().unwrap();
+            return path;
+        }
+    }
+    panic!("{text} is not in {}", dir.display());
 }
 
 /// Writes a value, then more until every member has it on disk before a later write.
@@ -95,7 +111,7 @@ fn two_wiped_members_do_not_elect_each_other_beside_one_with_data() {
     write_everywhere(&cluster, "needle");
     (0..3).for_each(|member| cluster.kill(member));
     cluster.boot(2);
-    wait("the member with data is up", || cluster.page(2, "/livez").0 == 200);
+    wait_for("the member with data is up", || cluster.page(2, "/livez").0 == 200);
     for member in [0, 1] {
         fs::remove_dir_all(cluster.data(member)).unwrap();
         cluster.boot(member);
@@ -153,7 +169,7 @@ fn old_copy_of_a_directory_is_detected_and_does_not_vote() {
     };
     let before = seen(&cluster);
     cluster.boot(2);
-    wait("a peer has seen the later incarnation", || seen(&cluster) != before);
+    wait_for("a peer has seen the later incarnation", || seen(&cluster) != before);
     cluster.kill(1);
     cluster.put(0, "key", "acknowledged");
     cluster.kill(0);
@@ -163,7 +179,7 @@ fn old_copy_of_a_directory_is_detected_and_does_not_vote() {
 
     // A start that meets no peer does not hide the copy.
     cluster.boot(2);
-    wait("the copy is up", || cluster.page(2, "/livez").0 == 200);
+    wait_for("the copy is up", || cluster.page(2, "/livez").0 == 200);
     cluster.kill(2);
     cluster.boot(1);
     cluster.boot(2);
@@ -188,10 +204,7 @@ fn member_with_other_roles_is_reported() {
 fn diverge(in_role: bool) {
     let mut cluster = Cluster::start(ChainFire, 3, "");
     if in_role {
-        wait("the role exists", || {
-            let added = cluster.call(0, "auth/role/add", &json!({ "name": "needle" }));
-            added.is_err_and(|error| error.contains("already exists"))
-        });
+        cluster.call(0, "auth/role/add", &json!({ "name": "needle" })).unwrap();
     }
     write_everywhere(&cluster, if in_role { "value" } else { "needle" });
     let [leader, _, diverged] = cluster.roles();
@@ -212,7 +225,9 @@ fn diverge(in_role: bool) {
 
     cluster.boot(diverged);
     cluster.wait_log(diverged, "replicas have diverged");
-    wait("both peers differ", || cluster.metric(diverged, "chainfire_voters_diverged") == Some(2));
+    wait_for("both peers differ", || {
+        cluster.metric(diverged, "chainfire_voters_diverged") == Some(2)
+    });
     let call = |member, path| cluster.call(member, path, &json!({})).unwrap();
     let hashes = [diverged, leader].map(|member| call(member, "maintenance/hashkv")["hash"].take());
     assert_eq!(hashes[0] == hashes[1], in_role);
@@ -250,12 +265,12 @@ fn scrub_replaces_corrupt_files_of_a_running_member() {
     cluster.boot_all();
     let segment = corrupt(&cluster.data(0).join("wal"), "needle");
     cluster.wait_log(0, "scrub found a corrupt WAL segment");
-    wait("the segment is freed", || !segment.exists());
+    wait_for("the segment is freed", || !segment.exists());
     let snapshot = corrupt(&cluster.data(0).join("snapshots"), "needle");
     cluster.put(0, "later", "4");
     cluster.wait_log(0, "scrub found a corrupt snapshot");
     let is_intact = |bytes: Vec<u8>| bytes.windows(6).any(|bytes| bytes == b"needle");
-    wait("the snapshot is replaced", || fs::read(&snapshot).map_or(true, is_intact));
+    wait_for("the snapshot is replaced", || fs::read(&snapshot).map_or(true, is_intact));
     assert!(cluster.metric(0, "chainfire_scrub_corruptions_total") >= Some(2));
     cluster.kill(0);
     cluster.boot(0);

@@ -4,10 +4,18 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
+use test_support::wait::wait_for;
 
-use super::cluster::Kind::ChainFire;
-use super::cluster::{Cluster, base64, wait};
-use crate::support::client::{Client, Failure};
+use crate::support::client::Failure;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, PROGRAM, base64};
+
+/// Takes a backup, and starts a new member from it.
+fn restored_copy(cluster: &Cluster) -> Cluster {
+    let backup = cluster.dir.path().join("backup");
+    fs::write(&backup, cluster.snapshot(0)).unwrap();
+    Cluster::restored(&backup, 1, "")
+}
 
 #[test]
 fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
@@ -15,20 +23,23 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
     let data = cluster.data(0);
     fs::create_dir(&data).unwrap();
     let script = "mount -t tmpfs -o size=280m tmpfs \"$0\" && exec \"$@\"";
-    let launcher = ["unshare", "-rm", "sh", "-c", script, data.to_str().unwrap()];
-    let probe = Command::new(launcher[0]).args(&launcher[1..]).arg("true").status();
-    if !probe.is_ok_and(|status| status.success()) {
+    let launcher = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["-rm", "sh", "-c", script]).arg(&data).arg(program);
+        command
+    };
+    if !launcher("true").status().is_ok_and(|status| status.success()) {
         return test_support::skip("cannot mount a tmpfs in a user namespace");
     }
-    cluster.launcher = launcher.map(str::to_owned).to_vec();
-    cluster.boot_all();
+    cluster.boot_with(0, launcher(PROGRAM));
+    cluster.wait_settled();
     cluster.put(0, "kept", "value");
-    let filler = format!("/proc/{}/root{}/filler", cluster.pid(0), data.display());
+    let filler = format!("/proc/{}/root{}/filler", cluster.process(0).pid(), data.display());
     let mut filler = fs::File::create(filler).unwrap();
     std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let client = runtime.block_on(Client::connect(cluster.clients[0])).unwrap();
+    let client = runtime.block_on(cluster.client(0));
     let value = "x".repeat(1 << 20);
     // Compaction keeps the store small while the WAL fills up.
     let failure = loop {
@@ -43,7 +54,7 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
     assert_ne!(failure, Failure::Broken);
     cluster.wait_log(0, "WAL has no space");
 
-    let restored = Cluster::restored(&cluster.snapshot(0));
+    let restored = restored_copy(&cluster);
     restored.assert_value(0, "kept", "value");
     restored.assert_value(0, "key", &value);
     // The export has ended, so the member can take another.
@@ -63,7 +74,7 @@ fn the_quota_is_logged_before_and_when_it_is_exceeded() {
     let deleted = cluster.call(0, "kv/deleterange", &json!({ "key": base64("a") })).unwrap();
     let compaction = json!({ "revision": deleted["header"]["revision"] });
     cluster.call(0, "kv/compaction", &compaction).unwrap();
-    wait("puts are accepted again", || cluster.try_put(0, "c", "1").is_ok());
+    wait_for("puts are accepted again", || cluster.try_put(0, "c", "1").is_ok());
 }
 
 #[test]
@@ -72,7 +83,7 @@ fn the_largest_key_value_and_lease_survive_a_backup() {
     let lease = json!({ "ID": i64::MAX.to_string(), "TTL": "9000000000" });
     cluster.call(0, "lease/grant", &lease).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let connect = |to: &Cluster| runtime.block_on(Client::connect(to.clients[0])).unwrap();
+    let connect = |to: &Cluster| runtime.block_on(to.client(0));
     let client = connect(&cluster);
     let pairs = [(1, 0), (0, 1)].map(|(in_key, in_value)| {
         let pair = |bytes: usize| ("k".repeat(1 + in_key * bytes), "v".repeat(in_value * bytes));
@@ -81,7 +92,7 @@ fn the_largest_key_value_and_lease_survive_a_backup() {
         assert!(!put(&pair(2 << 20)));
         (1..64).step_by(4).map(|less| pair((2 << 20) - less)).find(put).unwrap()
     });
-    let restored = Cluster::restored(&cluster.snapshot(0));
+    let restored = restored_copy(&cluster);
     for (key, value) in pairs {
         assert!(runtime.block_on(connect(&restored).get(&key)).unwrap().unwrap().value == value);
     }

@@ -2,25 +2,29 @@
 
 use std::fs;
 
-use super::cluster::Kind::ChainFire;
-use super::cluster::{Cluster, wait};
-use crate::support::{config, members, start, until};
+use test_support::temp_dir;
+use test_support::wait::{wait_for, wait_for_async};
+
+use crate::support::cluster::Cluster;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::{config, members, start};
 
 const DAY_NANOS: u64 = 86_400_000_000_000;
 
 #[tokio::test]
 async fn the_version_of_a_member_that_is_down_is_remembered_and_passed_on() {
-    let (dir, members) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), members(3));
+    let (dir, members) = (temp_dir(), members(3));
     let config = |id| config(id, &members, dir.path());
     let nodes = [start(config(1)).await, start(config(2)).await, start(config(3)).await];
     nodes[0].propose("entry").await.unwrap();
-    until("all have met", async || nodes.iter().all(|n| n.status().command_version > 0)).await;
+    wait_for_async("all have met", async || nodes.iter().all(|n| n.status().command_version > 0))
+        .await;
     for node in &nodes {
         node.shutdown().await;
     }
     fs::remove_dir_all(config(1).data).unwrap();
     let nodes = [start(config(1)).await, start(config(2)).await];
-    until("both know member 3", async || {
+    wait_for_async("both know member 3", async || {
         let statuses = nodes.each_ref().map(|node| node.status());
         statuses.iter().all(|status| status.members.voters.len() == 3 && status.command_version > 0)
     })
@@ -37,7 +41,7 @@ fn restart(cluster: &mut Cluster) {
     };
     let before = seen(cluster);
     cluster.boot(2);
-    wait("the peers store the incarnation", || {
+    wait_for("the peers store the incarnation", || {
         seen(cluster).iter().zip(&before).all(|(now, before)| now != before)
     });
     cluster.wait_healthy(2);
@@ -77,7 +81,7 @@ fn copy_from_the_future_is_detected_after_a_repair() {
     // No peer runs that could tell the member its last incarnation.
     [0, 1].into_iter().for_each(|member| cluster.kill(member));
     cluster.boot(2);
-    wait("the member is up", || cluster.page(2, "/livez").0 == 200);
+    wait_for("the member is up", || cluster.page(2, "/livez").0 == 200);
     [0, 1].into_iter().for_each(|member| cluster.boot(member));
     cluster.wait_healthy(2);
     cluster.kill(2);
@@ -87,5 +91,5 @@ fn copy_from_the_future_is_detected_after_a_repair() {
     let detections = |cluster: &Cluster| cluster.log(2).matches("is an old copy").count();
     let before = detections(&cluster);
     cluster.boot(2);
-    wait("the rollback is detected", || detections(&cluster) > before);
+    wait_for("the rollback is detected", || detections(&cluster) > before);
 }

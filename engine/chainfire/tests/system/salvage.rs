@@ -3,11 +3,11 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use crate::support::client::Client;
-use crate::support::process::Processes;
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
 
 fn salvage(words: &[&std::path::Path]) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chainfire"));
+    let mut command = Command::new(PROGRAM);
     let output = command.arg("salvage").args(words).output().unwrap();
     let said = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8_lossy(&said).into_owned())
@@ -15,15 +15,15 @@ fn salvage(words: &[&std::path::Path]) -> (bool, String) {
 
 #[tokio::test]
 async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
-    let mut lost = Processes::start();
-    let client = Client::connect(lost.clients[lost.leader().await]).await.unwrap();
+    let mut lost = Cluster::start(ChainFire, 3, FREQUENT_SNAPSHOTS);
+    let client = lost.client(lost.roles()[0]).await;
     // Enough for snapshots, and for a log behind the last of them.
-    let value = "v".repeat(1000);
-    for n in 0..500 {
+    let value = "v".repeat(5000);
+    for n in 0..100 {
         client.put(&format!("key-{n}"), &format!("{n} {value}")).await.unwrap();
     }
-    let file = lost.folder().join("rest");
-    let folders = [1, 3].map(|id| lost.folder().join(format!("node-{id}")));
+    let file = lost.dir.path().join("rest");
+    let folders = [0, 2].map(|member| lost.data(member));
     let (well, said) = salvage(&[&file, &folders[0]]);
     assert!(!well && said.contains("in use"), "{said}");
     (0..3).for_each(|place| lost.kill(place));
@@ -45,9 +45,11 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     assert!(well, "{said}");
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
 
-    let found = Processes::restored(&file);
-    let client = Client::connect(found.clients[found.leader().await]).await.unwrap();
-    for n in 0..500 {
+    let same_name = lost.restore(0, &file);
+    assert!(String::from_utf8_lossy(&same_name.stderr).contains("of a cluster of this name"));
+    let found = Cluster::restored(&file, 3, FREQUENT_SNAPSHOTS);
+    let client = found.client(found.roles()[0]).await;
+    for n in 0..100 {
         let held = client.get(&format!("key-{n}")).await.unwrap().unwrap();
         assert_eq!(held.value, format!("{n} {value}"), "{n}");
     }

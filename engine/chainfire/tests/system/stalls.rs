@@ -6,8 +6,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use chainfire::{Bytes, Condition, LogId, NodeConfig, RaftNode, StateMachine};
+use test_support::temp_dir;
+use test_support::wait::wait_for_async;
 
-use crate::support::{config, leader, members, start, until};
+use crate::support::{config, leader, members, start};
 
 /// Longer than any election timeout of [`Slow`] nodes.
 const STALL: Duration = Duration::from_millis(2500);
@@ -27,7 +29,7 @@ impl StateMachine for Slow {
 
 #[tokio::test]
 async fn slow_commands_and_reads_cause_no_election() {
-    let (dir, members) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), members(3));
+    let (dir, members) = (temp_dir(), members(3));
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let config = NodeConfig { election_timeout_ticks: 100, ..config(id, &members, dir.path()) };
@@ -54,18 +56,21 @@ async fn slow_commands_and_reads_cause_no_election() {
 
 #[tokio::test]
 async fn a_hung_leader_is_replaced() {
-    let (dir, members) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), members(3));
+    let (dir, members) = (temp_dir(), members(3));
     let mut nodes = Vec::new();
     for id in 1..=3 {
         nodes.push(start(config(id, &members, dir.path())).await);
     }
     // A node that started after the first election votes only once it has caught up.
     let may_vote = |node: &RaftNode<_>| node.health().condition == Condition::Healthy;
-    until("every node may vote", async || nodes.iter().all(may_vote)).await;
+    wait_for_async("every node may vote", async || nodes.iter().all(may_vote)).await;
     let hung = nodes.remove(leader(&nodes).await);
     let (id, (release, released)) = (hung.status().node, mpsc::channel::<()>());
     let read = tokio::spawn(async move { hung.local(move |_| released.recv()).await });
-    until("another node leads", async || nodes[0].status().leader.is_some_and(|it| it != id)).await;
+    wait_for_async("another node leads", async || {
+        nodes[0].status().leader.is_some_and(|it| it != id)
+    })
+    .await;
     assert_eq!(nodes[0].propose("served").await, Ok(1));
     release.send(()).unwrap();
     assert_eq!(read.await.unwrap(), Ok(Ok(())));
@@ -86,7 +91,7 @@ impl StateMachine for Throttled {
 
 #[tokio::test]
 async fn a_replaying_leader_transfers_to_a_member_that_has_caught_up() {
-    let (dir, members) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), members(3));
+    let (dir, members) = (temp_dir(), members(3));
     let is_slow = Arc::new(AtomicBool::new(false));
     let start_all = async || {
         let mut nodes = Vec::new();
@@ -109,8 +114,10 @@ async fn a_replaying_leader_transfers_to_a_member_that_has_caught_up() {
     }
     is_slow.store(true, Relaxed);
     let nodes = start_all().await;
-    until("another node leads", async || nodes[0].status().leader.is_some_and(|it| it.0 != 1))
-        .await;
+    wait_for_async("another node leads", async || {
+        nodes[0].status().leader.is_some_and(|it| it.0 != 1)
+    })
+    .await;
     is_slow.store(false, Relaxed);
     nodes[0].propose("served").await.unwrap();
 }

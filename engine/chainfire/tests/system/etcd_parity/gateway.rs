@@ -108,7 +108,8 @@ fn plain_message(mut value: Value) -> Value {
 /// etcd can leave a membership change that closely follows another without a reply.
 fn post_to_etcd(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
     if path.starts_with("/v3/cluster/member/") {
-        if let Ok(reply) = support::try_post(address, path, body, Duration::from_secs(5)) {
+        let head = format!("POST {path} HTTP/1.0");
+        if let Ok(reply) = support::try_http(address, &head, body, Duration::from_secs(5)) {
             return reply;
         }
     }

@@ -2,6 +2,7 @@
 
 use chainfire::api::PutRequest;
 use serde_json::{Value, json};
+use test_support::wait::wait_for_async;
 
 use super::{http, pair};
 use crate::support::client::Failure;
@@ -46,14 +47,13 @@ async fn version_status_and_probes_are_those_of_etcd_3_6() {
         let page = |route: &str| http(address, &format!("{route} HTTP/1.0"), "");
         let parsed = |route| serde_json::from_str::<Value>(&page(route).1).unwrap();
         // etcd sets its storage version some time after its start.
-        crate::support::until("the version is set", async || parsed("GET /version") == version)
-            .await;
+        wait_for_async("the version is set", async || parsed("GET /version") == version).await;
         let found = parsed("POST /v3/maintenance/status");
         status.iter().for_each(|(key, value)| assert_eq!(&found[key], value));
         for path in ["/livez/serializable_read", "/readyz/linearizable_read", "/readyz/non_learner"]
         {
             let passes = async || page(&format!("GET {path}")) == (200, "ok\n".to_owned());
-            crate::support::until(path, passes).await;
+            wait_for_async(path, passes).await;
         }
         assert_eq!(page("GET /livez/linearizable_read").0, 404);
     }

@@ -1,53 +1,32 @@
 //! A cluster of ChainFire or etcd processes, driven through HTTP and the JSON gateway.
 
-use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
+use test_support::process::Process;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::process::PROGRAM;
-use crate::support::{PATIENCE, addresses};
+use super::client::Client;
+use super::{addresses, try_http};
+
+/// The server under test. Set `CHAINFIRE_BIN` to an absolute path to test another build.
+pub(crate) const PROGRAM: &str = match option_env!("CHAINFIRE_BIN") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_chainfire"),
+};
+
+/// A setting with which a short test takes several snapshots.
+pub(crate) const FREQUENT_SNAPSHOTS: &str = "snapshot_log_bytes = 100000";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     ChainFire,
     Etcd,
-}
-
-/// Returns whether etcd and etcdctl are installed.
-pub(crate) fn has_etcd() -> bool {
-    let found =
-        ["etcd", "etcdctl"].iter().all(|name| Command::new(name).arg("-h").output().is_ok());
-    if !found {
-        test_support::skip("etcd or etcdctl is not installed");
-    }
-    found
-}
-
-/// Runs `scenario` against ChainFire and, at the same time, against etcd.
-pub(crate) fn on_both(scenario: fn(Kind)) {
-    std::thread::scope(|scope| {
-        if has_etcd() {
-            let thread = std::thread::Builder::new().name("etcd".to_owned());
-            thread.spawn_scoped(scope, || scenario(Kind::Etcd)).unwrap();
-        }
-        scenario(Kind::ChainFire);
-    });
-}
-
-#[track_caller]
-pub(crate) fn wait(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        sleep(Duration::from_millis(50));
-    }
 }
 
 pub(crate) fn base64(text: &str) -> String {
@@ -59,81 +38,99 @@ pub(crate) fn number(value: &Value) -> i128 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
 }
 
-/// Flips a bit in the first occurrence of `text` in a file of `dir`, and returns that file.
-pub(crate) fn corrupt(dir: &Path, text: &str) -> PathBuf {
-    let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
-    paths.sort();
-    for path in paths.into_iter().rev() {
-        let file = File::options().read(true).write(true).open(&path).unwrap();
-        let mut bytes = Vec::new();
-        (&file).take(1 << 20).read_to_end(&mut bytes).unwrap();
-        if let Some(at) = bytes.windows(text.len()).position(|found| found == text.as_bytes()) {
-            std::os::unix::fs::FileExt::write_all_at(&file, &[bytes[at] ^ 1], at as u64).unwrap();
-            file.sync_all().unwrap();
-            return path;
-        }
-    }
-    panic!("{text} is not in {}", dir.display());
-}
-
+/// Members are numbered from 0, and their node IDs from 1. A member dies with the thread that
+/// started it.
 pub(crate) struct Cluster {
     kind: Kind,
+    /// Declared before `dir`, so that the logs still exist when a failing test prints them.
+    processes: Vec<Option<Process>>,
     pub(crate) dir: tempfile::TempDir,
     pub(crate) clients: Vec<SocketAddr>,
     pub(crate) peers: Vec<SocketAddr>,
     /// Lines of ChainFire's configuration file, or flags of etcd.
     pub(crate) settings: String,
-    /// A command that starts ChainFire, given as its last arguments.
-    pub(crate) launcher: Vec<String>,
     pub(crate) name: &'static str,
-    children: Vec<Option<Child>>,
 }
 
 impl Cluster {
+    /// Reserves the directory and the ports, and starts no member.
     pub(crate) fn prepare(kind: Kind, size: usize, settings: &str) -> Self {
         Self {
             kind,
-            dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(),
+            processes: (0..size).map(|_| None).collect(),
+            dir: temp_dir(),
             clients: addresses(size),
             peers: addresses(size),
             settings: settings.to_owned(),
-            launcher: Vec::new(),
             name: "a",
-            children: (0..size).map(|_| None).collect(),
         }
     }
 
-    /// Starts all members and waits until they are healthy.
+    /// Starts all members and waits until the cluster is [settled](Self::wait_settled).
     pub(crate) fn start(kind: Kind, size: usize, settings: &str) -> Self {
         let mut cluster = Self::prepare(kind, size, settings);
         cluster.boot_all();
         cluster
     }
 
+    /// Like [`Self::start`], for a ChainFire cluster that begins with a backup.
+    pub(crate) fn restored(backup: &Path, size: usize, settings: &str) -> Self {
+        let mut cluster = Self::prepare(Kind::ChainFire, size, settings);
+        cluster.name = "restored";
+        for member in 0..size {
+            let output = cluster.restore(member, backup);
+            assert!(output.status.success(), "{output:?}");
+        }
+        cluster.boot_all();
+        cluster
+    }
+
+    /// Runs `chainfire restore` for a member.
+    pub(crate) fn restore(&self, member: usize, backup: &Path) -> Output {
+        let mut command = Command::new(PROGRAM);
+        self.configure(command.arg("restore"), member);
+        command.arg("--from").arg(backup).output().unwrap()
+    }
+
     pub(crate) fn boot_all(&mut self) {
         (0..self.clients.len()).for_each(|member| self.boot(member));
-        (0..self.clients.len()).for_each(|member| self.wait_healthy(member));
+        self.wait_settled();
+    }
+
+    /// Waits until every member serves linearizable reads and has a healthy report from each voter.
+    /// A report follows the handshake, so the member then also knows the command version.
+    #[track_caller]
+    pub(crate) fn wait_settled(&self) {
+        let size = self.clients.len();
+        for member in 0..size {
+            self.wait_healthy(member);
+            // etcd and the first release lack this metric.
+            wait_for("all voters are healthy", || {
+                self.metric(member, "chainfire_voters_healthy").is_none_or(|it| it == size as u64)
+            });
+        }
     }
 
     pub(crate) fn data(&self, member: usize) -> PathBuf {
-        self.dir.path().join(format!("data-{member}"))
+        self.dir.path().join(format!("node-{}", member + 1))
     }
 
-    /// Returns a `chainfire` command with a member's configuration.
-    pub(crate) fn chainfire(&self, verb: &str, member: usize) -> Command {
-        let (id, data, settings) = (member + 1, self.data(member), &self.settings);
-        let name = self.name;
-        let mut text =
-            format!("node = {id}\ncluster = '{name}'\nlog = 'warn'\ndata = {data:?}\n{settings}\n");
+    /// Writes a member's configuration file. It names no node, and `--data` must override it.
+    pub(crate) fn write_config(&self, member: usize) -> PathBuf {
+        let Self { name, settings, .. } = self;
+        let data = self.dir.path();
+        let mut text = format!("cluster = '{name}'\nlog = 'warn'\ndata = {data:?}\n{settings}\n");
         for (id, (client, peer)) in (1..).zip(self.clients.iter().zip(&self.peers)) {
             text += &format!("[[nodes]]\nid = {id}\nclient = '{client}'\npeer = '{peer}'\n");
         }
-        let config = self.dir.path().join(format!("{member}.toml"));
+        let config = self.data(member).with_extension("toml");
         fs::write(&config, text).unwrap();
-        let mut words = self.launcher.iter().map(String::as_str).chain([PROGRAM, verb, "--config"]);
-        let mut command = Command::new(words.next().unwrap());
-        command.args(words).arg(config);
-        command
+        config
+    }
+
+    fn configure(&self, command: &mut Command, member: usize) {
+        command.arg("--config").arg(self.write_config(member));
+        command.args(["--node", &(member + 1).to_string(), "--data"]).arg(self.data(member));
     }
 
     fn etcd(&self, member: usize) -> Command {
@@ -152,60 +149,66 @@ impl Cluster {
         command
     }
 
+    /// Starts a member, and does not wait for it.
     pub(crate) fn boot(&mut self, member: usize) {
-        let log = self.dir.path().join(format!("log-{member}"));
-        let log = File::options().create(true).append(true).open(log).unwrap();
-        let mut command = match self.kind {
-            Kind::ChainFire => self.chainfire("start", member),
-            Kind::Etcd => self.etcd(member),
-        };
-        self.children[member] = Some(command.stdout(Stdio::null()).stderr(log).spawn().unwrap());
-    }
-
-    pub(crate) fn kill(&mut self, member: usize) {
-        if let Some(mut child) = self.children[member].take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
+        match self.kind {
+            Kind::ChainFire => self.boot_with(member, Command::new(PROGRAM)),
+            Kind::Etcd => self.spawn(member, self.etcd(member)),
         }
     }
 
-    pub(crate) fn pid(&self, member: usize) -> u32 {
-        self.children[member].as_ref().unwrap().id()
+    /// Like [`Self::boot`], with a command that ends in a `chainfire` binary.
+    pub(crate) fn boot_with(&mut self, member: usize, mut command: Command) {
+        self.configure(command.arg("start"), member);
+        self.spawn(member, command);
+    }
+
+    /// Runs a complete command as a member, after killing its previous process.
+    pub(crate) fn spawn(&mut self, member: usize, command: Command) {
+        self.processes[member] = None;
+        self.processes[member] = Some(Process::spawn_appending(command, &self.log_path(member)));
+    }
+
+    /// Returns a member's latest process.
+    pub(crate) fn process(&mut self, member: usize) -> &mut Process {
+        self.processes[member].as_mut().unwrap()
+    }
+
+    #[track_caller]
+    pub(crate) fn kill(&mut self, member: usize) {
+        self.process(member).kill();
     }
 
     /// Starts a member and expects it to exit with code 1.
     pub(crate) fn fails_to_start(&mut self, member: usize) {
         self.boot(member);
-        let child = self.children[member].as_mut().unwrap();
-        wait("the member exits", || child.try_wait().unwrap().is_some());
-        assert_eq!(self.children[member].take().unwrap().wait().unwrap().code(), Some(1));
+        assert_eq!(self.process(member).wait().code(), Some(1));
     }
 
+    fn log_path(&self, member: usize) -> PathBuf {
+        self.data(member).with_extension("log")
+    }
+
+    /// Returns the output of all of a member's runs.
     pub(crate) fn log(&self, member: usize) -> String {
-        fs::read_to_string(self.dir.path().join(format!("log-{member}"))).unwrap_or_default()
+        fs::read_to_string(self.log_path(member)).unwrap_or_default()
     }
 
     /// Waits for a log line that contains `text`, and prints it.
     #[track_caller]
     pub(crate) fn wait_log(&self, member: usize, text: &str) {
-        wait(text, || self.log(member).contains(text));
+        wait_for(text, || self.log(member).contains(text));
         println!("{}", self.log(member).lines().find(|line| line.contains(text)).unwrap());
+    }
+
+    pub(crate) async fn client(&self, member: usize) -> Client {
+        Client::connect(self.clients[member]).await.unwrap()
     }
 
     /// Returns the status code and body, or code 0 if the member is down. `head` is the request
     /// line and any headers.
     pub(crate) fn http(&self, member: usize, head: &str, body: &str) -> (u16, String) {
-        let exchange = || {
-            let mut stream = TcpStream::connect(self.clients[member]).ok()?;
-            stream.set_read_timeout(Some(PATIENCE)).ok()?;
-            let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-            stream.write_all(request.as_bytes()).ok()?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).ok()?;
-            let (head, body) = response.split_once("\r\n\r\n")?;
-            Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
-        };
-        exchange().unwrap_or_default()
+        try_http(self.clients[member], head, body, TIMEOUT).unwrap_or_default()
     }
 
     pub(crate) fn page(&self, member: usize, path: &str) -> (u16, String) {
@@ -234,12 +237,10 @@ impl Cluster {
         if self.kind == Kind::ChainFire {
             return self.post(member, &head, request);
         }
-        let mut result = Err(String::new());
-        wait("etcd replies", || {
-            result = self.post(member, &format!("{head}\r\nGrpc-Timeout: 10S"), request);
-            !result.as_ref().is_err_and(|error| error.contains("deadline exceeded"))
-        });
-        result
+        wait_for("etcd replies", || {
+            let result = self.post(member, &format!("{head}\r\nGrpc-Timeout: 10S"), request);
+            (!result.as_ref().is_err_and(|it| it.contains("deadline exceeded"))).then_some(result)
+        })
     }
 
     pub(crate) fn post(&self, member: usize, head: &str, request: &Value) -> Result<Value, String> {
@@ -260,26 +261,23 @@ impl Cluster {
     /// Puts a value, retrying across elections, and returns the revision.
     #[track_caller]
     pub(crate) fn put(&self, member: usize, key: &str, value: &str) -> i128 {
-        let mut revision = Err(String::new());
-        wait("the put succeeds", || {
-            revision = self.try_put(member, key, value);
-            revision.is_ok()
-        });
-        revision.unwrap()
+        wait_for("the put succeeds", || self.try_put(member, key, value))
     }
 
     /// Waits until a linearizable read succeeds, and checks its value.
     #[track_caller]
     pub(crate) fn assert_value(&self, member: usize, key: &str, value: &str) {
-        wait("the read succeeds", || {
-            let found = self.call(member, "kv/range", &json!({ "key": base64(key) }));
-            found.inspect(|found| assert_eq!(found["kvs"][0]["value"], base64(value))).is_ok()
-        });
+        let range = json!({ "key": base64(key) });
+        let found = wait_for("the read succeeds", || self.call(member, "kv/range", &range));
+        assert_eq!(found["kvs"][0]["value"], base64(value));
     }
 
     #[track_caller]
     pub(crate) fn wait_healthy(&self, member: usize) {
-        wait("the member is healthy", || self.page(member, "/health").0 == 200);
+        wait_for("the member is healthy", || match self.page(member, "/health") {
+            (200, _) => Ok(()),
+            response => Err(response),
+        });
     }
 
     pub(crate) fn status(&self, member: usize) -> Value {
@@ -296,12 +294,8 @@ impl Cluster {
             let status = self.status(*member);
             status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
         };
-        let mut leader = None;
-        wait("a leader is elected", || {
-            leader = (0..3).find(leads);
-            leader.is_some()
-        });
-        [0, 1, 2].map(|offset| (leader.unwrap() + offset) % 3)
+        let leader = wait_for("a leader is elected", || (0..3).find(leads));
+        [0, 1, 2].map(|offset| (leader + offset) % 3)
     }
 
     pub(crate) fn etcdctl(&self, member: usize, arguments: &str) -> Output {
@@ -319,28 +313,5 @@ impl Cluster {
             BASE64_STANDARD.decode(part["result"]["blob"].as_str().expect(line)).unwrap()
         };
         Vec::from_iter(body.lines().map(blob)).concat()
-    }
-
-    /// Starts one member from a backup.
-    pub(crate) fn restored(backup: &[u8]) -> Self {
-        let mut cluster = Self::prepare(Kind::ChainFire, 1, "");
-        cluster.name = "restored";
-        let file = cluster.dir.path().join("backup");
-        fs::write(&file, backup).unwrap();
-        let output = cluster.chainfire("restore", 0).arg("--from").arg(&file).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        cluster.boot_all();
-        cluster
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in 0..self.children.len() {
-            self.kill(member);
-            if std::thread::panicking() && self.kind == Kind::ChainFire {
-                println!("log of member {member}:\n{}", self.log(member));
-            }
-        }
     }
 }
