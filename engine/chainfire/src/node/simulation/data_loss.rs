@@ -3,6 +3,7 @@
 use std::panic::catch_unwind;
 
 use linearizability::{Verdict, check};
+use test_support::settings::seeds;
 
 use super::tests::observable;
 use super::*;
@@ -111,8 +112,7 @@ fn is_correct(seed: u64, bug: Option<Bug>) -> bool {
 
 #[test]
 fn lost_logs_and_old_copies_lose_no_write() {
-    let seeds = std::env::var("CHAINFIRE_SEEDS").ok().and_then(|text| text.parse().ok());
-    (0..seeds.unwrap_or(20)).for_each(|seed| assert!(is_correct(seed, None), "seed {seed}"));
+    seeds(20).for_each(|seed| assert!(is_correct(seed, None), "seed {seed}"));
 }
 
 #[test]

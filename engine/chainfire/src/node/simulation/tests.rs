@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use linearizability::{Verdict, check};
 use raft_core::{ConfStep, Role};
+use test_support::settings::seeds;
 
 use super::*;
 
@@ -17,9 +18,8 @@ pub(super) fn observable(history: Vec<Op>) -> Vec<Op> {
 
 #[test]
 fn histories_are_linearizable_under_faults() {
-    let seeds = std::env::var("CHAINFIRE_SEEDS").ok().and_then(|text| text.parse().ok());
     let (mut answered, mut unknown) = (0, 0);
-    for seed in 0..seeds.unwrap_or(20) {
+    for seed in seeds(20) {
         let (history, _) = World::new(seed).run();
         unknown += history.iter().filter(|op| op.ended.is_none()).count();
         answered += history.iter().filter(|op| op.ended.is_some()).count();
