@@ -1,7 +1,6 @@
 //! Runs the `etcd-client` crate against a three-node cluster.
 
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::path::Path;
 
 use chainfire::{Config, NodeEntry, Server};
 use etcd_client::{
@@ -9,20 +8,16 @@ use etcd_client::{
     LockOptions, MemberAddOptions, Permission, ProclaimOptions, PutOptions, ResignOptions, Txn,
     TxnOp, WatchOptions,
 };
+use test_support::ports::address;
+use test_support::temp_dir;
+use test_support::wait::wait_for_async;
 
-/// Below those that systems give to outgoing connections.
-const PORT: u16 = 32_600;
-
-async fn cluster(folder: &tempfile::TempDir, port: u16) -> (Vec<Server>, Client) {
-    let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let entry = |id: u64| {
-        let port = port + id as u16;
-        NodeEntry { id, peer: local(port + 100), client: local(port) }
-    };
+async fn cluster(dir: &Path) -> (Vec<Server>, Client) {
+    let entry = |id| NodeEntry { id, peer: address(), client: address() };
     let nodes: Vec<_> = (1..=3).map(entry).collect();
     let mut servers = Vec::new();
     for id in 1..=3 {
-        let data = folder.path().join(format!("node-{id}"));
+        let data = dir.join(format!("node-{id}"));
         let config = Config::new(id, "interop", data, nodes.clone());
         servers.push(Server::start(&config).await.unwrap());
     }
@@ -33,8 +28,8 @@ async fn cluster(folder: &tempfile::TempDir, port: u16) -> (Vec<Server>, Client)
 
 #[tokio::test]
 async fn the_crate_finds_what_it_expects() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (servers, mut client) = cluster(&folder, PORT).await;
+    let dir = temp_dir();
+    let (servers, mut client) = cluster(dir.path()).await;
 
     let put = client.put("a", "1", None).await.unwrap();
     let first = put.header().unwrap().revision();
@@ -108,19 +103,14 @@ async fn the_crate_finds_what_it_expects() {
         servers.iter().position(|server| server.status().leader == Some(server.status().node));
     let mut servers = servers;
     servers.remove(leader.unwrap()).shutdown().await;
-    let again = async {
-        while client.put("after", "x", None).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), again).await.unwrap();
+    wait_for_async("a put succeeds", async || client.put("after", "x", None).await).await;
 }
 
 #[tokio::test]
 async fn locks_and_elections_work_with_authentication() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (servers, mut anonymous) = cluster(&folder, PORT + 10).await;
-    while anonymous.get("a", None).await.is_err() {}
+    let dir = temp_dir();
+    let (servers, mut anonymous) = cluster(dir.path()).await;
+    wait_for_async("a read succeeds", async || anonymous.get("a", None).await).await;
     for name in ["root", "app"] {
         anonymous.user_add(name, "password", None).await.unwrap();
         anonymous.role_add(name).await.unwrap();
@@ -144,7 +134,8 @@ async fn locks_and_elections_work_with_authentication() {
     let mut other = client.clone();
     let waiter = tokio::spawn(async move { other.lock("app/lock", with(second)).await });
     let queue = Some(GetOptions::new().with_prefix());
-    while client.get("app/lock/", queue.clone()).await.unwrap().count() < 2 {}
+    let is_queued = async || client.get("app/lock/", queue.clone()).await.unwrap().count() >= 2;
+    wait_for_async("the second request is queued", is_queued).await;
     assert!(!waiter.is_finished());
     client.unlock(held.key()).await.unwrap();
     assert_eq!(waiter.await.unwrap().unwrap().key(), format!("app/lock/{second:x}").as_bytes());
