@@ -5,8 +5,6 @@ mod backups;
 mod certificates;
 mod data;
 mod host;
-#[path = "../../../tests/support/restrictions.rs"]
-mod restrictions;
 mod round_trip;
 mod security;
 mod settings;
@@ -16,16 +14,15 @@ use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use tempfile::TempDir;
 use test_support::ports;
+use test_support::process::Process;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support;
-use crate::support::node::{PROGRAM, Process, ask, wait_for};
+use crate::support::node::{PROGRAM, ask};
 use crate::support::resp::{Connection, Reply};
-
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The files and addresses of a one-node cluster.
 struct Site {
@@ -36,7 +33,7 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = test_support::temp_dir();
         Self { dir, client: ports::address(), peer: ports::address() }
     }
 
@@ -64,7 +61,7 @@ impl Site {
     /// Starts the node and waits until it serves.
     fn start(&self, command: Command, settings: &str) -> Process {
         let mut node = Process::spawn(self.command(command, settings), &self.path("log"));
-        wait_for("the node serves", TIMEOUT, || {
+        wait_for("the node serves", || {
             assert!(node.is_running(), "the node exited");
             ask(self.client, &["GET", "absent"]).is_ok_and(|reply| reply == Reply::Nil)
         });

@@ -15,14 +15,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use test_support::disks::Disk;
 use test_support::ports::addresses;
+use test_support::wait::{TIMEOUT, wait_for};
 
+use crate::support::chaos::StopOnDrop;
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 use crate::support::resp::{Reply, slot};
-
-const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A cluster whose nodes have HTTP ports and log only warnings.
 struct Monitored {
@@ -36,8 +37,26 @@ impl Monitored {
     fn start(cluster: Cluster, environment: &[(&'static str, &'static str)]) -> Self {
         let mut nodes = Self { cluster, http: addresses(4), environment: environment.to_vec() };
         (1..=3).for_each(|node| nodes.start_node(node));
-        (1..=3).for_each(|node| nodes.wait_until_ready(node));
-        nodes
+        nodes.settled()
+    }
+
+    /// Starts three nodes, of which those from `first` on keep their data on `disk`.
+    fn start_on_disk(cluster: Cluster, disk: &Disk, first: usize) -> Self {
+        let mut nodes = Self { cluster, http: addresses(3), environment: Vec::new() };
+        for node in 1..=3 {
+            let mut command = nodes.command(node);
+            if node >= first {
+                command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
+            }
+            nodes.cluster.run(node, command);
+        }
+        nodes.settled()
+    }
+
+    fn settled(mut self) -> Self {
+        self.cluster.wait_until_settled();
+        (1..=3).for_each(|node| self.wait_until_ready(node));
+        self
     }
 
     fn command(&self, node: usize) -> Command {
@@ -66,7 +85,7 @@ impl Monitored {
     }
 
     fn wait_until_ready(&self, node: usize) {
-        wait_for(&format!("node {node} is ready"), TIMEOUT, || self.get(node, "/readyz").0 == 200);
+        wait_for(&format!("node {node} is ready"), || self.get(node, "/readyz").0 == 200);
     }
 
     fn metric(&self, node: usize, name: &str) -> Option<u64> {
@@ -76,7 +95,7 @@ impl Monitored {
 
     /// Waits until node 1 sends no Raft messages, so all groups have quiesced.
     fn wait_until_quiesced(&self) {
-        wait_for("all groups quiesce", TIMEOUT, || {
+        wait_for("all groups quiesce", || {
             let sent = || self.metric(1, "messages_sent_total{core=\"0\"}").unwrap();
             let before = sent();
             thread::sleep(Duration::from_millis(400));
@@ -119,12 +138,6 @@ impl Monitored {
 
 /// Calls `step` on another thread, at least once and until `work` returns.
 fn repeating<R>(mut step: impl FnMut() + Send, work: impl FnOnce() -> R) -> R {
-    struct StopOnDrop<'a>(&'a AtomicBool);
-    impl Drop for StopOnDrop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
     let stop = &AtomicBool::new(false);
     thread::scope(|scope| {
         let _stop = StopOnDrop(stop);
@@ -140,16 +153,12 @@ fn repeating<R>(mut step: impl FnMut() + Send, work: impl FnOnce() -> R) -> R {
 
 /// Repeats `observe` until its text contains all of `parts`, and prints that text.
 fn wait_for_text(parts: &[&str], mut observe: impl FnMut() -> String) -> String {
-    let started = std::time::Instant::now();
-    loop {
+    let text = wait_for(&format!("{parts:?} appear"), || {
         let text = observe();
-        if parts.iter().all(|part| text.contains(part)) {
-            println!("{text}");
-            return text;
-        }
-        assert!(started.elapsed() < TIMEOUT, "{parts:?} never appeared in:\n{text}");
-        thread::sleep(Duration::from_millis(50));
-    }
+        if parts.iter().all(|part| text.contains(part)) { Ok(text) } else { Err(text) }
+    });
+    println!("{text}");
+    text
 }
 
 /// The error with which a node replies, or an empty text.

@@ -3,14 +3,12 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use flaredb::config::{Config, NodeEntry, NumberOrWord, Partial};
 use flaredb::node::Node;
 use serde_json::json;
 use test_support::ports::address;
-
-use crate::support::chaos::eventually;
+use test_support::wait::wait_for;
 
 fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
     let flags = Partial {
@@ -20,6 +18,8 @@ fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
         data: Some(folder.to_owned()),
         cores: Some(NumberOrWord::Number(1)),
         pin: Some(false),
+        log_sync: Some("dsync".into()),
+        segment_bytes: Some(16 << 20),
         http: Some(http),
         ..Partial::default()
     };
@@ -112,16 +112,12 @@ fn check_alerts(metrics: &str) {
 
 #[test]
 fn a_node_shows_how_it_is() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let folder = test_support::temp_dir();
     let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let node = Node::start(&config).unwrap();
     let addr = node.http_addr().expect("it was asked for");
     assert_eq!(get(addr, "/livez"), (200, "ok\n".into()));
-    let started = Instant::now();
-    while get(addr, "/readyz").0 != 200 {
-        assert!(started.elapsed() < Duration::from_secs(30), "it never has leaders");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for("the node is ready", || get(addr, "/readyz").0 == 200);
     assert_eq!(get(addr, "/nothing").0, 404);
 
     let (_, metrics) = get(addr, "/metrics");
@@ -176,7 +172,7 @@ fn a_node_shows_how_it_is() {
 
     node.shutdown();
     // A child that another test is starting may still have the listener.
-    eventually(|| TcpStream::connect(addr).err().ok_or_else(|| "the port is open".to_owned()));
+    wait_for("the port is closed", || TcpStream::connect(addr).is_err());
 }
 
 /// Sends an inline command and returns everything that the node replies.
@@ -188,17 +184,9 @@ fn call(addr: SocketAddr, line: &str) -> String {
     reply
 }
 
-fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(30), "timed out: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 #[test]
 fn every_view_follows_slot_ownership() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let folder = test_support::temp_dir();
     let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let node = Node::start(&config).unwrap();
     let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
@@ -255,7 +243,7 @@ fn every_view_follows_slot_ownership() {
 
 #[test]
 fn a_taken_http_port_is_told_before_anything_runs() {
-    let folder = tempfile::tempdir_in("/var/tmp").unwrap();
+    let folder = test_support::temp_dir();
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let error = Node::start(&config(folder.path(), taken.local_addr().unwrap())).unwrap_err();
     assert!(error.to_string().contains("already in use"), "{error}");

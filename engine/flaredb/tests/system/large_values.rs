@@ -1,19 +1,21 @@
 //! Commands on large values, with three real processes. No group may lose its leader.
 //!
-//! `FLAREDB_LARGE_VALUE_ELEMENTS` sets the size of the values, and `FLAREDB_LARGE_VALUE_COMMANDS`
-//! selects commands of the table, separated by commas.
+//! `TEST_SCALE` multiplies the size of the values, and `FLAREDB_LARGE_VALUE_COMMANDS` selects
+//! commands of the table, separated by commas.
 
 mod invocations;
 mod table;
 
 use std::ops::Range;
-use std::time::Duration;
+
+use test_support::process::peak_bytes;
+use test_support::settings::scaled;
+use test_support::wait::TIMEOUT;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{info_number, peak_bytes, wait_for};
+use crate::support::node::info_number;
 use crate::support::resp::{Connection, Reply, command, slot};
 
-const TIMEOUT: Duration = Duration::from_secs(300);
 /// Elements per command when a value is filled.
 const CHUNK: usize = 10_000;
 
@@ -34,12 +36,7 @@ impl Servers {
             command.env("FLAREDB_MEMORY_BYTES_MAX", memory_bytes_max.to_string());
             cluster.run(node, command);
         }
-        cluster.wait_until_ready();
-        // The balancer then transfers no more leaders.
-        wait_for("each node leads two groups", TIMEOUT, || {
-            let groups = cluster.groups(1).unwrap_or_default();
-            (1..=3).all(|node| groups.values().filter(|group| group.leader == node).count() == 2)
-        });
+        cluster.wait_until_settled();
         let client = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
         Self { cluster, client, memory_bytes_max, elections: None }
     }
@@ -91,17 +88,22 @@ impl Servers {
         (1..=3).map(of_node).sum()
     }
 
-    /// Runs `act`. Asserts that no election has been won since the first call, and that no node
-    /// takes twice its memory limit.
+    /// Runs `act`, and then [`Self::assert_still_stable`].
     fn assert_stable<T>(&mut self, what: &str, act: impl FnOnce(&mut Self) -> T) -> T {
         self.elections = self.elections.or_else(|| Some(self.elections_won()));
         let result = act(self);
+        self.assert_still_stable(what);
+        result
+    }
+
+    /// Asserts that no election has been won since the first [`Self::assert_stable`], and that no
+    /// node has ever taken twice its memory limit.
+    fn assert_still_stable(&mut self, what: &str) {
         assert_eq!(Some(self.elections_won()), self.elections, "elections up to {what}");
         for node in 1..=3 {
             let peak = peak_bytes(self.cluster.process(node).pid());
             assert!(peak < 2 * self.memory_bytes_max, "node {node} took {peak} bytes for {what}");
         }
-        result
     }
 
     /// Returns a key in another group than `key`, and the node that leads the group of `key`.
@@ -121,7 +123,7 @@ impl Servers {
 
 /// The default is enough for reads to take several steps.
 fn elements() -> usize {
-    std::env::var("FLAREDB_LARGE_VALUE_ELEMENTS").map_or(5000, |text| text.parse().unwrap())
+    scaled(5000)
 }
 
 fn send(connection: &mut Connection, lines: &[String]) {

@@ -20,7 +20,7 @@ fn what_redis_saves_is_read() {
             missing.extend(command.split(' ').next());
         }
     }
-    check(&fs::read(redis.folder.path().join("dump.rdb")).unwrap(), &missing);
+    check(&fs::read(redis.directory.path().join("dump.rdb")).unwrap(), &missing);
 }
 
 /// Values on their way between servers, one by one.

@@ -1,9 +1,11 @@
 //! Sends the same commands to Redis and FlareDB and compares the replies byte for byte.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use flaredb::resp::reply::Reply;
+use test_support::settings::{scaled, seed};
+use test_support::wait::wait_for;
 
 use crate::common::{Host, show};
 use crate::redis_server::Redis;
@@ -14,11 +16,9 @@ fn start() -> Option<Redis> {
     let mut redis =
         Redis::start(folder, &["--cluster-enabled", "yes", "--proto-max-bulk-len", "1048576"])?;
     redis.ask(&[b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383"]);
-    let started = Instant::now();
-    while !redis.ask(&[b"CLUSTER", b"INFO"]).windows(8).any(|w| w == b"state:ok") {
-        assert!(started.elapsed() < Duration::from_secs(20), "the cluster is never ok");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for("Redis serves all slots", || {
+        redis.ask(&[b"CLUSTER", b"INFO"]).windows(8).any(|w| w == b"state:ok")
+    });
     Some(redis)
 }
 
@@ -208,7 +208,7 @@ fn is_told_otherwise(words: &[String]) -> bool {
 }
 
 /// Redis looks the key of GETEX up before it reads the options' numbers; FlareDB refuses first.
-fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
+fn compare(standalone: bool, resp3: bool, seed: u64) {
     let Some(mut redis) = (if standalone { start_standalone() } else { start() }) else {
         return;
     };
@@ -227,7 +227,7 @@ fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
     let mut history = Vec::new();
     let mut queued: Vec<String> = Vec::new();
     let mut open = false;
-    for _ in 0..commands {
+    for _ in 0..scaled(10_000) {
         let words = command(&mut numbers, keys, redis.is_newer);
         // Redis 8 never answers an EXEC when an AUTH in it fails.
         let silent = open && words[0] == "AUTH";
@@ -277,25 +277,20 @@ fn compare(standalone: bool, resp3: bool, seed: u64, commands: usize) {
     }
 }
 
-/// The seed of the random commands; `PARITY_SEED` tries another.
-fn seed(usual: u64) -> u64 {
-    std::env::var("PARITY_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(usual)
-}
-
 #[test]
 fn replies_are_those_of_redis_in_resp2() {
-    compare(false, false, seed(0x9e37_79b9), 10_000);
+    compare(false, false, seed(0x9e37_79b9));
 }
 
 #[test]
 fn replies_are_those_of_redis_in_resp3() {
-    compare(false, true, seed(0x1234_5678_9abc), 10_000);
+    compare(false, true, seed(0x1234_5678_9abc));
 }
 
 #[test]
 fn the_standalone_port_replies_as_one_redis_across_slots() {
-    compare(true, false, seed(0x5eed_0001), 10_000);
-    compare(true, true, seed(0x5eed_0002), 10_000);
+    compare(true, false, seed(0x5eed_0001));
+    compare(true, true, seed(0x5eed_0002));
 }
 
 /// What DUMP gives on one side, RESTORE takes on the other.

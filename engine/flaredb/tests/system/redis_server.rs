@@ -1,47 +1,42 @@
 //! A real Redis, for tests that hold FlareDB against it.
 
+use std::ffi::OsStr;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use flaredb::resp::reply::{Reply, put_command};
 use tempfile::TempDir;
-use test_support::ports;
+use test_support::process::Process;
+use test_support::wait::wait_for;
+use test_support::{find, ports};
+
+use crate::support::node::ask;
+use crate::support::resp;
 
 /// A process, and a connection to it.
 pub(crate) struct Redis {
-    process: Child,
+    _process: Process,
     stream: TcpStream,
     input: Vec<u8>,
     /// Whether it is newer than the version that FlareDB says it is.
     pub(crate) is_newer: bool,
     /// Where its files are.
-    pub(crate) folder: TempDir,
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+    pub(crate) directory: TempDir,
 }
 
 impl Redis {
-    /// Starts one that works in this folder, and saves nothing by itself; none if it is not
+    /// Starts one that works in this directory, and saves nothing by itself; none if it is not
     /// installed.
-    pub(crate) fn start(folder: TempDir, arguments: &[&str]) -> Option<Self> {
-        let Ok((process, stream)) = spawn(folder.path(), arguments) else {
-            test_support::skip("redis-server is not installed");
-            return None;
-        };
+    pub(crate) fn start(directory: TempDir, arguments: &[&str]) -> Option<Self> {
+        let (program, [address, bus]) = (find("redis-server")?, [(); 2].map(|()| ports::address()));
+        let bus = bus.port().to_string();
+        let arguments = [&["--cluster-port", &bus], arguments].concat();
+        let _process = spawn(program, directory.path(), address, &arguments);
+        let stream = test_support::connect(address);
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        let mut redis = Self { process, stream, input: Vec::new(), is_newer: false, folder };
-        while redis.ask(&[b"PING"]).starts_with(b"-LOADING") {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        let mut redis = Self { _process, stream, input: Vec::new(), is_newer: false, directory };
         let told = redis.ask(&[b"INFO", b"server"]);
         redis.is_newer = !told.windows(16).any(|part| part == b"redis_version:7.");
         Some(redis)
@@ -69,28 +64,20 @@ impl Redis {
     }
 }
 
-/// A process that listens, with a connection.
-fn spawn(folder: &Path, arguments: &[&str]) -> std::io::Result<(Child, TcpStream)> {
-    let [port, bus] = [ports::address(), ports::address()];
-    let mut process = Command::new("redis-server")
-        .args(["--port", &port.port().to_string(), "--cluster-port", &bus.port().to_string()])
-        .args(["--save", "", "--bind", "127.0.0.1"])
-        .args(arguments)
-        .arg("--dir")
-        .arg(folder)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    let started = Instant::now();
-    loop {
-        if let Ok(stream) = TcpStream::connect(port) {
-            return Ok((process, stream));
-        }
-        if process.try_wait()?.is_some() || started.elapsed() > Duration::from_secs(20) {
-            let _ = process.kill();
-            let _ = process.wait();
-            panic!("redis-server does not stay up");
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+/// Starts Redis or Valkey without automatic saves, and waits until it has loaded its `dump.rdb`.
+pub(crate) fn spawn(
+    program: impl AsRef<OsStr>,
+    directory: &Path,
+    address: SocketAddr,
+    arguments: &[&str],
+) -> Process {
+    let mut command = Command::new(program);
+    command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
+    command.args(arguments).current_dir(directory);
+    let mut process = Process::spawn(command, &directory.join("redis.log"));
+    wait_for("Redis replies", || {
+        assert!(process.is_running(), "Redis has exited");
+        ask(address, &["PING"]).is_ok_and(|reply| reply == resp::Reply::Text("PONG".into()))
+    });
+    process
 }

@@ -13,19 +13,29 @@ mod users;
 
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use test_support::ports::dev_port;
+use test_support::process::Process;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::cluster::{Cluster, GroupInfo, fresh_folder};
-use crate::support::node::{PROGRAM, Process, info, wait_for};
+use crate::support::cluster::{Cluster, GroupInfo, is_ready};
+use crate::support::node::{PROGRAM, info};
 use crate::support::resp::{Connection, Reply, slot};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     cluster.start_all();
+    cluster
+}
+
+/// Starts a cluster of one node, so that the cluster port redirects nothing.
+pub(crate) fn start_single(name: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(name).with_standalone();
+    (cluster.layout.replicas, cluster.layout.groups) = (1, 2);
+    cluster.layout.peers.truncate(1);
+    cluster.start_node(1);
+    wait_for("the node is ready", || is_ready(cluster.client(1)));
     cluster
 }
 
@@ -101,18 +111,18 @@ fn the_node_describes_itself_as_a_redis_server() {
 
 #[test]
 fn dev_prints_a_standalone_port() {
-    let directory = fresh_folder();
+    let directory = temp_dir();
     let mut command = Command::new(PROGRAM);
     command.args(["dev", "--cores", "1", "--port", &dev_port().to_string(), "--data"]);
     command.arg(directory.path());
     let mut dev = Process::spawn(command, &directory.path().join("log"));
-    wait_for("dev is up", TIMEOUT, || dev.output().contains("Ctrl-C"));
+    dev.wait_for_output("Ctrl-C");
     let output = dev.output();
     let port = output.split_once("redis-cli -p ").unwrap().1.split(' ').next().unwrap();
     let addr = SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
     assert_eq!(info_field(addr, "redis_mode").unwrap(), "standalone");
     let mut client = connect(addr);
     assert_eq!(call(&mut client, "DBSIZE"), Reply::Integer(0));
-    dev.terminate(TIMEOUT);
+    dev.terminate();
     assert!(client.is_closed_soon());
 }

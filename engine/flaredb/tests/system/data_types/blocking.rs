@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use test_support::wait::{TIMEOUT, wait_for};
+
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{info_number, wait_for};
+use crate::support::node::info_number;
 use crate::support::resp::{Connection, Reply, slot};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
@@ -41,7 +41,7 @@ fn call(connection: &mut Connection, line: &str) -> String {
 
 fn wait_for_blocked(addr: SocketAddr, count: u64) {
     let what = format!("{count} clients are blocked");
-    wait_for(&what, TIMEOUT, || info_number(addr, "blocked_clients") == count);
+    wait_for(&what, || info_number(addr, "blocked_clients") == count);
 }
 
 /// Sends inline commands on a new connection, and waits until it is blocked.
@@ -130,7 +130,7 @@ fn a_blocked_client_is_listed_not_idle_and_can_be_unblocked() {
 fn a_blocked_client_is_served_after_a_split_and_a_failover() {
     let mut cluster = start("blocking-failover");
     let mut at_leader = None;
-    wait_for("the leader blocks the client, and another node redirects it", TIMEOUT, || {
+    wait_for("the leader blocks the client, and another node redirects it", || {
         let leader = owner(&cluster, "foo").1.max(1);
         let redirect = call(&mut connect(cluster.client(leader % 3 + 1)), "BLPOP foo 0.001");
         let mut connection = connect(cluster.client(leader));
@@ -147,7 +147,7 @@ fn a_blocked_client_is_served_after_a_split_and_a_failover() {
     println!("after the split, the client of {addr} got: {reply}");
     assert!(reply == "foo a" || reply.starts_with("MOVED "), "{reply}");
 
-    wait_for("the new group has a leader", TIMEOUT, || owner(&cluster, "foo").1 > 0);
+    wait_for("the new group has a leader", || owner(&cluster, "foo").1 > 0);
     let leader = owner(&cluster, "foo").1.max(1);
     let survivors = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let mut waiter = block(cluster.standalone_addr(survivors[0]), "BRPOP bar {foo}2 0");

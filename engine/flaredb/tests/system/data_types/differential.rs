@@ -3,8 +3,7 @@
 //!
 //! A seed also selects the protocol, keys in one slot or in many, and small or multi-page
 //! collections; eight consecutive seeds cover all combinations. With Redis 8, every third seed
-//! compares keyspace notifications too. `DIFFERENTIAL_SEEDS=8..200` runs other seeds, each for
-//! longer.
+//! compares keyspace notifications too. `TEST_SCALE` runs more seeds, each for longer.
 
 mod compare;
 mod events;
@@ -12,19 +11,19 @@ mod grammar;
 mod wire;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::process;
 
 use test_support::ports::address;
+use test_support::settings::{scaled, seeds};
+use test_support::temp_dir;
 
 use self::compare::{as_number, difference, normalize, shape};
 use self::events::Subscribers;
 use self::grammar::{Command, Grammar};
 use self::wire::{Value, Wire};
+use crate::redis_server;
 use crate::support::chaos::Rng;
-use crate::support::cluster::{Cluster, READY_PATIENCE, fresh_folder};
-use crate::support::node::{Process, ask, wait_for};
+use crate::support::cluster::Cluster;
 
 /// Runs the commands in `ARGV[2..]`, each ended by `;`, with the protocol version `ARGV[1]`.
 const SCRIPT: &str = "
@@ -307,16 +306,6 @@ impl Run {
     }
 }
 
-fn start_redis(directory: &Path, address: SocketAddr) -> Process {
-    let mut command = process::Command::new("redis-server");
-    command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
-    // A high `hz` ends blocking commands on time.
-    command.args(["--hz", "500"]).current_dir(directory);
-    let process = Process::spawn(command, &directory.join("redis.log"));
-    wait_for("Redis replies", READY_PATIENCE, || ask(address, &["PING"]).is_ok());
-    process
-}
-
 #[test]
 fn random_commands_get_the_replies_of_redis() {
     let Ok(version) = process::Command::new("redis-server").arg("--version").output() else {
@@ -324,21 +313,16 @@ fn random_commands_get_the_replies_of_redis() {
         return;
     };
     let is_newer = !String::from_utf8_lossy(&version.stdout).contains(" v=7.");
-    let (directory, redis) = (fresh_folder(), address());
-    let _process = start_redis(directory.path(), redis);
+    let (directory, redis) = (temp_dir(), address());
+    // A high `hz` ends blocking commands on time.
+    let _process = redis_server::spawn("redis-server", directory.path(), redis, &["--hz", "500"]);
     let mut cluster = Cluster::prepare("differential").with_standalone();
     cluster.layout.snapshot_log_bytes = 4 << 20;
     cluster.start_all();
 
-    let (seeds, steps) = match std::env::var("DIFFERENTIAL_SEEDS") {
-        Ok(range) => {
-            let (first, end) = range.split_once("..").unwrap();
-            (first.parse().unwrap()..end.parse().unwrap(), 1000)
-        }
-        Err(_) => (0..8, 60),
-    };
+    let steps = scaled(60u64).min(1000);
     let (mut commands, mut differences) = (0, Vec::new());
-    for seed in seeds {
+    for seed in seeds(8) {
         let tag = if seed & 2 == 0 { "{tag}" } else { "" };
         let scale = if seed & 4 == 0 { 8 } else { 800 };
         let mut run = Run {

@@ -8,22 +8,20 @@ mod workload;
 
 use std::fs;
 
-use test_support::ports;
+use test_support::certs::Authority;
+use test_support::settings::scaled;
+use test_support::wait::wait_for;
+use test_support::{ports, temp_dir};
 
-use self::harness::{
-    Source, Target, call, connect, expect_exit, key_count, wait_for, wait_for_output,
-};
+use self::harness::{Source, Target, call, connect, expect_exit};
 use self::workload::{Writer, fill};
-use crate::authority;
-use crate::support::cluster::fresh_folder;
 use crate::support::resp::{Reply, slot};
 
 const CHECKPOINT: &str = "__flaredb_import__";
 
-/// `IMPORT_KEYS` sets the number of keys, and `PROGRAM` the binary.
 #[test]
 fn an_import_under_writes_and_kills_ends_equal() {
-    let keys = key_count();
+    let keys = scaled(3000);
     let Some(source) = Source::start("--repl-backlog-size 64mb") else { return };
     let writer = Writer::start(source.address, fill(&source, keys));
     let mut target = Target::start("import-kills", &source);
@@ -43,7 +41,7 @@ fn an_import_under_writes_and_kills_ends_equal() {
     import.kill();
     let mut outputs = import.output();
     import = target.import("");
-    wait_for_output(&mut import, "resuming from");
+    import.wait_for_output("resuming from");
     kill_leader(&mut target);
     for _ in 0..2 {
         target.catch_up(&source, "marker", &mut import);
@@ -54,7 +52,7 @@ fn an_import_under_writes_and_kills_ends_equal() {
     target.catch_up(&source, "marker", &mut import);
     kill_leader(&mut target);
     target.catch_up(&source, "marker", &mut import);
-    wait_for_output(&mut import, "following 1 of 1 primaries: lag");
+    import.wait_for_output("following 1 of 1 primaries: lag");
     import.kill();
     outputs += &import.output();
     outputs += &target.expect("--cut-over", 1, "writes during the comparison");
@@ -79,7 +77,7 @@ fn expiry_restarts_and_limits_lose_nothing() {
     target.catch_up(&source, "marker", &mut import);
     source.run("SAVE");
     source.restart();
-    wait_for_output(&mut import, "resuming from");
+    import.wait_for_output("resuming from");
 
     // TTLs end while the import is down, after the source has changed them.
     let fields = if source.has_field_ttls() { ",HPEXPIRE h 3000 FIELDS 2 a b" } else { "" };
@@ -119,7 +117,7 @@ fn expiry_restarts_and_limits_lose_nothing() {
     target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
     source.run("RENAME big wide,LSET wide 0 x");
-    wait_for_output(&mut import, "skipped LSET `wide`: ERR");
+    import.wait_for_output("skipped LSET `wide`: ERR");
     import.kill();
     target.expect("--cut-over", 0, "copying 2 keys");
     target.assert_equal(&[&source]);
@@ -151,10 +149,9 @@ fn all_databases_are_imported_with_bits_sketches_and_places() {
 
 #[test]
 fn unsafe_imports_stop_with_a_remedy() {
-    let (dir, authority, port) =
-        (fresh_folder(), authority::Authority::new(), ports::address().port());
+    let (dir, authority, port) = (temp_dir(), Authority::new(), ports::address().port());
     let ([cert, key], path) = (authority.sign(&["127.0.0.1"]), dir.path().display());
-    for (name, pem) in [("ca", &authority.pem), ("cert", &cert), ("key", &key)] {
+    for (name, pem) in [("ca", authority.pem()), ("cert", &cert), ("key", &key)] {
         fs::write(dir.path().join(name), pem).unwrap();
     }
     let tls = format!("--tls-port {port} --tls-cert-file {path}/cert --tls-key-file {path}/key");
@@ -180,9 +177,9 @@ fn unsafe_imports_stop_with_a_remedy() {
     target.expect("", 1, "another import is using");
 
     // An import with another directory takes over, and the first one stops.
-    let _first_dir = std::mem::replace(&mut target.dir, fresh_folder());
+    let _first_dir = std::mem::replace(&mut target.dir, temp_dir());
     let mut second = target.import("");
-    wait_for_output(&mut second, "resuming from");
+    second.wait_for_output("resuming from");
     target.catch_up(&source, "marker", &mut second);
     assert!(!expect_exit(first, 1, "changed by another import").contains("s3cret"));
 
@@ -237,7 +234,7 @@ fn a_cluster_is_followed_through_a_failover_and_a_migration() {
     import.kill();
     target.expect("--cut-over", 1, "slots are moving");
     import = target.import("");
-    wait_for_output(&mut import, "resuming from");
+    import.wait_for_output("resuming from");
     migrate("{c}set");
     [&second, &replica].iter().for_each(|node| move_slot(node, &format!("NODE {second_id}")));
     target.catch_up(&second, "{c}marker", &mut import);

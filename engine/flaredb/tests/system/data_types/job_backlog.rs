@@ -1,6 +1,4 @@
 //! Many blocked workers get a burst of jobs, and queue for the locks for longer than any timeout.
-//!
-//! `FLAREDB_WORKERS` sets their number: 50 by default, and 9000 at full size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,12 +6,13 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::chaos::nemesis::signal;
+use test_support::settings::scaled;
+use test_support::wait::{TIMEOUT, wait_for};
+
 use crate::support::cluster::Cluster;
-use crate::support::node::{info_number, wait_for};
+use crate::support::node::info_number;
 use crate::support::resp::{Connection, Reply, slot};
 
-const TIMEOUT: Duration = Duration::from_secs(1800);
 const LISTS: usize = 20;
 /// The clients that pop without blocking. They all queue for the locks at once.
 const POPPERS: u32 = 150;
@@ -26,7 +25,6 @@ fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 64 << 20);
     cluster.start_all();
-    cluster.wait_until_each_node_leads();
     cluster
 }
 
@@ -38,10 +36,11 @@ fn leader_of(cluster: &Cluster, key: &str) -> usize {
 /// Blocks the workers on `lists`, pushes a job for each client to the last list, and lets the
 /// other clients pop. Calls `pace` with the number of replies, and the time since the push.
 fn run_burst(ports: &[SocketAddr], lists: &[String], mut pace: impl FnMut(u32, Duration)) {
-    let workers = std::env::var("FLAREDB_WORKERS").map_or(50, |count| count.parse().unwrap());
+    // The last worker waits for all the others.
+    let (workers, timeout) = (scaled(50u32), TIMEOUT * scaled(1u32));
     let (clients, names) = (workers + POPPERS, lists.join(" "));
     let connect = |port: &SocketAddr| {
-        let mut connection = Connection::open(*port, TIMEOUT).unwrap();
+        let mut connection = Connection::open(*port, timeout).unwrap();
         connection.call(&["PING"]).unwrap();
         connection
     };
@@ -56,7 +55,7 @@ fn run_burst(ports: &[SocketAddr], lists: &[String], mut pace: impl FnMut(u32, D
         }
     };
     send(workers, format!("BRPOP {names} 0\r\n"));
-    wait_for("all workers are blocked", TIMEOUT, || {
+    wait_for("all workers are blocked", || {
         let blocked = ports.iter().map(|port| info_number(*port, "blocked_clients"));
         blocked.sum::<u64>() == u64::from(workers)
     });
@@ -68,7 +67,7 @@ fn run_burst(ports: &[SocketAddr], lists: &[String], mut pace: impl FnMut(u32, D
 
     let (pushed, mut received, mut errors) = (Instant::now(), BTreeSet::new(), BTreeMap::new());
     for count in 1..=clients {
-        match replies.recv_timeout(TIMEOUT).unwrap().unwrap() {
+        match replies.recv_timeout(timeout).unwrap().unwrap() {
             // The first characters have the code, and the term of an uncertain write.
             Reply::Error(error) => *errors.entry(format!("{error:.12}")).or_insert(0) += 1,
             reply => {
@@ -102,9 +101,9 @@ fn every_job_reaches_one_worker_on_lists_in_several_groups() {
     let ports = [coordinator, other].map(|node| cluster.standalone_addr(node));
     run_burst(&ports, &lists, |count, elapsed| {
         if let Some(ahead) = (DRAIN * count.min(POPPERS) / POPPERS).checked_sub(elapsed) {
-            signal(&mut cluster, slow, libc::SIGSTOP);
+            cluster.process(slow).pause();
             thread::sleep(ahead.min(PAUSE_MAX));
-            signal(&mut cluster, slow, libc::SIGCONT);
+            cluster.process(slow).resume();
         }
     });
 }

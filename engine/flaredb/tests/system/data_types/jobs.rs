@@ -2,7 +2,7 @@
 //!
 //! Producers push job IDs. Each worker moves one to its own processing list with `BLMOVE`, and
 //! completes it with a script. One queue has a hash tag; the keys of the other are in several
-//! groups. `FLAREDB_JOB_SOAK=full` selects 10,000 jobs and 20 kills.
+//! groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::chaos::Rng;
+use test_support::settings::{scaled, seed};
+use test_support::wait::{TIMEOUT, wait_for};
+
+use crate::support::chaos::{Rng, StopOnDrop};
 use crate::support::cluster::{Cluster, GroupInfo};
-use crate::support::node::wait_for;
 use crate::support::resp::{Connection, Reply, slot};
 
-const TIMEOUT: Duration = Duration::from_secs(180);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The key prefixes of the queues, and the hash tag of the first.
@@ -79,16 +80,13 @@ impl Client {
     /// Repeats a command until it has a reply. Also returns whether an earlier attempt may have
     /// taken effect.
     fn repeat(&mut self, words: &[&str]) -> (Reply, bool) {
-        let (mut reply, mut is_repeated) = (None, false);
-        wait_for(&format!("a reply to {words:?}"), TIMEOUT, || {
-            match self.call(words) {
-                Outcome::Replied(got) => reply = Some(got),
-                Outcome::Refused => {}
-                Outcome::Uncertain => is_repeated = true,
-            }
-            reply.is_some()
+        let mut is_repeated = false;
+        let reply = wait_for(&format!("{words:?} has a reply"), || {
+            let outcome = self.call(words);
+            is_repeated |= matches!(outcome, Outcome::Uncertain);
+            if let Outcome::Replied(reply) = outcome { Some(reply) } else { None }
         });
-        (reply.unwrap(), is_repeated)
+        (reply, is_repeated)
     }
 
     fn complete(&mut self, processing: &str, job: &str) -> (Reply, bool) {
@@ -121,15 +119,6 @@ struct Soak {
     /// Jobs found in a processing list after a `BLMOVE` whose reply was lost.
     recovered: AtomicUsize,
     is_stopped: AtomicBool,
-}
-
-/// Stops the clients, also when the test panics.
-struct StopOnDrop<'a>(&'a Soak);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.is_stopped.store(true, SeqCst);
-    }
 }
 
 impl Soak {
@@ -178,19 +167,15 @@ impl Soak {
 
 /// Returns the group that owns a slot, once node 1 knows its leader.
 fn owner(cluster: &Cluster, slot: u16) -> (u64, GroupInfo) {
-    let mut found = None;
-    wait_for("the slot has a leader", TIMEOUT, || {
+    wait_for("the slot has a leader", || {
         let mut groups = cluster.groups(1).into_iter().flatten();
-        found = groups.find(|(_, g)| (g.first_slot..=g.last_slot).contains(&slot) && g.leader > 0);
-        found.is_some()
-    });
-    found.unwrap()
+        groups.find(|(_, g)| (g.first_slot..=g.last_slot).contains(&slot) && g.leader > 0)
+    })
 }
 
 #[test]
 fn acknowledged_jobs_survive_leader_kills_and_a_split() {
-    let is_full = std::env::var("FLAREDB_JOB_SOAK").is_ok_and(|size| size == "full");
-    let (jobs, kills): (usize, usize) = if is_full { (10_000, 20) } else { (200, 2) };
+    let (jobs, kills): (usize, usize) = (scaled(200), scaled(2));
     let mut cluster = Cluster::prepare("job-soak").with_standalone();
     cluster.layout.groups = 3;
     cluster.start_all();
@@ -199,38 +184,36 @@ fn acknowledged_jobs_survive_leader_kills_and_a_split() {
 
     let (soak, nodes) = (&Soak::default(), &cluster.layout.standalone.clone());
     thread::scope(|scope| {
-        let _stop = StopOnDrop(soak);
+        let _stop = StopOnDrop(&soak.is_stopped);
         for (queue, n) in QUEUES.into_iter().flat_map(|q| (0..CLIENTS).map(move |n| (q, n))) {
             scope.spawn(move || soak.produce(Client::new(nodes, n), queue, n));
             scope.spawn(move || soak.work(Client::new(nodes, n), queue, n));
         }
 
         // Each fault has its share of the jobs, and strikes while they are being pushed.
-        let (share, mut rng) = (jobs.div_ceil(kills + 1), Rng::new(0, 0));
+        let (share, mut rng) = (jobs.div_ceil(kills + 1), Rng::new(seed(0), 0));
         for fault in 0..=kills {
             let key = if fault % 2 == 0 || fault == kills / 2 { TAG } else { "jobs:ready" };
             let (group, GroupInfo { leader, .. }) = owner(&cluster, slot(key));
             soak.quota.store(share * (fault + 1), SeqCst);
             let strike_at = share * fault + 1 + rng.below(share as u64 / 2) as usize;
-            wait_for("jobs are acknowledged", TIMEOUT, || soak.acknowledged() >= strike_at);
+            wait_for("jobs are acknowledged", || soak.acknowledged() >= strike_at);
             if fault == kills / 2 {
                 cluster.admin(1, &format!("group split {group} --slot {}", slot(TAG))).unwrap();
-                wait_for("the queue has moved", TIMEOUT, || owner(&cluster, slot(TAG)).0 != group);
+                wait_for("the queue has moved", || owner(&cluster, slot(TAG)).0 != group);
                 continue;
             }
             cluster.kill(leader as usize);
-            wait_for("two nodes accept jobs", TIMEOUT, || {
-                soak.acknowledged() >= soak.quota.load(SeqCst)
-            });
+            wait_for("two nodes accept jobs", || soak.acknowledged() >= soak.quota.load(SeqCst));
             cluster.start_node(leader as usize);
             cluster.wait_until_ready();
         }
 
         let mut client = Client::new(nodes, 0);
         for count in 1..=jobs {
-            wait_for("another job is completed", TIMEOUT, || soak.handled.load(SeqCst) >= count);
+            wait_for("another job is completed", || soak.handled.load(SeqCst) >= count);
         }
-        wait_for("every acknowledged job is completed", TIMEOUT, || {
+        wait_for("every acknowledged job is completed", || {
             let done = client.completions();
             soak.acknowledged.lock().unwrap().iter().all(|job| done.contains_key(job))
         });

@@ -1,33 +1,22 @@
 //! No limit on the size of replies discards what a command has removed.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{info, wait_for};
+use crate::support::node::info;
 use crate::support::resp::{Connection, Reply, command};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 const VALUE_BYTES: usize = 1_000_000;
 
-/// Three nodes that know each other's versions. With three groups, `bar`, `c` and `foo` are in
-/// different ones.
+/// With three groups, `bar`, `c` and `foo` are in different ones.
 fn start(name: &str, groups: usize) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (groups, 1 << 30);
     // With one replica, a group keeps its leader while an unoptimised build makes a long reply.
-    for node in 1..=3 {
-        let mut command = cluster.command(node);
-        command.args(["--replicas", "1"]);
-        cluster.run(node, command);
-    }
-    cluster.wait_until_ready();
-    for addr in &cluster.layout.standalone {
-        let mut client = connect(*addr);
-        wait_for("all nodes are connected", TIMEOUT, || {
-            call(&mut client, "DEL a b") == Reply::Integer(0)
-        });
-    }
+    cluster.layout.replicas = 1;
+    cluster.start_all();
     cluster
 }
 
@@ -185,7 +174,7 @@ fn a_client_is_evicted_with_replies_to_writes_only_if_it_does_not_read() {
 
     let mut client = connect(addr);
     client.send(&writes).unwrap();
-    wait_for("the client that reads nothing is evicted", TIMEOUT, || {
+    wait_for("the client that reads nothing is evicted", || {
         info(addr).unwrap().iter().any(|(_, core)| core.contains("clients_cut_off=1"))
     });
 }

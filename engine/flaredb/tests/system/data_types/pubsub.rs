@@ -1,14 +1,13 @@
 //! Pub/sub.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::{Shutdown, SocketAddr};
+
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, info_number, wait_for};
+use crate::support::node::{ask, info_number};
 use crate::support::resp::{Connection, Reply, command};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts three nodes, and waits until they exchange messages.
 fn start(name: &str) -> Cluster {
@@ -17,12 +16,12 @@ fn start(name: &str) -> Cluster {
     cluster.start_all();
     let subscribers = [1, 2, 3].map(|node| subscribe(cluster.client(node), "SUBSCRIBE ready"));
     for node in 1..=3 {
-        wait_for("the nodes are connected", TIMEOUT, || {
+        wait_for("the nodes are connected", || {
             ask(cluster.standalone_addr(node), &["PUBLISH", "ready", ""]).unwrap().integer() == 3
         });
     }
     drop(subscribers);
-    wait_for("closed subscribers are forgotten", TIMEOUT, || {
+    wait_for("closed subscribers are forgotten", || {
         (1..=3).all(|node| info_number(cluster.client(node), "pubsub_clients") == 0)
     });
     cluster
@@ -93,8 +92,7 @@ const TRANSCRIPT: &[(&str, &str)] = &[
 ];
 
 fn assert_transcript(addr: SocketAddr) {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut stream = test_support::connect(addr);
     for (lines, expected) in TRANSCRIPT {
         stream.write_all(&pipeline(lines)).unwrap();
         let (mut received, mut shown) = (String::new(), String::new());
@@ -115,8 +113,7 @@ fn assert_transcript(addr: SocketAddr) {
 
 /// A client that has sent everything still gets the replies that wait for other nodes.
 fn assert_half_close(addr: SocketAddr) {
-    let (mut stream, mut replies) = (TcpStream::connect(addr).unwrap(), String::new());
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let (mut stream, mut replies) = (test_support::connect(addr), String::new());
     stream.write_all(&pipeline("PUBLISH none m; SET k v; PUBLISH none m")).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     stream.read_to_string(&mut replies).unwrap();
@@ -162,7 +159,7 @@ fn replies_are_those_of_redis_and_messages_follow_their_commit() {
         assert_eq!(write != "OK", publish.starts_with("TRYAGAIN"), "{write}, {publish}");
         write.starts_with("MOVED")
     };
-    wait_for("a write is redirected", TIMEOUT, || (1..=3).any(is_redirected));
+    wait_for("a write is redirected", || (1..=3).any(is_redirected));
 }
 
 #[test]
@@ -209,7 +206,7 @@ fn messages_reach_every_node_in_order_across_a_split_and_a_failover() {
     cluster.kill(leader);
     assert_eq!(call(&mut connect(cluster.standalone_addr(survivor)), "SPUBLISH s down"), "2");
     cluster.start_node(leader);
-    wait_for("the restarted node counts the others' subscribers", TIMEOUT, || {
+    wait_for("the restarted node counts the others' subscribers", || {
         let reply = ask(cluster.standalone_addr(leader), &["PUBSUB", "SHARDNUMSUB", "s"]);
         reply.is_ok_and(|reply| reply.list()[1].integer() == 2)
     });

@@ -8,18 +8,20 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
-use std::time::Duration;
 
 use flaredb::rdb::{Object, Reader, StreamId, StreamMetadata, Writer, payload};
 use redis::{Connection, FromRedisValue, RedisResult, Value};
-use test_support::ports;
+use test_support::process::Process;
+use test_support::settings::scaled;
+use test_support::wait::wait_for;
+use test_support::{ports, temp_dir};
 
-use crate::support::cluster::{Cluster, flaredb, fresh_folder};
-use crate::support::node::{PROGRAM, Process, ask, wait_for};
+use crate::redis_server;
+use crate::support::cluster::{Cluster, flaredb};
+use crate::support::node::{PROGRAM, ask};
 use crate::support::resp::Reply;
 use crate::support::tools;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 const EXPIRY: u64 = 33_000_000_000_000;
 
 fn connect(address: SocketAddr) -> Connection {
@@ -49,16 +51,9 @@ fn start_cluster(name: &str) -> Cluster {
 
 /// Starts Redis or Valkey on the `dump.rdb` in `dir`, if there is one.
 fn start_server(program: &Path, dir: &Path) -> (Process, Connection) {
-    let (address, mut server) = (ports::address(), Command::new(program));
-    server.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
-    server.args(["--enable-debug-command", "yes", "--sanitize-dump-payload", "yes"]);
-    server.current_dir(dir);
-    let mut process = Process::spawn(server, &dir.join("server.log"));
-    wait_for("the server has loaded its file", TIMEOUT, || {
-        assert!(process.is_running(), "{}", process.output());
-        ask(address, &["PING"]).is_ok_and(|reply| reply == Reply::Text("PONG".into()))
-    });
-    (process, connect(address))
+    let address = ports::address();
+    let options = ["--enable-debug-command", "yes", "--sanitize-dump-payload", "yes"];
+    (redis_server::spawn(program, dir, address, &options), connect(address))
 }
 
 /// Returns whether the server has the old listpack encoding of a string of 16,378 bytes. No stream
@@ -195,7 +190,7 @@ fn all_types_move_between_flaredb_and_other_servers() {
         None => tools::find("redis-server").into_iter().collect(),
     };
     for program in programs {
-        let (cluster, dir) = (start_cluster("rdb-exchange"), fresh_folder());
+        let (cluster, dir) = (start_cluster("rdb-exchange"), temp_dir());
         let (at, mut ours) = (cluster.client(1).to_string(), connect(cluster.standalone_addr(2)));
         let file = dir.path().join("dump.rdb").display().to_string();
         let (source, mut theirs) = start_server(&program, dir.path());
@@ -312,7 +307,7 @@ fn relay_replies(
 
 #[test]
 fn a_collection_with_a_rejected_chunk_is_removed_and_reported() {
-    let (cluster, dir) = (start_cluster("rdb-rejected"), fresh_folder());
+    let (cluster, dir) = (start_cluster("rdb-rejected"), temp_dir());
     let file = dir.path().join("dump.rdb").display().to_string();
     let mut writer = Writer::new(File::create(&file).unwrap(), 0).unwrap();
     writer.list(b"large", 6000, vec!["element"; 6000], Some(EXPIRY)).unwrap();
@@ -346,11 +341,10 @@ fn read_file(path: &str) -> BTreeMap<Vec<u8>, (Option<u64>, Comparable)> {
     entries.map(|entry| (entry.key, (entry.deadline, sorted(entry.object)))).collect()
 }
 
-/// `RDB_ELEMENTS` sets the size of each collection.
 #[test]
 fn large_collections_are_restored_exactly_once_despite_failures() {
-    let len = std::env::var("RDB_ELEMENTS").map_or(6000, |text| text.parse().unwrap());
-    let dir = fresh_folder();
+    let len = scaled(6000);
+    let dir = temp_dir();
     let [file, salvaged] = ["in", "out"].map(|name| dir.path().join(name).display().to_string());
     let mut writer = Writer::new(File::create(&file).unwrap(), 0).unwrap();
     let elements = || (0..len).map(|n| format!("element:{n}"));
@@ -372,7 +366,7 @@ fn large_collections_are_restored_exactly_once_despite_failures() {
             ask(node, &["KEYS", "set*"])
                 .is_ok_and(|reply| matches!(reply, Reply::List(keys) if !keys.is_empty()))
         };
-        wait_for("the set is being restored", 10 * TIMEOUT, || exists() || restore.is_finished());
+        wait_for("the set is being restored", || exists() || restore.is_finished());
         let leads = |node: &usize| ask(cluster.client(*node), &["EXISTS", "stream"]).unwrap();
         let victim = (1..=3).find(|node| matches!(leads(node), Reply::Integer(_))).unwrap_or(1);
         cluster.kill(victim);

@@ -7,19 +7,16 @@ mod interpreter;
 mod queues;
 
 use std::net::SocketAddr;
-use std::time::Duration;
+
+use test_support::wait::TIMEOUT;
 
 use crate::support::cluster::Cluster;
 use crate::support::resp::{Connection, Reply};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     cluster.layout.groups = 3;
     cluster.start_all();
-    // Otherwise the balancer transfers a leader during the test.
-    cluster.wait_until_each_node_leads();
     cluster
 }
 

@@ -1,12 +1,13 @@
 //! A backup has the acknowledged users, whatever a single node believes.
 
+use test_support::hosts::{Hosts, PASSWORD};
+
 use super::*;
 use crate::support::cluster::Cluster;
-use crate::support::hosts::{Hosts, PASSWORD};
 
 fn acl(node: SocketAddr, line: &str) {
     let words = Vec::from_iter(["ACL"].into_iter().chain(line.split(' ')));
-    wait_for(line, TIMEOUT, || ask(node, &words).is_ok_and(|it| !matches!(it, Reply::Error(_))));
+    wait_for(line, || ask(node, &words).is_ok_and(|it| !matches!(it, Reply::Error(_))));
 }
 
 fn users_in(file: &Path) -> Vec<&'static str> {
@@ -54,13 +55,13 @@ fn a_salvage_takes_the_users_from_the_log_if_their_file_is_older() {
     let mut node = site.start(flaredb(), "");
     acl(site.client, "SETUSER old on");
     let mut stale = Vec::new();
-    wait_for("the user is stored", TIMEOUT, || {
+    wait_for("the user is stored", || {
         stale = fs::read(site.path("data/USERS")).unwrap();
         stale.windows(3).any(|name| name == b"old")
     });
     acl(site.client, "DELUSER old");
     acl(site.client, "SETUSER new on");
-    node.terminate(TIMEOUT);
+    node.terminate();
     fs::write(site.path("data/USERS"), stale).unwrap();
     assert_eq!(run(flaredb_in(site.dir.path()).args(["salvage", "file", "data"])).0, 0);
     assert_eq!(users_in(&site.path("file")), ["new"]);

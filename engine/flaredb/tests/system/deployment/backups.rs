@@ -24,14 +24,19 @@ fn backups(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
+fn add_user(node: SocketAddr) {
+    let mut client = Connection::open(node, TIMEOUT).unwrap();
+    assert_eq!(client.retry(&["ACL", "SETUSER", "app", "on"]), text("OK"));
+}
+
 fn await_backup_after(node: SocketAddr, time: u64) {
-    wait_for("a new backup", TIMEOUT, || info_number(node, "rdb_last_save_time") > time);
+    wait_for("a new backup", || info_number(node, "rdb_last_save_time") > time);
 }
 
 #[test]
 fn a_node_backs_up_the_cluster_through_a_split_and_a_failure() {
     let (mut cluster, site) = (Cluster::start("scheduled"), Site::new());
-    cluster.process(1).terminate(TIMEOUT);
+    cluster.process(1).terminate();
     let mut command = cluster.command(1);
     command.arg("--backup-dir").arg(site.path("backups"));
     command.args(["--backup-interval", "2s", "--backup-keep", "2"]);
@@ -43,14 +48,13 @@ fn a_node_backs_up_the_cluster_through_a_split_and_a_failure() {
     }
     await_backup_after(cluster.client(1), 0);
     let first = backups(&site.path("backups")).remove(0);
-    let set_user = || ask(cluster.client(2), &["ACL", "SETUSER", "app", "on"]);
-    wait_for("a user is added", TIMEOUT, || set_user().is_ok_and(|reply| reply == text("OK")));
+    add_user(cluster.client(2));
     cluster.admin(2, "group split 1").unwrap();
     cluster.kill(3);
     assert_eq!(client.read(&["SET", "last", "v"], TIMEOUT), text("OK"));
     await_backup_after(cluster.client(1), now());
-    wait_for("the first backup is deleted", TIMEOUT, || !first.exists());
-    cluster.process(1).terminate(TIMEOUT);
+    wait_for("the first backup is deleted", || !first.exists());
+    cluster.process(1).terminate();
 
     let files = backups(&site.path("backups"));
     assert_eq!(files.len(), 2);
@@ -66,7 +70,7 @@ fn failures_are_reported_and_a_restart_keeps_the_schedule() {
     let settings = format!("http = '{http}'\nbackup_dir = {:?}", site.path("backups"));
     fs::write(site.path("backups"), "not a directory").unwrap();
     let mut node = site.start(flaredb(), &settings);
-    wait_for("the failure", TIMEOUT, || node.output().contains("scheduled backup failed"));
+    node.wait_for_output("scheduled backup failed");
     shows(site.call("INFO persistence").text(), "rdb_last_bgsave_status:err");
     shows(site.call("INFO persistence").text(), "rdb_last_save_time:0");
     assert!(!get(http, "/metrics", "").contains("flaredb_backup_failures_total 0"));
@@ -75,13 +79,14 @@ fn failures_are_reported_and_a_restart_keeps_the_schedule() {
     fs::remove_file(site.path("backups")).unwrap();
     await_backup_after(site.client, 0);
     let time = info_number(site.client, "rdb_last_save_time");
-    node.terminate(TIMEOUT);
+    node.terminate();
     // Other files slow the listing down, which must end before the first reply.
     fs::write(site.path("other"), "").unwrap();
     for number in 0..20_000 {
         fs::hard_link(site.path("other"), site.path(&format!("backups/{number}.txt"))).unwrap();
     }
     let _node = Process::spawn(site.command(flaredb(), &settings), &site.path("log"));
+    // The pauses of `wait_for` would let the listing end before the first request.
     let deadline = Instant::now() + TIMEOUT;
     while ask(site.client, &["PING"]).is_err() {
         assert!(Instant::now() < deadline, "the node does not reply");
@@ -108,7 +113,7 @@ fn only_the_owner_can_read_a_backup() {
     }
     await_backup_after(site.client, 0);
     assert_eq!(mode(&backups(&site.path("backups"))[0]), "600");
-    node.terminate(TIMEOUT);
+    node.terminate();
     check("salvage file data");
 }
 
@@ -126,7 +131,7 @@ fn nothing_incomplete_replaces_a_file() {
     let _socket = UnixDatagram::bind(sockets.path().join("special")).unwrap();
     shows(&back_up(&sockets.path().join("special")), "not a regular file");
 
-    node.terminate(TIMEOUT);
+    node.terminate();
     let salvage = ["salvage", "file", "data", "--groups", "2"];
     shows(&run(flaredb_in(site.dir.path()).args(salvage)).1, "choose a new file name");
     assert_eq!(fs::read(&file).unwrap(), b"complete");
@@ -147,7 +152,7 @@ fn backups_of_an_emptied_cluster_do_not_displace_the_last_one_with_keys() {
     });
     let settings = format!("backup_dir = {:?}\nbackup_keep = 1", site.path("backups"));
     let _node = site.start(flaredb(), &settings);
-    wait_for("old backups are deleted", TIMEOUT, || !older.exists() && !empty.exists());
+    wait_for("old backups are deleted", || !older.exists() && !empty.exists());
     assert!(last.exists());
 }
 
@@ -157,13 +162,12 @@ fn the_schedule_saves_the_keys_while_the_home_of_the_users_has_no_quorum() {
     cluster.layout.groups = 2;
     cluster.start_all();
     let (node, dir) = (cluster.client(1), site.path("backups"));
-    let set_user = || ask(node, &["ACL", "SETUSER", "app", "on"]);
-    wait_for("a user is added", TIMEOUT, || set_user().is_ok_and(|reply| reply == text("OK")));
+    add_user(node);
     cluster.admin(1, "group merge 1 2").unwrap();
     cluster.admin(1, "group remove-replica 1 2").unwrap();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     assert_eq!(client.read(&["SET", "key", "saved"], TIMEOUT), text("OK"));
-    cluster.process(1).terminate(TIMEOUT);
+    cluster.process(1).terminate();
     let mut command = cluster.command(1);
     command.args(["--backup-interval", "2s", "--backup-keep", "1", "--backup-dir"]).arg(&dir);
     cluster.run(1, command);
@@ -171,10 +175,10 @@ fn the_schedule_saves_the_keys_while_the_home_of_the_users_has_no_quorum() {
         let files = backups(&dir).into_iter().filter_map(|path| fs::read(path).ok());
         Vec::from_iter(files.map(|bytes| bytes.escape_ascii().to_string().contains(part)))
     };
-    wait_for("a backup with users", TIMEOUT, || dir.exists() && files_with("user app") == [true]);
+    wait_for("a backup with users", || dir.exists() && files_with("user app") == [true]);
     cluster.kill(3);
-    wait_for("a backup without users", 3 * TIMEOUT, || files_with("user app").contains(&false));
-    cluster.process(1).terminate(TIMEOUT);
+    wait_for("a backup without users", || files_with("user app").contains(&false));
+    cluster.process(1).terminate();
     shows(&cluster.process(1).output(), "scheduled backup has no users");
     assert_eq!([files_with("user app"), files_with("saved")], [[true, false], [true, true]]);
 }
@@ -226,7 +230,7 @@ fn a_restricted_user_restores_large_keys_in_place() {
     for rules in ["-rename", "+rename resetkeys ~large ~hash"] {
         assert_eq!(site.call("SET large old"), text("OK"));
         let restrict = format!("ACL SETUSER default {rules}");
-        wait_for(rules, TIMEOUT, || site.call(&restrict) == text("OK"));
+        wait_for(rules, || site.call(&restrict) == text("OK"));
         replace_large_keys(&site, || None);
         assert_eq!(
             ["LLEN large", "HLEN hash", "DBSIZE"].map(|it| site.call(it).integer()),
@@ -242,7 +246,7 @@ fn a_denied_replacement_leaves_the_old_value() {
     let keys = ["hash", "large"];
     keys.iter().for_each(|key| assert_eq!(site.call(&format!("SET {key} old")), text("OK")));
     let restrict = "ACL SETUSER default -hset -pexpireat";
-    wait_for(restrict, TIMEOUT, || site.call(restrict) == text("OK"));
+    wait_for(restrict, || site.call(restrict) == text("OK"));
     assert!(!try_replace_large_keys(&site, || Some(u64::MAX >> 20)));
     assert_eq!(keys.map(|key| site.call(&format!("GET {key}"))), [text("old"), text("old")]);
 }

@@ -1,7 +1,8 @@
 //! Certificate files that change under a running node.
 
+use test_support::certs::Authority;
+
 use super::*;
-use crate::authority::Authority;
 
 const CLIENT_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 const PEER_NAMES: [&str; 1] = ["node-1.site"];
@@ -24,14 +25,14 @@ impl Site {
 #[test]
 fn an_expired_misnamed_or_foreign_certificate_does_not_replace_the_one_in_use() {
     let (site, ca, other) = (Site::new(), Authority::new(), Authority::new());
-    fs::write(site.path("ca.pem"), &ca.pem).unwrap();
+    fs::write(site.path("ca.pem"), ca.pem()).unwrap();
     site.install("clients", ca.sign(&CLIENT_NAMES));
     site.install("peers", ca.sign(&PEER_NAMES));
     let settings = "client_tls = { cert = 'clients.pem', key = 'clients.pem' }\n\
                     tls = { cert = 'peers.pem', key = 'peers.pem', ca = 'ca.pem' }";
     let command = site.command(flaredb_in(site.dir.path()), settings);
     let node = Process::spawn(command, &site.path("log"));
-    wait_for("the node serves", TIMEOUT, || site.serves_tls("localhost"));
+    wait_for("the node serves", || site.serves_tls("localhost"));
 
     let count = |text: &str| node.output().matches(text).count();
     let unusable = |names: &[&str]| {
@@ -42,7 +43,7 @@ fn an_expired_misnamed_or_foreign_certificate_does_not_replace_the_one_in_use() 
     for (round, (clients, peers)) in (1..).zip(rounds) {
         site.install("clients", clients);
         site.install("peers", peers);
-        wait_for("both files are read", TIMEOUT, || {
+        wait_for("both files are read", || {
             assert_eq!(count("certificates reloaded"), 0, "{}", node.output());
             count("TLS reload failed") == 2 * round
         });
@@ -54,6 +55,6 @@ fn an_expired_misnamed_or_foreign_certificate_does_not_replace_the_one_in_use() 
 
     site.install("clients", ca.sign(&[&CLIENT_NAMES[..], &["renewed"]].concat()));
     site.install("peers", ca.sign(&PEER_NAMES));
-    wait_for("both are reloaded", TIMEOUT, || count("certificates reloaded") == 2);
+    wait_for("both are reloaded", || count("certificates reloaded") == 2);
     assert!(site.serves_tls("renewed"));
 }

@@ -78,7 +78,7 @@ fn restore_keeps_a_key_whose_replacement_is_rejected() {
     for line in ["SET hash old", "SET list old", "CONFIG SET maxmemory 1"] {
         assert_eq!(site.call(line), text("OK"));
     }
-    wait_for("the memory is full", TIMEOUT, || site.call("SET hash old") != text("OK"));
+    wait_for("the memory is full", || site.call("SET hash old") != text("OK"));
     let (_, output) = restore(&site, "-", &writer.finish().unwrap(), &["--replace"]);
     assert_eq!(["GET hash", "GET list"].map(|line| site.call(line)), ["old"; 2].map(text));
     shows(&output, "2 keys were not restored");
@@ -126,7 +126,7 @@ fn load(site: &Site, server: &Path, commands: &[&[&str]]) -> Option<Vec<Reply>> 
     command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
     command.current_dir(site.dir.path());
     let mut process = Process::spawn(command, &site.path("server.log"));
-    wait_for("the server loads the file or exits", TIMEOUT, || {
+    wait_for("the server loads the file or exits", || {
         !process.is_running() || ask(address, &["PING"]).is_ok_and(|reply| reply == text("PONG"))
     });
     process.is_running().then(|| commands.iter().map(|c| ask(address, c).unwrap()).collect())

@@ -4,10 +4,10 @@ use std::io::Read;
 use std::os::unix::net::UnixDatagram;
 
 use test_support::ports;
+use test_support::process::memory_bytes;
+use test_support::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
 
-use super::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
 use super::*;
-use crate::support::node::memory_bytes;
 
 fn allowed_cpus(task: &Path) -> String {
     let status = fs::read_to_string(task.join("status")).unwrap();
@@ -88,7 +88,7 @@ fn idle_clients_do_not_take_the_files_of_the_wal() {
         assert!(!node.output().contains("Too many open files"), "{}", node.output());
         drop(idle);
         let is_served = || ask(site.client, &["PING"]).is_ok_and(|reply| reply == text("PONG"));
-        wait_for("new clients are served", TIMEOUT, is_served);
+        wait_for("new clients are served", is_served);
     }
 }
 
@@ -98,8 +98,7 @@ fn idle_http_connections_do_not_lock_out_probes() {
     let (site, http) = (Site::new(), ports::address());
     let _node = site.start(with_file_limit(PROGRAM, 1024, 1024), &format!("http = '{http}'"));
     let send = |request: &str| {
-        let mut stream = TcpStream::connect(http).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut stream = test_support::connect(http);
         stream.write_all(request.as_bytes()).unwrap();
         stream
     };
@@ -144,7 +143,7 @@ fn a_denied_io_uring_call_is_named() {
         let (site, mut command) = (Site::new(), flaredb());
         deny(&mut command, call);
         let mut node = Process::spawn(site.command(command, ""), &site.path("log"));
-        assert_eq!(node.wait(TIMEOUT).code(), Some(1));
+        assert_eq!(node.wait().code(), Some(1));
         let output = node.output();
         shows(&output, &format!("{name} failed"));
         assert!(output.contains("allows io_uring_setup, io_uring_enter and io_uring_register"));
@@ -171,7 +170,7 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
     let mut message = [0; 7];
     manager.recv(&mut message).unwrap();
     assert_eq!((&message, site.call("PING")), (b"READY=1", text("PONG")));
-    node.terminate(TIMEOUT);
+    node.terminate();
 
     shows(&run(flaredb().args(["generate", "systemd"])).1, "RestartPreventExitStatus=2 78");
     assert_eq!(run(&mut managed("unknown = 1")).0, 2);
@@ -203,12 +202,12 @@ fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
         return test_support::skip("cannot mount a file system");
     }
     let site = Site::new();
-    let node = site.start(limited(PROGRAM), "");
+    let mut node = site.start(limited(PROGRAM), "");
     for field in ["maxmemory:1048576", "total_system_memory:1048576", "state:nearly_full"] {
         shows(site.call("INFO memory").text(), field);
     }
     assert_eq!(site.call("SET k v"), text("OK"));
-    wait_for("the warning", TIMEOUT, || node.output().contains("raise the cgroup's limit"));
+    node.wait_for_output("raise the cgroup's limit");
     assert_eq!(site.call("CONFIG SET maxmemory 5000000"), text("OK"));
     for field in ["maxmemory:5000000", "maxmemory_state:ok"] {
         shows(site.call("INFO memory").text(), field);

@@ -1,9 +1,10 @@
 //! Whatever a node accepts at its limits, a node with the same settings restores from a backup.
 //!
-//! The seed chooses each key's database, name, TTL and sizes. `ROUND_TRIP_SEED` tries another, and
-//! also runs every case with values of megabytes.
+//! The seed chooses each key's database, name, TTL and sizes. A `TEST_SCALE` above 1 runs every
+//! case with values of megabytes.
 
 use test_support::ports;
+use test_support::settings::{scaled, seed};
 
 use super::*;
 use crate::support::chaos::Rng;
@@ -127,7 +128,7 @@ fn call(client: &mut Connection, words: &[String]) -> Reply {
 }
 
 fn round_trip(value_max: usize, entry_max: usize, cases: impl Iterator<Item = usize>) {
-    let seed = std::env::var("ROUND_TRIP_SEED").map_or(1, |text| text.parse().unwrap());
+    let seed = seed(1);
     let mut generator = Generator { rng: Rng::new(seed, value_max as u64), value_max, entry_max };
     let sites = [Site::new(), Site::new()];
     let [(_source, mut from), (_target, mut to)] = sites.each_ref().map(|site| {
@@ -157,9 +158,9 @@ fn round_trip(value_max: usize, entry_max: usize, cases: impl Iterator<Item = us
     assert!(sites[0].call("ACL LIST") == sites[1].call("ACL LIST"), "the users differ");
 }
 
-/// Returns the cases that have `part`, or all in a run with a seed.
+/// Returns the cases that have `part`, or all in a scaled run.
 fn cases_with(part: &str) -> impl Iterator<Item = usize> {
-    let is_long = std::env::var_os("ROUND_TRIP_SEED").is_some();
+    let is_long = scaled(1u64) > 1;
     (0..CASES.len()).filter(move |case| is_long || CASES[*case].0.contains(part))
 }
 

@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use test_support::certs::Authority;
 use test_support::ports;
 
 use super::*;
-use crate::authority;
 use crate::support;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
@@ -34,25 +34,25 @@ fn a_running_cluster_turns_tls_on_node_by_node() {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (round, optional) in ["true", "false"].into_iter().enumerate() {
         for node in 1..=3 {
-            cluster.process(node).terminate(TIMEOUT);
+            cluster.process(node).terminate();
             start(&mut cluster, node, optional);
             // Every replica must be current, so all pairs of nodes are connected.
             let key = format!("{round}-{node}");
             assert_eq!(client.read(&["SET", &key, "v"], TIMEOUT), text("OK"));
             for other in 1..=3 {
                 let words = format!("node safe-to-stop {other}");
-                wait_for(&words, TIMEOUT, || cluster.admin(node, &words).is_ok());
+                wait_for(&words, || cluster.admin(node, &words).is_ok());
             }
         }
     }
     assert_eq!(client.read(&["GET", "0-1"], TIMEOUT), text("v"));
 
     // A node with a member's ID but without its certificate is now refused.
-    cluster.process(1).terminate(TIMEOUT);
+    cluster.process(1).terminate();
     let count = |cluster: &mut Cluster| cluster.process(2).output().matches("rejected").count();
     let before = count(&mut cluster);
     cluster.start_node(1);
-    wait_for("the refusal", TIMEOUT, || count(&mut cluster) > before);
+    wait_for("the refusal", || count(&mut cluster) > before);
     assert!(!cluster.process(1).output().contains("peer connected"));
 }
 
@@ -80,7 +80,7 @@ fn certificates_are_added_and_renewed_under_the_same_ca() {
     assert_eq!(generate(site.dir.path(), &["--renew"]).0, 0);
     assert!(files()[..2] == first[..2] && files()[2] != first[2]);
 
-    fs::write(site.path("certs/ca.pem"), authority::Authority::new().pem).unwrap();
+    fs::write(site.path("certs/ca.pem"), Authority::new().pem()).unwrap();
     let (code, output) = generate(site.dir.path(), &["--renew"]);
     assert!(code == 1 && output.contains("not made by this command"), "{output}");
 }
@@ -132,7 +132,7 @@ fn the_http_port_needs_its_password_and_tls_except_for_probes() {
             shows(&get(http, path, headers), code);
         }
         shows(&get(http, "/livez", headers), "200 OK");
-        wait_for("readiness", TIMEOUT, || get(http, "/readyz", headers).contains("200 OK"));
+        wait_for("readiness", || get(http, "/readyz", headers).contains("200 OK"));
     };
     let bearer = "Authorization: Bearer pass:word\r\nHost: db.example\r\n";
 
@@ -143,7 +143,7 @@ fn the_http_port_needs_its_password_and_tls_except_for_probes() {
     assert_codes(bearer, "200 OK");
     shows(&status("wrong", &[]), "FLAREDB_HTTP_PASSWORD");
     shows(&status("pass:word", &[]), "1 of 1 nodes reachable");
-    node.terminate(TIMEOUT);
+    node.terminate();
 
     assert_eq!(generate(site.dir.path(), &[]).0, 0);
     let tls = "http_tls = { cert = 'certs/node-1.pem', key = 'certs/node-1.key' }";

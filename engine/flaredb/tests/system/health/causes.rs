@@ -1,8 +1,6 @@
 //! The log and the clients learn why a cluster does not serve.
 
 use super::*;
-use crate::support;
-use crate::support::disks::Disk;
 use crate::support::resp::{Connection, command};
 
 #[test]
@@ -11,9 +9,8 @@ fn dead_nodes_and_lost_quorums_are_named() {
     let key = nodes.key_of(4);
     nodes.wait_until_quiesced();
     // A frozen process keeps its connections open for a while.
-    // SAFETY: a signal to a child of this process that has not been waited for.
-    unsafe { libc::kill(nodes.cluster.process(3).pid().try_into().unwrap(), libc::SIGSTOP) };
-    wait_for("all groups are under-replicated", TIMEOUT, || {
+    nodes.cluster.process(3).pause();
+    wait_for("all groups are under-replicated", || {
         nodes.metric(1, "groups_under_replicated") == Some(6)
     });
     nodes.wait_until_ready(1);
@@ -30,7 +27,7 @@ fn dead_nodes_and_lost_quorums_are_named() {
 
 /// Fills the disk of the nodes from `first` on, and writes to a group that node 1 leads.
 fn fill_disks(name: &str, first: usize, warning: &str) {
-    let folder = support::cluster::fresh_folder();
+    let folder = test_support::temp_dir();
     let disk = match Disk::mount(folder.path(), "disk", 160 << 20) {
         Ok(disk) => disk,
         Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
@@ -39,15 +36,7 @@ fn fill_disks(name: &str, first: usize, warning: &str) {
     // One group stays with its leader.
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));
     cluster.layout.snapshot_log_bytes = 1 << 30;
-    let mut nodes = Monitored { cluster, http: addresses(3), environment: Vec::new() };
-    for node in 1..=3 {
-        let mut command = nodes.command(node);
-        if node >= first {
-            command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
-        }
-        nodes.cluster.run(node, command);
-    }
-    (1..=3).for_each(|node| nodes.wait_until_ready(node));
+    let mut nodes = Monitored::start_on_disk(cluster, &disk, first);
     nodes.cluster.admin(1, "group transfer 1 1").unwrap();
     disk.fill();
     let (write, mut waiting) = (command(&["SET", "key", &"v".repeat(100_000)]), Vec::new());

@@ -5,7 +5,7 @@ use crate::support::resp::Connection;
 
 /// Waits, without a request to any group, until these nodes hold almost no data.
 fn wait_until_freed(nodes: &Monitored, which: &[usize]) {
-    wait_for("the memory is freed", TIMEOUT, || {
+    wait_for("the memory is freed", || {
         which.iter().all(|node| nodes.metric(*node, "memory_bytes").is_some_and(|b| b < 20_000))
     });
 }

@@ -1,12 +1,7 @@
 //! With full disks, every request gets a reply and backups work.
 
 use super::*;
-use crate::support;
-use crate::support::disks::Disk;
 use crate::support::resp::{Connection, command};
-
-/// Longer than any deadline of a request.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn leader_of(nodes: &Monitored, group: u64) -> usize {
     nodes.cluster.groups(1).unwrap()[&group].leader.max(1) as usize
@@ -14,27 +9,19 @@ fn leader_of(nodes: &Monitored, group: u64) -> usize {
 
 /// Fills the disk of the nodes from `first` on.
 fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
-    let folder = support::cluster::fresh_folder();
+    let folder = test_support::temp_dir();
     let disk = match Disk::mount(folder.path(), "disk", 160 << 20) {
         Ok(disk) => disk,
         Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
     };
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));
-    let mut nodes = Monitored { cluster, http: addresses(3), environment: Vec::new() };
-    for node in 1..=3 {
-        let mut command = nodes.command(node);
-        if node >= first {
-            command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
-        }
-        nodes.cluster.run(node, command);
-    }
-    (1..=3).for_each(|node| nodes.wait_until_ready(node));
+    let nodes = Monitored::start_on_disk(cluster, &disk, first);
     nodes.cluster.admin(1, "group transfer 1 1").unwrap();
     // The first value causes a snapshot, so that a backup needs both that and the log.
     let value = "v".repeat(100_000);
     nodes.write(&["SET", "large", &value]);
-    wait_for("a snapshot is taken", TIMEOUT, || {
+    wait_for("a snapshot is taken", || {
         nodes.metric(1, "snapshots_taken_total{core=\"0\"}") > Some(0)
     });
     nodes.write(&["SET", "expiring", "v", "PX", "2000"]);
@@ -43,21 +30,20 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
     let pipeline =
         [&["APPEND", "{a}log", "x"][..], &["SET", "{a}large", &value], &["GET", "{a}log"]];
     let pipeline = pipeline.map(command).concat();
-    let (mut acknowledged, mut uncertain) = (0, None);
-    wait_for("a write is stalled", TIMEOUT, || {
+    let mut acknowledged = 0;
+    let uncertain = wait_for("a write is stalled", || {
         let port = if is_standalone { Cluster::standalone_addr } else { Cluster::client };
         let addr = port(&nodes.cluster, leader_of(&nodes, 1));
-        let mut connection = Connection::open(addr, REPLY_TIMEOUT).unwrap();
+        let mut connection = Connection::open(addr, TIMEOUT).unwrap();
         connection.send(&pipeline).unwrap();
         let replies = [(); 3].map(|()| connection.receive().expect("a reply to each request"));
         if let Reply::Integer(length) = replies[0] {
             acknowledged = length;
         }
         let text = format!("{replies:.200?}");
-        uncertain = text.contains("UNCERTAIN").then_some(text);
-        uncertain.is_some()
+        if text.contains("UNCERTAIN") { Ok(text) } else { Err(text) }
     });
-    println!("{}", uncertain.unwrap());
+    println!("{uncertain}");
 
     let mut target = Cluster::prepare(&format!("{name}-restored"));
     target.layout.groups = 1;

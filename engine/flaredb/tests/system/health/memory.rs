@@ -1,5 +1,7 @@
 //! The memory limit holds for every write through every node, and is reported.
 
+use test_support::process::resident_bytes;
+
 use super::*;
 use crate::support;
 use crate::support::resp::{Connection, command};
@@ -30,7 +32,7 @@ fn info_field(nodes: &Monitored, node: usize, name: &str) -> Option<String> {
 /// Waits until every node knows that exactly these nodes are full.
 fn wait_for_full_nodes(nodes: &Monitored, count: usize, full: &str) {
     for node in 1..=count {
-        wait_for("the full nodes are known", TIMEOUT, || {
+        wait_for("the full nodes are known", || {
             info_field(nodes, node, "maxmemory_full_nodes").is_some_and(|nodes| nodes == full)
         });
     }
@@ -41,10 +43,10 @@ fn with_empty_node(name: &str, environment: &[(&'static str, &'static str)]) -> 
     let mut nodes = Monitored::start(Cluster::prepare(name).with_standalone(), environment);
     let joiner = nodes.cluster.prepare_joiner();
     nodes.start_node(joiner);
-    wait_for("node 4 replies", TIMEOUT, || ask(nodes.cluster.client(4), &["PING"]).is_ok());
+    wait_for("node 4 replies", || ask(nodes.cluster.client(4), &["PING"]).is_ok());
     let (peer, client) = (nodes.cluster.peer(4), nodes.cluster.client(4));
     nodes.cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
-    wait_for("node 4 forwards", TIMEOUT, || {
+    wait_for("node 4 forwards", || {
         let words = ["MSET", &nodes.key_of(1), "1", &nodes.key_of(2), "1"];
         matches!(ask(nodes.cluster.standalone_addr(4), &words), Ok(Reply::Text(_)))
     });
@@ -112,7 +114,7 @@ fn a_retry_gets_the_original_reply_when_memory_is_full() {
     let nodes = Monitored::start(Cluster::prepare("memory-once").with_standalone(), &[]);
     let client = &mut Connection::open(nodes.cluster.standalone_addr(1), TIMEOUT).unwrap();
     let session = client.call(&["FLARE.SESSION", "OPEN"]).unwrap().integer();
-    wait_for_text(&["OK"], || call(client, "MSET a 0 b 0"));
+    assert!(call(client, "MSET a 0 b 0").contains("OK"));
     call(client, "RPUSH list x y");
     let run = |client: &mut Connection| {
         let once = |number: u64, words: &str| format!("FLARE.ONCE {session} {number} 1 {words}");
@@ -145,7 +147,7 @@ fn a_retry_gets_the_original_reply_when_memory_is_full() {
 fn the_memory_limit_is_reported_before_and_when_it_is_reached() {
     let mut nodes = Monitored::start(Cluster::prepare("memory-shown"), &[]);
     nodes.write(&["SET", "key", &"v".repeat(500_000)]);
-    wait_for("node 2 has the value", TIMEOUT, || nodes.metric(2, "memory_bytes") > Some(500_000));
+    wait_for("node 2 has the value", || nodes.metric(2, "memory_bytes") > Some(500_000));
     let used = nodes.metric(2, "memory_bytes").unwrap();
     for (limit, state, text) in [
         (used + used / 20, "nearly_full", "memory above 90% of its limit"),
@@ -178,17 +180,20 @@ fn every_replica_frees_flushed_keys_without_further_writes() {
     cluster.layout.snapshot_log_bytes = 64 << 20;
     let nodes = Monitored::start(cluster, &[]);
     let client = &mut Connection::open(nodes.cluster.standalone_addr(1), TIMEOUT).unwrap();
-    let resident = |node| support::node::resident_bytes(nodes.cluster.pid(node).parse().unwrap());
+    let resident = |node| resident_bytes(nodes.cluster.pid(node).parse().unwrap());
     let mut after_first_round = None;
     for group in 1..=6 {
         // Short entries with long values stay out of the log and its cache.
         let tag = nodes.key_of(group);
         let set = |n| format!("SETRANGE {{{tag}}}{n} {} v", ROUND_BYTES / 2048);
         let writes = Vec::from_iter((0..2048).map(set));
-        let replies = pipeline(client, &Vec::from_iter(writes.iter().map(String::as_str)));
-        assert!(replies.iter().all(|reply| reply.starts_with("Integer")), "{replies:?}");
+        for writes in writes.chunks(64) {
+            let writes = Vec::from_iter(writes.iter().map(String::as_str));
+            let replies = pipeline(client, &[&["MULTI"], &writes[..], &["EXEC"]].concat());
+            assert_eq!(replies[65].matches("Integer").count(), 64, "{replies:?}");
+        }
         assert!(call(client, "FLUSHALL").contains("OK"));
-        wait_for("the memory is no longer counted", TIMEOUT, || {
+        wait_for("the memory is no longer counted", || {
             let used = |node| {
                 support::node::info_number(nodes.cluster.client(node), "used_memory_dataset")
             };

@@ -67,7 +67,7 @@ fn every_view_shows_the_replicas_that_a_rejoined_node_lacks() {
     wait_for_text(&[summary, "group 6: node 3 missing"], || failing(&["status"]));
     wait_for_text(&[summary, "node 3 missing"], || failing(&["top", "--once", "--every", "10ms"]));
     for (node, own) in [(1, 0), (2, 0), (3, 6)] {
-        wait_for("the metrics and the state show it", TIMEOUT, || {
+        wait_for("the metrics and the state show it", || {
             let names = ["groups_under_replicated", "groups_without_quorum", "replicas_unhealthy"];
             names.map(|name| nodes.metric(node, name)) == [6, 0, own].map(Some)
                 && nodes.get(node, "/v1/state").1.matches(r#""faults":{"3":"missing"}"#).count()
@@ -87,8 +87,8 @@ fn every_view_shows_the_replicas_that_a_rejoined_node_lacks() {
 
     admin("group add-replica all 3").unwrap();
     nodes.wait_until_ready(3);
-    wait_for("status succeeds", TIMEOUT, || nodes.console(&["status"]).is_ok());
-    wait_for("node 1 is safe to stop", TIMEOUT, || admin("node safe-to-stop 1").is_ok());
+    wait_for("status succeeds", || nodes.console(&["status"]).is_ok());
+    wait_for("node 1 is safe to stop", || admin("node safe-to-stop 1").is_ok());
     assert_eq!(nodes.write(&["GET", "key"]).text(), "kept");
 }
 
@@ -97,7 +97,7 @@ fn readiness_is_steady_while_replicas_move_under_load() {
     let mut nodes = Monitored::start(Cluster::prepare("steady"), &[]);
     let new = nodes.cluster.prepare_joiner();
     nodes.start_node(new);
-    wait_for("the new node listens", TIMEOUT, || nodes.get(new, "/readyz").0 == 503);
+    wait_for("the new node listens", || nodes.get(new, "/readyz").0 == 503);
     let (peer, client) = (nodes.cluster.peer(new), nodes.cluster.client(new));
     nodes.cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
     (1..=4).for_each(|node| nodes.wait_until_ready(node));
@@ -113,7 +113,7 @@ fn readiness_is_steady_while_replicas_move_under_load() {
     nodes.under_load(|| {
         repeating(probe, || {
             nodes.cluster.admin(1, "node replace 3 4").unwrap();
-            wait_for("node 1 is safe to stop", TIMEOUT, || {
+            wait_for("node 1 is safe to stop", || {
                 nodes.cluster.admin(1, "node safe-to-stop 1").is_ok()
             });
         });

@@ -1,11 +1,13 @@
 //! Readiness after a restart with a log of few entries that take long to apply.
 
+use test_support::settings::scaled;
+
 use super::*;
 use crate::support::resp::Connection;
 
 #[test]
 fn a_node_is_not_ready_before_it_has_replayed_large_entries() {
-    let entries = std::env::var("REPLAY_ENTRIES").map_or(400, |text| text.parse().unwrap());
+    let entries = scaled(400);
     let mut cluster = Cluster::prepare("replay");
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (1, 1 << 30);
     cluster.layout.peers.truncate(1);

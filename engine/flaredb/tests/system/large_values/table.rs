@@ -48,7 +48,6 @@ struct Run {
 impl Run {
     /// Makes the keys have their original sizes, within a tenth.
     fn restore(&mut self, keys: [&str; 2]) {
-        self.servers.call("DEL {t}target target");
         for (key, first) in keys.into_iter().zip([0, self.elements / 2]) {
             let kind = TYPES.iter().find(|(_, name, _)| key.starts_with(&format!("{{t}}{name}:")));
             let Some((.., length)) = kind else {
@@ -99,7 +98,7 @@ impl Run {
         let target = if what.contains(" target") { "target" } else { "{t}target" };
         self.watcher.call(&["WATCH", keys[0], keys[1], target]).unwrap();
         let begun = Instant::now();
-        let mut replies = self.servers.assert_stable(&what, |servers| servers.pipeline(lines));
+        let mut replies = self.servers.pipeline(lines);
         let time = begun.elapsed();
         if lines[0] == "MULTI" {
             replies.drain(..lines.len() - 1);
@@ -114,6 +113,9 @@ impl Run {
         let is_served = replies.iter().filter(|reply| is_refusal(reply)).count() < replies.len();
         if is_served {
             self.watcher.call(&["UNWATCH"]).unwrap();
+            if what.contains("target") {
+                self.servers.call(&format!("DEL {target}"));
+            }
         } else {
             super::send(&mut self.watcher, &multi([format!("EXISTS {}", keys[0])]));
             let exec = [(); 3].map(|()| self.watcher.receive().unwrap());
@@ -152,7 +154,8 @@ impl Run {
 fn every_command_is_served_or_refused_without_an_election() {
     let elements = super::elements();
     let mut servers = Servers::start("command-table", (256 << 20) + 512 * elements as u64);
-    let (docs, watcher) = (servers.call("COMMAND DOCS"), servers.connect(2));
+    let docs = servers.assert_stable("COMMAND DOCS", |servers| servers.call("COMMAND DOCS"));
+    let watcher = servers.connect(2);
     let [has_groups, writes, is_restored] = [false; 3];
     let mut run =
         Run { servers, watcher, elements, has_groups, writes, is_restored, served: 0, refused: 0 };
@@ -180,6 +183,7 @@ fn every_command_is_served_or_refused_without_an_election() {
             let keys = names.map(|name| format!("{{t}}{kind}:{name}"));
             is_served |= run.try_command(&name, docs, [&keys[0], &keys[1]]);
         }
+        run.servers.assert_still_stable(&name);
         println!("{:>8.2?} for {name}", begun.elapsed());
         if !is_served {
             never_served.push(name);

@@ -2,18 +2,20 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
+use test_support::certs::Authority;
+use test_support::hosts::Hosts;
 use test_support::ports::{address, port_with};
+use test_support::process::Process;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
 use super::{TIMEOUT, call, connect, text};
-use crate::authority::Authority;
-use crate::support::cluster::fresh_folder;
-use crate::support::hosts::Hosts;
-use crate::support::node::{PROGRAM, Process, wait_for};
+use crate::support::node::PROGRAM;
 use crate::support::resp::Reply;
 use crate::support::tools;
 
@@ -26,10 +28,10 @@ struct Node {
 
 impl Node {
     fn spawn(mut command: Command, standalone: SocketAddr, toml: &str) -> Self {
-        let directory = fresh_folder();
+        let directory = temp_dir();
         let client = SocketAddr::from(([127, 0, 0, 1], port_with(&[1])));
         let config = directory.path().join("node.toml");
-        fs::write(&config, toml).unwrap();
+        fs::write(&config, format!("log_sync = 'dsync'\nsegment_bytes = '16MB'\n{toml}")).unwrap();
         command.args(["start", "--node=1", "--cluster=access", "--cores=2", "--pin=false"]);
         command.arg(format!("--nodes=1={}/{client}", address()));
         command.arg(format!("--standalone={standalone}")).arg("--config").arg(config);
@@ -50,19 +52,16 @@ impl Node {
 
     /// Waits for the address in the start banner.
     fn standalone_addr(&self) -> SocketAddr {
-        let printed = || {
+        wait_for("the node prints its standalone port", || {
             let output = self.process.output();
             output.split_once("standalone port: ")?.1.split_once('\n')?.0.parse().ok()
-        };
-        wait_for("the node prints its standalone port", TIMEOUT, || printed().is_some());
-        printed().unwrap()
+        })
     }
 }
 
 /// Everything that the node sends before it closes the connection.
 fn read_until_closed(addr: SocketAddr, request: &[u8]) -> String {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut stream = test_support::connect(addr);
     stream.write_all(request).unwrap();
     let mut reply = Vec::new();
     if let Err(error) = stream.read_to_end(&mut reply) {
@@ -84,6 +83,15 @@ fn the_password_is_required() {
 }
 
 #[test]
+fn an_unauthenticated_client_is_disconnected() {
+    let (node, _) = Node::start("password = 'secret'");
+    let mut known = connect(node.client);
+    assert_eq!(call(&mut known, "AUTH secret"), text("OK"));
+    assert_eq!(read_until_closed(node.client, b""), "");
+    assert_eq!(call(&mut known, "PING"), text("PONG"));
+}
+
+#[test]
 fn without_a_password_other_hosts_are_denied() {
     if let Some(status) = Hosts::rerun() {
         return assert!(status.success());
@@ -96,9 +104,9 @@ fn without_a_password_other_hosts_are_denied() {
 
 #[test]
 fn tls_is_required() {
-    let (directory, authority) = (fresh_folder(), Authority::new());
+    let (directory, authority) = (temp_dir(), Authority::new());
     let [cert, key] = authority.sign(&["127.0.0.1"]);
-    let files = [("ca", &authority.pem), ("cert", &cert), ("key", &key)];
+    let files = [("ca", authority.pem()), ("cert", &cert), ("key", &key)];
     let [ca, cert, key] = files.map(|(name, pem)| {
         let path = directory.path().join(name);
         fs::write(&path, pem).unwrap();
@@ -145,7 +153,7 @@ fn a_port_in_use_stops_the_start() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
     let mut node = Node::spawn(Command::new(PROGRAM), addr, "");
-    assert_eq!(node.process.wait(TIMEOUT).code(), Some(1));
+    assert_eq!(node.process.wait().code(), Some(1));
     let (output, port) = (node.process.output(), addr.port());
     assert!(output.contains(&format!("port {port} on 127.0.0.1 is already in use")), "{output}");
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
-use super::failover::Stop;
 use super::routing::pipeline;
-use super::{TIMEOUT, call, connect, key_of_each_group, start, text};
+use super::{call, connect, key_of_each_group, start, text};
+use crate::support::chaos::StopOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
 use crate::support::resp::Reply;
@@ -53,7 +53,7 @@ fn beside<T>(disturb: impl Fn() + Sync, run: impl FnOnce() -> T) -> T {
                 disturb()
             }
         });
-        let _stop = Stop(&stop);
+        let _stop = StopOnDrop(&stop);
         run()
     })
 }
@@ -101,8 +101,7 @@ fn clients_that_close_or_ask_for_too_much_do_not_fail_the_others() {
             stream.peek(&mut [0]).unwrap();
         }
         // A client that half-closes still gets its reply.
-        let (mut stream, mut replies) = (TcpStream::connect(addr).unwrap(), String::new());
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let (mut stream, mut replies) = (test_support::connect(addr), String::new());
         stream.write_all(request.as_bytes()).unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
         stream.read_to_string(&mut replies).unwrap();

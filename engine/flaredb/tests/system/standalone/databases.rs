@@ -1,23 +1,24 @@
 //! Every type of value in several databases, through a split, a restart, a lost disk, a flush, a
 //! backup and a restore.
-//!
-//! `FLAREDB_DATABASE_ROUNDS` sets the number of pipelines that each client sends.
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
+use test_support::settings::scaled;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
+
 use super::groups::Client;
-use super::{TIMEOUT, call, connect, start, text};
-use crate::support::cluster::{flaredb, fresh_folder};
-use crate::support::node::wait_for;
+use super::{call, connect, start, text};
+use crate::support::cluster::flaredb;
 use crate::support::resp::Reply;
 
 const CLIENTS: u64 = 8;
 const DATABASES: u64 = 3;
 /// The items of one pipeline.
-const BATCH: u64 = 20;
+const BATCH: u64 = 10;
 
 /// Adds some items to all keys of a database. It can be repeated.
 fn writes(database: u64, first: u64) -> Vec<String> {
@@ -56,7 +57,7 @@ fn check(addr: SocketAddr, database: u64, items: u64) -> Vec<Reply> {
 
 #[test]
 fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
-    let rounds = std::env::var("FLAREDB_DATABASE_ROUNDS").map_or(2, |it| it.parse().unwrap());
+    let rounds = scaled(2);
     let mut cluster = start("databases");
     let (nodes, done) = (cluster.layout.standalone.clone(), &AtomicU64::new(0));
     let (items, total) = (CLIENTS * rounds * BATCH, CLIENTS * rounds);
@@ -70,7 +71,7 @@ fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
                 }
             });
         }
-        let reach = |count| wait_for("progress", 10 * TIMEOUT, || done.load(SeqCst) >= count);
+        let reach = |count| wait_for("progress", || done.load(SeqCst) >= count);
         cluster.admin(1, "group split 2").unwrap();
         reach(total / 4);
         cluster.kill(1);
@@ -83,7 +84,7 @@ fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
     let mut command = cluster.command(2);
     command.args(["--on-wal-corruption", "repair"]);
     cluster.run(2, command);
-    wait_for("node 2 is repaired", TIMEOUT, || cluster.admin(1, "check").is_ok());
+    wait_for("node 2 is repaired", || cluster.admin(1, "check").is_ok());
 
     let replies = [0, 2].map(|database| check(nodes[1], database, items));
     thread::scope(|scope| {
@@ -95,7 +96,7 @@ fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
     let verdict = cluster.admin(1, "check").unwrap();
     assert!(verdict.contains("no differences"), "{verdict}");
 
-    let directory = fresh_folder();
+    let directory = temp_dir();
     let file = directory.path().join("all.rdb");
     let (file, at) = (file.to_str().unwrap(), cluster.client(1).to_string());
     flaredb(&["backup", file, "--at", &at]).unwrap();

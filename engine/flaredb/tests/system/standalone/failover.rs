@@ -5,24 +5,18 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 
+use test_support::wait::wait_for;
+
 use super::routing::pipeline;
-use super::{TIMEOUT, call, connect, start};
-use crate::support::node::{info_number, wait_for};
+use super::{call, connect, start};
+use crate::support::chaos::StopOnDrop;
+use crate::support::node::info_number;
 use crate::support::resp::Reply;
 
 const WORKERS: usize = 8;
 /// Kills go on until this many writes had a lost outcome.
 const FENCES_MIN: u64 = 12;
 const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[2]))";
-
-/// Sets a flag when it is dropped, so that a failure stops the other threads.
-pub(crate) struct Stop<'a>(pub(crate) &'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, SeqCst);
-    }
-}
 
 #[test]
 fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
@@ -34,7 +28,7 @@ fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
     let (stop, pushed) = (AtomicBool::new(false), AtomicU64::new(0));
 
     let work = |queue: &str| {
-        let (_stop, mut client, mut jobs) = (Stop(&stop), connect(addr), Vec::new());
+        let (_stop, mut client, mut jobs) = (StopOnDrop(&stop), connect(addr), Vec::new());
         loop {
             match call(&mut client, &format!("BRPOP {queue} 0")).list()[1].text() {
                 "end" => return jobs,
@@ -54,7 +48,7 @@ fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
     };
     // The last reply to the commands must count their repetitions.
     let count = |lines: Vec<String>| {
-        let (_stop, mut client) = (Stop(&stop), connect(addr));
+        let (_stop, mut client) = (StopOnDrop(&stop), connect(addr));
         for n in (1..).take_while(|_| !stop.load(SeqCst)) {
             let replies = pipeline(&mut client, &lines);
             let last = replies.last().unwrap();
@@ -77,12 +71,10 @@ fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
             Vec::from_iter((0..WORKERS).map(|n| scope.spawn(move || work(queues[n % 2]))));
         queues.into_iter().for_each(|queue| drop(scope.spawn(move || produce(queue))));
         counters.into_iter().for_each(|lines| drop(scope.spawn(move || count(lines))));
-        let stopper = Stop(&stop);
+        let stopper = StopOnDrop(&stop);
         for round in 0.. {
             let before = pushed.load(SeqCst);
-            wait_for("jobs flow", TIMEOUT, || {
-                pushed.load(SeqCst) > before + 50 || stop.load(SeqCst)
-            });
+            wait_for("jobs flow", || pushed.load(SeqCst) > before + 50 || stop.load(SeqCst));
             if stop.load(SeqCst) || round >= 2 && info_number(addr, "write_fences") >= FENCES_MIN {
                 break;
             }

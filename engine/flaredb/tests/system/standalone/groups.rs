@@ -1,6 +1,4 @@
 //! A consumer group loses nothing when leaders are killed and its stream moves.
-//!
-//! `FLAREDB_GROUP_ENTRIES` and `FLAREDB_GROUP_KILLS` set the size of the run.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,10 +7,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 use std::time::Duration;
 
-use super::failover::Stop;
+use test_support::settings::scaled;
+use test_support::wait::wait_for;
+
 use super::{TIMEOUT, call, connect, start, text};
+use crate::support::chaos::StopOnDrop;
 use crate::support::cluster::Cluster;
-use crate::support::node::wait_for;
 use crate::support::resp::{Connection, Reply, slot};
 
 const CONSUMERS: usize = 8;
@@ -67,12 +67,7 @@ impl<'a> Client<'a> {
     }
 
     pub(crate) fn repeat(&mut self, lines: &[String]) -> Vec<Reply> {
-        let mut replies = None;
-        wait_for("a reply", TIMEOUT, || {
-            replies = self.try_all(lines);
-            replies.is_some()
-        });
-        replies.unwrap()
+        wait_for("a reply arrives", || self.try_all(lines))
     }
 }
 
@@ -83,7 +78,7 @@ fn consume(
     total: &AtomicU64,
     stop: &AtomicBool,
 ) -> BTreeSet<u64> {
-    let (_stop, mut received, mut may_have_missed) = (Stop(stop), BTreeSet::new(), false);
+    let (_stop, mut received, mut may_have_missed) = (StopOnDrop(stop), BTreeSet::new(), false);
     let streams = if me < CONSUMERS / 2 { &STREAMS[..] } else { &STREAMS[me % 2..][..1] };
     while !stop.load(SeqCst) {
         let (options, id) = if may_have_missed { ("", "0 ") } else { ("COUNT 10 BLOCK 500", "> ") };
@@ -119,9 +114,7 @@ fn owner(cluster: &Cluster, key: &str) -> (u64, usize) {
 
 #[test]
 fn eight_consumers_get_every_entry_through_leader_kills_and_a_split() {
-    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    let (entries, kills) =
-        (setting("FLAREDB_GROUP_ENTRIES", 1500), setting("FLAREDB_GROUP_KILLS", 2));
+    let (entries, kills) = (scaled(1500u64), scaled(2u64));
     let mut cluster = start("consumer-group");
     let nodes = cluster.layout.standalone.clone();
     let client = |node| Client::new(&nodes, node);
@@ -133,16 +126,16 @@ fn eight_consumers_get_every_entry_through_leader_kills_and_a_split() {
     let produce = || {
         let mut client = client(0);
         for first in (1..=entries).step_by(BATCH as usize) {
-            wait_for("the next round", TIMEOUT, || allowed.load(SeqCst) >= first);
+            wait_for("the next round", || allowed.load(SeqCst) >= first);
             let add = |n: u64| format!("XADD {} {n} field value", STREAMS[n as usize % 2]);
             client.repeat(&Vec::from_iter((first..=entries.min(first + BATCH - 1)).map(add)));
         }
     };
     let wait_until = |count| {
-        wait_for("entries flow", TIMEOUT, || total.load(SeqCst) >= count || stop.load(SeqCst));
+        wait_for("entries flow", || total.load(SeqCst) >= count || stop.load(SeqCst));
     };
     let received = thread::scope(|scope| {
-        let stopper = Stop(stop);
+        let stopper = StopOnDrop(stop);
         let consumers = (0..CONSUMERS).map(|me| (client(me), me));
         let consumers = consumers.map(|(it, me)| scope.spawn(move || consume(it, me, total, stop)));
         let consumers = Vec::from_iter(consumers);

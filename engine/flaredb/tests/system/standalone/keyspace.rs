@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use test_support::wait::wait_for;
+
 use super::{TIMEOUT, call, connect, info_field, key_of_each_group, start, text};
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, wait_for};
-use crate::support::resp::{Connection, Reply};
+use crate::support::node::ask;
+use crate::support::resp::Reply;
 
 const KEYS: usize = 120;
 
@@ -24,17 +26,6 @@ fn names(reply: &Reply) -> impl Iterator<Item = String> + '_ {
     reply.list().iter().map(|key| key.text().to_owned())
 }
 
-/// Repeats a command while it is refused because of an election or a restart.
-fn retry(client: &mut Connection, line: &str) -> Reply {
-    let mut reply = Reply::Nil;
-    wait_for(line, TIMEOUT, || {
-        reply = call(client, line);
-        let Reply::Error(error) = &reply else { return true };
-        !error.starts_with("CLUSTERDOWN") && !error.starts_with("LOADING")
-    });
-    reply
-}
-
 #[derive(Default)]
 struct Scan {
     cursor: u64,
@@ -45,7 +36,7 @@ impl Scan {
     /// Reads a page from a node. Returns whether there are more.
     fn step(&mut self, cluster: &Cluster, node: usize) -> bool {
         let mut client = connect(cluster.standalone_addr(node));
-        let page = retry(&mut client, &format!("SCAN {} COUNT 5", self.cursor));
+        let page = client.retry(&["SCAN", &self.cursor.to_string(), "COUNT", "5"]);
         self.cursor = page.list()[0].text().parse().unwrap();
         self.keys.extend(names(&page.list()[1]));
         self.cursor != 0
@@ -61,8 +52,8 @@ impl Scan {
 
 fn assert_sees_all(cluster: &Cluster, node: usize, keys: &BTreeSet<String>) {
     let mut client = connect(cluster.standalone_addr(node));
-    assert_eq!(retry(&mut client, "DBSIZE"), Reply::Integer(keys.len() as i64), "node {node}");
-    let mut listed: Vec<_> = names(&retry(&mut client, "KEYS *")).collect();
+    assert_eq!(client.retry(&["DBSIZE"]), Reply::Integer(keys.len() as i64), "node {node}");
+    let mut listed: Vec<_> = names(&client.retry(&["KEYS", "*"])).collect();
     listed.sort();
     assert!(listed.iter().eq(keys), "node {node}: {listed:?}");
     assert!(Scan::default().finish(cluster, &[node]).iter().eq(keys), "node {node}");
@@ -77,7 +68,7 @@ fn every_node_covers_the_cluster_even_without_replicas() {
     let keys = fill(&cluster);
     (1..=joiner).for_each(|node| assert_sees_all(&cluster, node, &keys));
     assert_eq!(cluster.groups(joiner).unwrap().values().map(|group| group.keys).sum::<u64>(), 0);
-    wait_for("INFO counts the keys of followers", TIMEOUT, || {
+    wait_for("INFO counts the keys of followers", || {
         info_field(cluster.standalone_addr(1), "db0").unwrap().starts_with(&format!("keys={KEYS},"))
     });
 
@@ -123,7 +114,7 @@ fn a_scan_continues_on_any_node_across_a_split_and_a_restart() {
     assert!(scan.step(&cluster, 3));
     assert_sees_all(&cluster, 2, &keys);
     cluster.start_node(1);
-    wait_for("node 1 is up", TIMEOUT, || ask(cluster.standalone_addr(1), &["PING"]).is_ok());
+    wait_for("node 1 is up", || ask(cluster.standalone_addr(1), &["PING"]).is_ok());
     let mut scanned = scan.finish(&cluster, &[1, 2, 3]);
     scanned.dedup();
     assert!(scanned.iter().eq(&keys), "{scanned:?}");

@@ -1,14 +1,14 @@
 //! Keyspace notifications and MONITOR.
-//!
-//! `FLAREDB_NOTIFIED_KEYS` sets the number of keys that each client writes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::thread;
 
+use test_support::settings::scaled;
+use test_support::wait::wait_for;
+
 use super::groups::Client;
-use super::{TIMEOUT, call, connect, start, text};
-use crate::support::node::wait_for;
+use super::{call, connect, start, text};
 use crate::support::resp::{Connection, Reply};
 
 const CLIENTS: usize = 8;
@@ -21,7 +21,7 @@ fn subscribe(addr: SocketAddr) -> Connection {
 
 /// Writes keys that soon expire, and checks that each subscriber gets each event exactly once.
 fn write_and_check(nodes: &[SocketAddr], subscribers: &mut [Connection], meanwhile: impl FnOnce()) {
-    let count = std::env::var("FLAREDB_NOTIFIED_KEYS").map_or(50, |it| it.parse().unwrap());
+    let count = scaled(50);
     let key = |me: usize, n: usize| format!("key:{me}:{n}");
     thread::scope(|scope| {
         for me in 0..CLIENTS {
@@ -51,7 +51,6 @@ fn write_and_check(nodes: &[SocketAddr], subscribers: &mut [Connection], meanwhi
 #[test]
 fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
     let mut cluster = start("notifications");
-    cluster.wait_until_each_node_leads();
     let nodes = cluster.layout.standalone.clone();
     let has_parameter = |node: usize| {
         let reply = Client::new(&nodes, node).repeat(&["CONFIG GET notify-keyspace-events".into()]);
@@ -66,7 +65,7 @@ fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
     cluster.kill(1);
     cluster.start_node(1);
     cluster.wait_until_ready();
-    wait_for("the restarted node has the parameter", TIMEOUT, || has_parameter(0));
+    wait_for("the restarted node has the parameter", || has_parameter(0));
     cluster.wait_until_each_node_leads();
     subscribers[0] = subscribe(nodes[0]);
     write_and_check(&nodes, &mut subscribers, || ());
@@ -82,8 +81,8 @@ fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
         assert!(line.contains(" [2 127.") && line.ends_with(expected), "{line}");
     }
 
-    let add_user = "ACL SETUSER ann on >secret +get ~own";
-    wait_for("a user is added", TIMEOUT, || call(&mut client, add_user) == text("OK"));
+    let add_user = ["ACL", "SETUSER", "ann", "on", ">secret", "+get", "~own"];
+    assert_eq!(client.retry(&add_user), text("OK"));
     for line in ["AUTH ann secret", "SET own 1", "GET other", "GET own"] {
         call(&mut client, line);
     }

@@ -1,47 +1,33 @@
 //! Takes backups, and restores them into a spare one-node server.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Command;
 
 use flaredb::rdb::{Reader, Value};
 use tempfile::TempDir;
-use test_support::ports::address;
+use test_support::temp_dir;
 
 use super::Snapshot;
 use super::client::{Client, Request, ok, snapshot};
+use crate::standalone::start_single;
 use crate::support::chaos::operator::run_at;
-use crate::support::cluster::{READY_PATIENCE, fresh_folder, is_ready};
-use crate::support::node::{PROGRAM, Process, wait_for};
+use crate::support::cluster::Cluster;
 
 /// Keys per MGET, well below the limit of a transaction.
 const KEYS_PER_READ: usize = 1000;
 
 pub(crate) struct Backups {
-    spare: SocketAddr,
+    spare: Cluster,
     client: Client,
-    // Dropped before its directory.
-    _process: Process,
     directory: TempDir,
 }
 
 impl Backups {
     /// Starts the spare server, which ends with the calling thread.
     pub(crate) fn start() -> Self {
-        let (directory, spare, peer) = (fresh_folder(), address(), address());
-        let (config, data) = (directory.path().join("node.toml"), directory.path().join("data"));
-        let text = format!(
-            "node = 1\ncluster = \"spare\"\ndata = \"{}\"\ncores = 1\npin = false\ngroups = 2\n\
-             [[nodes]]\nid = 1\npeer = \"{peer}\"\nclient = \"{spare}\"\n",
-            data.display()
-        );
-        fs::write(&config, text).unwrap();
-        let mut command = Command::new(PROGRAM);
-        command.env_clear().arg("start").arg("--config").arg(config);
-        let process = Process::spawn(command, &directory.path().join("spare.log"));
-        wait_for("the spare server is ready", READY_PATIENCE, || is_ready(spare));
-        Self { spare, client: Client::cluster(&[spare], 0), _process: process, directory }
+        let spare = start_single("spare");
+        Self { client: Client::cluster(&[spare.client(1)], 0), spare, directory: temp_dir() }
     }
 
     /// Runs `flaredb backup` against a node. Returns the file's contents or the command's output.
@@ -60,7 +46,7 @@ impl Backups {
     /// Restores the latest backup, and checks that the spare server then holds exactly `expected`.
     pub(crate) fn assert_restores(&mut self, expected: &Snapshot) {
         assert_eq!(self.client.retry(&Request::command(["FLUSHALL"])), ok());
-        run_at(self.spare, "restore", &[self.file().to_str().unwrap()]).unwrap();
+        run_at(self.spare.client(1), "restore", &[self.file().to_str().unwrap()]).unwrap();
         let count = self.client.retry(&Request::command(["DBSIZE"])).integer();
         assert_eq!(count as usize, expected.len(), "keys after the restore");
         let restored = read_all(&mut self.client, &Vec::from_iter(expected.keys().cloned()));

@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, io, thread};
 
+use test_support::wait::wait_for;
+
 use super::Snapshot;
+use crate::support::chaos::Rng;
 use crate::support::chaos::probe::Answer;
-use crate::support::chaos::{Rng, eventually};
 use crate::support::resp::{Connection, Reply, command};
 
 /// Longer than any injected fault.
@@ -131,9 +133,9 @@ impl Client {
 
     /// Repeats an idempotent request until its outcome is known.
     pub(crate) fn retry(&mut self, request: &Request) -> Reply {
-        eventually(|| match self.call(request) {
+        wait_for(&format!("{} has a known outcome", request.name()), || match self.call(request) {
             Answer::Known(reply) => Ok(reply),
-            other => Err(format!("{}: {other:?}", request.name())),
+            other => Err(other),
         })
     }
 

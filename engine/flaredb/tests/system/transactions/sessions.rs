@@ -1,8 +1,9 @@
 //! A handoff takes the cached replies of its own slots, and no others.
 
+use test_support::wait::{TIMEOUT, wait_for};
+
 use super::client::{Client, Request};
 use super::start;
-use crate::support::chaos::eventually;
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
 use crate::support::resp::{Connection, Reply, command, slot};
@@ -12,8 +13,7 @@ const REPLY_BYTES: usize = 1000;
 
 /// Sends commands in one pipeline.
 fn pipeline(cluster: &Cluster, commands: &[Vec<String>]) -> Vec<Reply> {
-    let timeout = std::time::Duration::from_secs(60);
-    let mut client = Connection::open(cluster.standalone_addr(1), timeout).unwrap();
+    let mut client = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
     let encode = |words: &Vec<String>| command(&Vec::from_iter(words.iter().map(String::as_str)));
     client.send(&Vec::from_iter(commands.iter().flat_map(encode))).unwrap();
     commands.iter().map(|_| client.receive().unwrap()).collect()
@@ -58,12 +58,14 @@ fn a_move_copies_only_the_replies_of_its_slots() {
 
     let assert_one_copy = |cluster: &Cluster, when: &str| {
         let one_copy = (SESSIONS * REPLY_BYTES) as u64;
-        eventually(|| match info_number(cluster.client(1), "used_memory_dataset") {
-            bytes if (one_copy..one_copy * 5 / 4).contains(&bytes) => {
-                println!("{bytes} bytes {when}");
-                Ok(())
+        wait_for("node 1 holds one copy of the replies", || {
+            match info_number(cluster.client(1), "used_memory_dataset") {
+                bytes if (one_copy..one_copy * 5 / 4).contains(&bytes) => {
+                    println!("{bytes} bytes {when}");
+                    Ok(())
+                }
+                bytes => Err(format!("{bytes} bytes {when}")),
             }
-            bytes => Err(format!("{bytes} bytes {when}")),
         });
     };
     assert_one_copy(&cluster, "before the moves");

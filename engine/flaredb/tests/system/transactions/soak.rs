@@ -4,7 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
+
+use test_support::hosts::Hosts;
+use test_support::settings::{scaled, seed};
+use test_support::wait::wait_for;
 
 use super::backups::{Backups, read_all};
 use super::client::{Client, Counts, Request, ok};
@@ -14,15 +18,11 @@ use crate::support::chaos::nemesis::Nemesis;
 use crate::support::chaos::operator::{Operator, Progress};
 use crate::support::chaos::{Rng, StopOnDrop};
 use crate::support::cluster::Cluster;
-use crate::support::hosts::Hosts;
 
 /// The number of groups after each split or merge. The cycle starts from its last value.
 const GROUP_COUNTS: [usize; 6] = [5, 4, 5, 6, 5, 4];
-const SECONDS_PER_BACKUP: u64 = 6;
 /// One kill, one pause and one partition.
 const FAULTS_MIN: u64 = 3;
-/// How long a run may continue past its duration to reach its minimum counts.
-const OVERTIME: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy)]
 enum Workload {
@@ -63,9 +63,7 @@ fn transactions_and_backups_are_strictly_serializable_under_faults() {
         assert!(status.success(), "in network namespaces: {status}");
         return;
     }
-    let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos();
-    let (seed, seconds) = (setting("SEED", nanos.into()), setting("SECONDS", 8));
-    println!("FLAREDB_TRANSACTIONS_SEED={seed} FLAREDB_TRANSACTIONS_SECONDS={seconds}");
+    let seed = seed(1);
 
     let mut cluster = Cluster::prepare("transactions");
     cluster.hosts = Hosts::of_this_process();
@@ -81,7 +79,7 @@ fn transactions_and_backups_are_strictly_serializable_under_faults() {
     atomicity::set_up(&mut client);
 
     let run = Run::new(&cluster, seed);
-    run.load(&mut cluster, seconds);
+    run.load(&mut cluster);
     // Checked early too, because an anomaly explains more than a failure to recover.
     run.lists.check();
 
@@ -96,11 +94,6 @@ fn transactions_and_backups_are_strictly_serializable_under_faults() {
     }
     assert_no_locks(&cluster);
     println!("no lock remains, and all {} keys are writable", keys.len());
-}
-
-fn setting(name: &str, default: u64) -> u64 {
-    let text = std::env::var(format!("FLAREDB_TRANSACTIONS_{name}"));
-    text.map_or(default, |text| text.parse().unwrap())
 }
 
 /// The state that the threads of a run share.
@@ -130,7 +123,7 @@ impl Run {
     }
 
     /// Runs clients, backups, resharding and faults, and prints their counts.
-    fn load(&self, cluster: &mut Cluster, seconds: u64) {
+    fn load(&self, cluster: &mut Cluster) {
         let mut nemesis = Nemesis::new(self.seed, self.began);
         thread::scope(|scope| {
             let _stop = StopOnDrop(&self.stop);
@@ -148,40 +141,31 @@ impl Run {
             scope.spawn(|| self.back_up());
             scope.spawn(|| self.reshard());
             // Faults are injected here, because a node dies with the thread that started it.
-            self.inject_faults(cluster, &mut nemesis, seconds);
+            self.inject_faults(cluster, &mut nemesis);
         });
         println!("after {:.0?}:\n{}", self.began.elapsed(), self.counts.lock().unwrap());
         println!("faults: {}", nemesis.summary());
     }
 
-    /// Returns when the duration has passed and every minimum count is reached.
-    fn inject_faults(&self, cluster: &mut Cluster, nemesis: &mut Nemesis, seconds: u64) {
-        let (mut rng, duration) = (Rng::new(self.seed, 2000), Duration::from_secs(seconds));
-        let mut faults = 0;
-        while self.is_running()
-            && (faults < FAULTS_MIN
-                || self.began.elapsed() < duration
-                || !self.has_reached(BACKUPS, seconds / SECONDS_PER_BACKUP, duration))
-        {
+    /// Returns when every minimum count is reached.
+    fn inject_faults(&self, cluster: &mut Cluster, nemesis: &mut Nemesis) {
+        let (mut rng, mut faults) = (Rng::new(self.seed, 2000), 0);
+        let (faults_min, backups_min) = (scaled(FAULTS_MIN), scaled(1));
+        while self.is_running() && (faults < faults_min || self.counted(BACKUPS) < backups_min) {
+            assert!(faults < 20 * faults_min, "too few backups:\n{}", self.counts.lock().unwrap());
             // A long run spends about half of its time without a fault.
-            self.sleep(300 + rng.below((seconds * 100).clamp(1, 5000)));
+            self.sleep(300 + rng.below(scaled(800u64).min(5000)));
             nemesis.strike_in_rotation(cluster);
             cluster.wait_until_ready();
             faults += 1;
         }
-        while self.is_running() && !REQUIRED.iter().all(|name| self.has_reached(name, 1, duration))
-        {
-            self.sleep(50);
+        for name in REQUIRED {
+            wait_for(&format!("`{name}` occurs"), || self.counted(name) > 0 || !self.is_running());
         }
     }
 
-    /// Returns whether an event has occurred `minimum` times. Panics if not by the end of overtime.
-    fn has_reached(&self, name: &str, minimum: u64, duration: Duration) -> bool {
-        let counts = self.counts.lock().unwrap();
-        let reached = counts.get(name) >= minimum;
-        let in_time = self.began.elapsed() < duration + OVERTIME;
-        assert!(reached || in_time, "fewer than {minimum} {name}:\n{counts}");
-        reached
+    fn counted(&self, name: &str) -> u64 {
+        self.counts.lock().unwrap().get(name)
     }
 
     fn work(&self, workload: Workload, mut client: Client) {

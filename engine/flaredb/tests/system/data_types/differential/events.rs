@@ -1,11 +1,8 @@
 //! Compares the keyspace notifications of both servers.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use super::wire::{Value, Wire};
-
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A subscriber to all notifications of each server.
 pub(super) struct Subscribers {
@@ -30,9 +27,9 @@ impl Subscribers {
         let mut next = self.theirs.call(&[b"PING"]);
         let mut theirs = Vec::new();
         while next.items().len() == 4 {
-            theirs.push(std::mem::replace(&mut next, self.theirs.message(TIMEOUT).unwrap()));
+            theirs.push(std::mem::replace(&mut next, self.theirs.message().unwrap()));
         }
-        let ours = theirs.iter().map_while(|_| self.ours.message(TIMEOUT)).collect();
+        let ours = theirs.iter().map_while(|_| self.ours.message()).collect();
         // Only the events of one group keep their order.
         let has_tag = |message: &Value| message.items().iter().any(|it| it.bytes().contains(&b'{'));
         let is_ordered = theirs.iter().all(has_tag);

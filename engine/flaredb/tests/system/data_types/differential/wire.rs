@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use flaredb::resp::reply::put_command;
 
@@ -61,9 +60,8 @@ pub(super) struct Wire(BufReader<TcpStream>);
 
 impl Wire {
     pub(super) fn open(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
+        let stream = test_support::connect(address);
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         Self(BufReader::new(stream))
     }
 
@@ -82,8 +80,7 @@ impl Wire {
     }
 
     /// Returns the next message of a subscription, unless none arrives in time.
-    pub(super) fn message(&mut self, timeout: Duration) -> Option<Value> {
-        self.0.get_ref().set_read_timeout(Some(timeout)).unwrap();
+    pub(super) fn message(&mut self) -> Option<Value> {
         self.read()
     }
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::process::Command;
 
 use redis::Value;
-use test_support::ports;
+use test_support::process::Process;
+use test_support::wait::wait_for;
+use test_support::{ports, temp_dir};
 
-use super::harness::{Source, Target, call, connect, send, wait_for};
-use crate::support::cluster::fresh_folder;
-use crate::support::node::Process;
+use super::harness::{Source, Target, call, connect, send};
 
 #[test]
 fn wait_counts_the_import_but_failover_never_chooses_it() {
@@ -37,7 +37,7 @@ fn wait_counts_the_import_but_failover_never_chooses_it() {
 fn a_pause_is_refused_under_sentinel() {
     let Some(source) = Source::start("") else { return };
     let mut target = Target::start_single("import-sentinel", &source);
-    let (dir, address) = (fresh_folder(), ports::address());
+    let (dir, address) = (temp_dir(), ports::address());
     let config = format!(
         "bind 127.0.0.1\nport {}\nsentinel monitor old 127.0.0.1 {} 1\n\
          sentinel down-after-milliseconds old 5000\n",

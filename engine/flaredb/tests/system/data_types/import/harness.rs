@@ -3,32 +3,18 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use redis::{Connection, FromRedisValue, Value};
 use tempfile::TempDir;
-use test_support::ports;
+use test_support::process::Process;
+use test_support::wait::wait_for;
+use test_support::{ports, temp_dir};
 
-use crate::support::chaos::nemesis;
-use crate::support::cluster::{Cluster, fresh_folder, is_ready};
-use crate::support::node::{self, Process, ask};
+use crate::redis_server;
+use crate::support::cluster::{Cluster, is_ready};
+use crate::support::node::ask;
 use crate::support::resp::Reply;
 use crate::support::tools;
-
-const TIMEOUT: Duration = Duration::from_secs(90);
-
-/// The size of the largest import, which `IMPORT_KEYS` sets.
-pub(super) fn key_count() -> usize {
-    std::env::var("IMPORT_KEYS").map_or(3000, |keys| keys.parse().unwrap())
-}
-
-fn timeout() -> Duration {
-    TIMEOUT + Duration::from_millis(key_count() as u64)
-}
-
-pub(super) fn wait_for(what: &str, holds: impl FnMut() -> bool) {
-    node::wait_for(what, timeout(), holds);
-}
 
 pub(super) fn connect(address: SocketAddr) -> Connection {
     redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap()
@@ -64,11 +50,9 @@ impl Source {
         tools::find("redis-server")?;
         let (address, bus) = (ports::address(), ports::address().port());
         let options = format!(
-            "--bind 127.0.0.1 --port {} --cluster-port {bus} --repl-diskless-sync-delay 0 \
-             --shutdown-timeout 0 {options}",
-            address.port()
+            "--cluster-port {bus} --repl-diskless-sync-delay 0 --shutdown-timeout 0 {options}"
         );
-        let mut source = Self { process: None, address, bus, options, dir: fresh_folder() };
+        let mut source = Self { process: None, address, bus, options, dir: temp_dir() };
         source.restart();
         Some(source)
     }
@@ -99,13 +83,8 @@ impl Source {
     pub(super) fn restart(&mut self) {
         self.kill();
         let program = std::env::var_os("SOURCE_PROGRAM").unwrap_or("redis-server".into());
-        let mut command = Command::new(program);
-        command.args(self.options.split_whitespace()).args(["--save", ""]).current_dir(&self.dir);
-        let process = self.process.insert(Process::spawn(command, &self.dir.path().join("log")));
-        wait_for("the source replies", || {
-            assert!(process.is_running());
-            ask(self.address, &["PING"]).is_ok_and(|reply| reply == Reply::Text("PONG".into()))
-        });
+        let options = Vec::from_iter(self.options.split_whitespace());
+        self.process = Some(redis_server::spawn(program, self.dir.path(), self.address, &options));
     }
 
     pub(super) fn kill(&mut self) {
@@ -164,12 +143,12 @@ impl Target {
 
     /// Sends a signal to the first node.
     pub(super) fn signal(&mut self, signal: i32) {
-        nemesis::signal(&mut self.cluster, 1, signal);
+        self.cluster.process(1).signal(signal);
     }
 
     fn new(cluster: Cluster, source: &Source) -> Self {
         let url = format!("redis://{}", source.address);
-        Self { cluster, url, dir: fresh_folder(), logs: fresh_folder(), runs: 0 }
+        Self { cluster, url, dir: temp_dir(), logs: temp_dir(), runs: 0 }
     }
 
     pub(super) fn command(&self, flags: &str) -> Command {
@@ -191,12 +170,12 @@ impl Target {
 
     /// Sends a command, again if a leader changes. It must be idempotent.
     pub(super) fn ask(&self, words: &str) -> Reply {
-        let mut reply = None;
         wait_for(words, || {
-            reply = ask(self.cluster.standalone_addr(1), &Vec::from_iter(words.split(' '))).ok();
-            !matches!(reply, None | Some(Reply::Error(_)))
-        });
-        reply.unwrap()
+            match ask(self.cluster.standalone_addr(1), &Vec::from_iter(words.split(' '))) {
+                failure @ (Err(_) | Ok(Reply::Error(_))) => Err(failure),
+                Ok(reply) => Ok(reply),
+            }
+        })
     }
 
     /// Waits until the import has applied all earlier writes of the source.
@@ -219,12 +198,8 @@ impl Target {
             let (mut connection, fields) = (connect(source.address), source.has_field_ttls());
             for keys in Vec::from_iter(scan(&mut connection)).chunks(500) {
                 let expected = read(&mut connection, keys, fields).unwrap();
-                let mut found = None;
-                wait_for("FlareDB serves reads", || {
-                    found = read(&mut target, keys, fields);
-                    found.is_some()
-                });
-                for ((key, expected), found) in keys.iter().zip(expected).zip(found.unwrap()) {
+                let found = wait_for("FlareDB serves reads", || read(&mut target, keys, fields));
+                for ((key, expected), found) in keys.iter().zip(expected).zip(found) {
                     assert!(found == expected, "{key}: {found:.300} instead of {expected:.300}");
                     assert!(extra.remove(key), "{key}");
                 }
@@ -237,17 +212,9 @@ impl Target {
 }
 
 pub(super) fn expect_exit(mut import: Process, code: i32, text: &str) -> String {
-    assert_eq!(import.wait(timeout()).code(), Some(code));
+    assert_eq!(import.wait().code(), Some(code));
     assert!(import.output().contains(text), "no {text:?}");
     import.output()
-}
-
-pub(super) fn wait_for_output(import: &mut Process, text: &str) {
-    wait_for(text, || {
-        let (is_running, is_found) = (import.is_running(), import.output().contains(text));
-        assert!(is_running || is_found);
-        is_found
-    });
 }
 
 fn scan(connection: &mut Connection) -> BTreeSet<String> {

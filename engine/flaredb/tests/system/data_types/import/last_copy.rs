@@ -4,9 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use test_support::temp_dir;
+use test_support::wait::wait_for;
+
 use super::CHECKPOINT;
-use super::harness::{Source, Target, expect_exit, wait_for, wait_for_output};
-use crate::support::cluster::{flaredb, fresh_folder};
+use super::harness::{Source, Target, expect_exit};
+use crate::support::cluster::flaredb;
 use crate::support::resp::Reply;
 
 fn paths_in(dir: &Path) -> Vec<PathBuf> {
@@ -50,7 +53,7 @@ fn spool_snapshot(name: &str, commands: &str) -> Option<(Source, Target)> {
     source.wait_for_info("connected_slaves:1");
     target.signal(libc::SIGSTOP);
     source.run("CONFIG SET repl-diskless-sync-delay 0");
-    wait_for_output(&mut import, "received a snapshot");
+    import.wait_for_output("received a snapshot");
     spool_increments(&source, &target, 5);
     import.kill();
     target.signal(libc::SIGCONT);
@@ -100,7 +103,7 @@ fn resync_outlasts_a_transient_error() {
     // As a replica of itself, it refuses PING.
     source.run(&format!("REPLICAOF 127.0.0.1 {}", source.address.port()));
     import = target.import("--resync");
-    wait_for_output(&mut import, "retrying");
+    import.wait_for_output("retrying");
     source.run("REPLICAOF NO ONE");
     target.catch_up(&source, "new", &mut import);
 }
@@ -109,7 +112,7 @@ fn resync_outlasts_a_transient_error() {
 fn detach_loads_a_spooled_snapshot_from_its_own_directory_only() {
     let Some((mut source, mut target)) = spool_snapshot("import-own", "SET n 100") else { return };
     source.kill();
-    let own = std::mem::replace(&mut target.dir, fresh_folder());
+    let own = std::mem::replace(&mut target.dir, temp_dir());
     target.expect("--detach", 1, "pass the --state-dir of the import");
     target.dir = own;
     let runs = target.dir.path().join("flaredb-import.spool/runs");
@@ -149,7 +152,7 @@ fn a_repeated_detach_keeps_a_corrupt_spool() {
     // The import waits for this permission, so it is killed before it ends.
     target.ask("ACL SETUSER default -pexpireat");
     let mut import = target.import("--detach --allow-incomplete");
-    wait_for_output(&mut import, "restoring expiry times");
+    import.wait_for_output("restoring expiry times");
     import.kill();
     target.ask("ACL SETUSER default +pexpireat");
     target.expect("--detach --allow-incomplete", 0, "may lack keys and writes");
@@ -167,7 +170,7 @@ fn a_source_that_restarts_empty_deletes_nothing() {
     import.kill();
     source.run(&format!("SET filler {},", "v".repeat(20_000)).repeat(20));
     import = target.import("");
-    wait_for_output(&mut import, "loaded the snapshot");
+    import.wait_for_output("loaded the snapshot");
 
     target.signal(libc::SIGSTOP);
     spool_increments(&source, &target, 5);

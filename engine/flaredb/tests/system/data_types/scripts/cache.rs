@@ -1,9 +1,9 @@
 //! The nodes share their script caches.
 
-use std::process::Command;
+use test_support::wait::wait_for;
 
-use super::{Cluster, Connection, TIMEOUT, assert_has, call, connect, run, show, start};
-use crate::support::node::{ask, info_number, wait_for};
+use super::{Cluster, Connection, assert_has, call, connect, run, show, start};
+use crate::support::node::{ask, info_number};
 use crate::support::resp::command;
 
 const UNKNOWN: &str = "0123456789012345678901234567890123456789";
@@ -37,7 +37,7 @@ fn a_script_runs_on_every_node_until_it_is_flushed() {
     assert_eq!(cached(&cluster), [1; 3]);
     assert_eq!(call(&mut nodes[1], &format!("EVALSHA {sha} 1 log a")), "1");
     assert_eq!(run(&mut nodes[1], "EVAL _ 0", "return 7"), "7");
-    wait_for("EVAL has shared its script", TIMEOUT, || cached(&cluster) == [2; 3]);
+    wait_for("EVAL has shared its script", || cached(&cluster) == [2; 3]);
     assert_eq!(call(&mut connect(cluster.client(3)), &format!("EVALSHA_RO {SEVEN} 0")), "7");
 
     assert_has(&run(&mut nodes[0], "SCRIPT LOAD _", "return ("), "Error compiling script");
@@ -70,11 +70,11 @@ fn restarted_and_new_nodes_fetch_scripts_whose_origin_is_down() {
     cluster.kill(1);
     cluster.kill(2);
     cluster.start_node(2);
-    wait_for("node 2 listens", TIMEOUT, || ask(cluster.standalone_addr(2), &["PING"]).is_ok());
+    wait_for("node 2 listens", || ask(cluster.standalone_addr(2), &["PING"]).is_ok());
     let mut second = standalone(&cluster, 2);
     assert_eq!(call(&mut second, &format!("EVALSHA_RO {seven} 0")), "7");
     assert_eq!(call(&mut connect(client), &format!("EVALSHA {seven} 0")), "7");
-    wait_for("the key has a leader", TIMEOUT, || call(&mut second, "DEL log") == "0");
+    wait_for("the key has a leader", || call(&mut second, "DEL log") == "0");
 
     // Each script is missing when its command is parsed.
     let append = |sha: &str, text: &str| format!("EVALSHA {sha} 1 log {text}");
@@ -88,6 +88,6 @@ fn restarted_and_new_nodes_fetch_scripts_whose_origin_is_down() {
     assert_eq!(replies, "-NOSCRIPT No matching script. Please use EVAL., 123456");
 
     // A peer that hangs is still connected.
-    assert!(Command::new("kill").args(["-STOP", &cluster.pid(3)]).status().unwrap().success());
+    cluster.process(3).pause();
     assert_has(&call(&mut second, &format!("EVALSHA {UNKNOWN} 0")), "-NOSCRIPT ");
 }

@@ -1,6 +1,8 @@
 //! The behaviour of the script commands on a healthy cluster. The keys `a`, `b` and `c` are in
 //! three groups.
 
+use test_support::wait::wait_for;
+
 use super::{Cluster, Connection, assert_has, call, connect, run, show, start};
 use crate::support::resp::command;
 
@@ -184,7 +186,7 @@ fn memory_limit(cluster: &Cluster, client: &mut Connection) {
     assert_has(&show(&client.receive().unwrap()), "OOM command not allowed");
     assert_eq!(run(client, "EVAL _ 1 a", &format!("#!lua flags=allow-oom\n{INCREMENT}")), "1");
     limit(0);
-    crate::support::node::wait_for("no peer is full", std::time::Duration::from_secs(60), || {
+    wait_for("no peer is full", || {
         let write = |node| call(&mut connect(cluster.client(node)), "SET {p}a 0 XX");
         !(1..=3).any(|node| write(node).contains("OOM"))
     });

@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
-use std::time::Instant;
+
+use test_support::wait::wait_for;
 
 use super::{Cluster, Connection, TIMEOUT, assert_has, call, connect, run, show, start};
-use crate::support::node::{ask, wait_for};
+use crate::support::chaos::StopOnDrop;
+use crate::support::node::ask;
 
 /// Its writes depend on table order, addresses, floats, the time and random numbers.
 const COUNT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1
@@ -39,33 +41,22 @@ impl RetryingClient {
 
     fn eval(&mut self, script: &str, keys: &[&str]) -> i64 {
         self.writes += 1;
-        let (write, count, begun) =
-            (self.writes.to_string(), keys.len().to_string(), Instant::now());
+        let (write, count) = (self.writes.to_string(), keys.len().to_string());
         let head = ["FLARE.ONCE", &self.session, &write, &write, "EVAL", script, &count];
-        loop {
+        wait_for("the script has a result", || {
             let connection = self.connection.take();
             self.connection = connection.or_else(|| Connection::open(self.nodes[0], TIMEOUT).ok());
             let reply = self.connection.as_mut().map(|c| c.call(&[&head, keys].concat()));
             let text = reply.and_then(Result::ok).map_or("-UNCERTAIN".into(), |r| show(&r));
-            if let Ok(number) = text.parse() {
-                return number;
+            if let Ok(number) = text.parse::<i64>() {
+                return Ok(number);
             }
             let codes = ["-UNCERTAIN", "-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-OVERLOADED"];
             assert!(codes.iter().any(|code| text.starts_with(code)), "{text}");
-            assert!(begun.elapsed() < TIMEOUT, "{text}");
             self.connection = None;
             self.nodes.rotate_left(1);
-            thread::sleep(std::time::Duration::from_millis(50));
-        }
-    }
-}
-
-/// Stops the clients, also if the test fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
+            Err(text)
+        })
     }
 }
 
@@ -91,7 +82,7 @@ fn contended_scripts_stay_atomic_and_replicas_equal_through_a_failover_and_a_spl
     let progress = || {
         let goals = [done[0].load(Relaxed) + 30, done[1].load(Relaxed) + 6];
         let is_reached = || done.iter().zip(goals).all(|(count, goal)| count.load(Relaxed) >= goal);
-        wait_for("both kinds of script commit", TIMEOUT, is_reached);
+        wait_for("both kinds of script commit", is_reached);
     };
     let mut counts = thread::scope(|scope| {
         let (stopper, work) = (StopOnDrop(&stop), &work);

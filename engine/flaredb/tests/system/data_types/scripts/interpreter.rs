@@ -1,24 +1,21 @@
 //! Scripts that use much memory or many strings, and the commands that scripts may call.
 
-use std::time::Instant;
+use test_support::wait::wait_for;
 
-use super::{Connection, TIMEOUT, assert_has, call, connect, run, start};
+use super::{Connection, assert_has, call, connect, run, start};
+use crate::standalone::start_single;
 use crate::support::resp::Reply;
 
 /// Runs a script again while a busy machine makes it exceed the time limit.
 fn eval(client: &mut Connection, words: &str, script: &str) -> String {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let reply = run(client, words, script);
-        if !reply.contains("time limit") || Instant::now() > deadline {
-            return reply;
-        }
-    }
+    wait_for("the script ends within its time limit", || {
+        Some(run(client, words, script)).filter(|reply| !reply.contains("time limit"))
+    })
 }
 
 #[test]
 fn collections_near_the_memory_limit_change_no_value() {
-    let cluster = start("script-memory");
+    let cluster = start_single("script-memory");
     let client = &mut connect(cluster.standalone_addr(1));
     let value = "stored".repeat(100);
     for key in 0..100 {
@@ -40,7 +37,7 @@ fn collections_near_the_memory_limit_change_no_value() {
 
 #[test]
 fn a_script_reads_many_similar_strings() {
-    let cluster = start("script-strings");
+    let cluster = start_single("script-strings");
     let client = &mut connect(cluster.standalone_addr(1));
     // Stock Lua hashes every ninth byte of these, and none of the digits.
     let element = |n| format!("{}{n:05}{}", "x".repeat(258), "x".repeat(3));

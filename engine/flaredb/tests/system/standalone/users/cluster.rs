@@ -3,16 +3,18 @@
 use std::fs;
 use std::path::Path;
 
-use super::{field, is_error, log_in, retry, set_user, wait_until_stored};
-use crate::standalone::{TIMEOUT, call, connect, start, text};
+use test_support::wait::wait_for;
+
+use super::{field, is_error, log_in, set_user, wait_until_stored};
+use crate::standalone::{call, connect, start, text};
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 use crate::support::resp::Reply;
 
 /// Starts a node, and asserts that the default user never gets at the data.
 fn start_closed(cluster: &mut Cluster, node: usize) {
     cluster.start_node(node);
-    wait_for("the node asks for a password", TIMEOUT, || {
+    wait_for("the node asks for a password", || {
         let Ok(reply) = ask(cluster.standalone_addr(node), &["GET", "k"]) else { return false };
         assert!(is_error(&reply, "NOAUTH") || is_error(&reply, "not confirmed"), "{reply:?}");
         is_error(&reply, "NOAUTH")
@@ -20,7 +22,7 @@ fn start_closed(cluster: &mut Cluster, node: usize) {
 }
 
 fn list(cluster: &Cluster, node: usize) -> Reply {
-    retry(&mut log_in(cluster.client(node), "admin"), "ACL LIST")
+    log_in(cluster.client(node), "admin").retry(&["ACL", "LIST"])
 }
 
 fn contains(path: &Path, text: &[u8]) -> bool {
@@ -67,15 +69,11 @@ fn contending_clients_lose_no_change_in_a_large_table() {
 #[test]
 fn users_survive_failover_restarts_and_a_wiped_node() {
     let mut cluster = start("users-failures");
-    let mut leader = 0;
-    wait_for("the home group has a leader", TIMEOUT, || {
-        leader = cluster.groups(1).unwrap().get(&1).map_or(0, |group| group.leader as usize);
-        leader != 0
-    });
+    let leader = cluster.groups(1).unwrap()[&1].leader as usize;
     let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     set_user(&mut connect(cluster.client(leader)), "admin on >admin-secret ~* &* +@all");
     let mut admin = log_in(cluster.standalone_addr(second), "admin");
-    assert_eq!(retry(&mut admin, "SET k v"), text("OK"));
+    assert_eq!(admin.retry(&["SET", "k", "v"]), text("OK"));
 
     // The old leader misses the change.
     wait_until_stored(&cluster, leader, "admin");
@@ -92,7 +90,7 @@ fn users_survive_failover_restarts_and_a_wiped_node() {
         assert!(is_error(&call(&mut default, line), "not confirmed"), "{line}");
     }
     [second, third].into_iter().for_each(|node| start_closed(&mut cluster, node));
-    assert_eq!(retry(&mut stale, "GET k"), text("v"));
+    assert_eq!(stale.retry(&["GET", "k"]), text("v"));
     assert!(is_error(&call(&mut default, "GET k"), "NOAUTH"));
 
     assert!(contains(&cluster.data(third), b"on #") && !contains(&cluster.data(third), b"-secret"));
@@ -119,7 +117,7 @@ fn users_survive_the_split_merge_and_destruction_of_their_group() {
     set_user(&mut connect(cluster.client(3)), "moved on");
     for node in 1..=3 {
         let names = ["admin", "default", "merged", "moved"].map(text);
-        assert_eq!(retry(&mut connect(cluster.client(node)), "ACL USERS").list(), names);
+        assert_eq!(connect(cluster.client(node)).retry(&["ACL", "USERS"]).list(), names);
     }
 }
 
@@ -159,7 +157,7 @@ fn a_restarted_node_completes_the_home_group_that_must_confirm_its_users() {
     cluster.kill(1);
     cluster.start_node(1);
     assert_eq!(list(&cluster, 1).list().len(), 2);
-    wait_for("node 2 has a replica", TIMEOUT, || second_home(&cluster, 2).is_some());
+    wait_for("node 2 has a replica", || second_home(&cluster, 2).is_some());
 }
 
 #[test]
@@ -171,11 +169,11 @@ fn an_interrupted_creation_of_the_home_group_is_completed() {
             |node, step| call(&mut connect(cluster.client(node)), &format!("FLARE.ADMIN {step}"));
         (1..=created).for_each(|node| assert_eq!(step(node, "CREATE 20000 1 2 3"), text("ok")));
         assert!(is_error(&step(1, "CREATE 20000 1 3"), ""));
-        wait_for("two voters elect a leader", TIMEOUT, || {
+        wait_for("two voters elect a leader", || {
             created == 1 || (1..=2).any(|node| second_home(&cluster, node).unwrap().leads)
         });
         set_user(&mut connect(cluster.client(3)), "u");
-        wait_for("node 3 is a voter", TIMEOUT, || {
+        wait_for("node 3 is a voter", || {
             second_home(&cluster, 3).is_some_and(|it| it.conf.voters.len() == 3 && it.last.0 > 0)
         });
     }
@@ -184,19 +182,17 @@ fn an_interrupted_creation_of_the_home_group_is_completed() {
 #[test]
 fn a_cluster_without_users_needs_no_quorum_for_them() {
     let mut cluster = start("users-none");
-    wait_for("node 1 knows that there are no users", TIMEOUT, || {
-        cluster.data(1).join("USERS").exists()
-    });
+    wait_for("node 1 knows that there are no users", || cluster.data(1).join("USERS").exists());
     (1..=3).for_each(|node| cluster.kill(node));
     cluster.start_node(1);
-    wait_for("the node is up", TIMEOUT, || ask(cluster.client(1), &["PING"]).is_ok());
+    wait_for("the node is up", || ask(cluster.client(1), &["PING"]).is_ok());
     let mut client = connect(cluster.client(1));
     assert_eq!(call(&mut client, "PUBLISH c 1"), Reply::Integer(0));
     let users = call(&mut client, "ACL LIST");
     assert_eq!(users.list(), [text("user default on configpass ~* &* +@all")]);
 
     cluster.start_node(2);
-    wait_for("the first change is refused for lack of node 3", TIMEOUT, || {
+    wait_for("the first change is refused for lack of node 3", || {
         let reply = call(&mut client, "ACL SETUSER u");
         assert!(is_error(&reply, "CLUSTERDOWN the users were not changed"), "{reply:?}");
         is_error(&reply, "node 3 is unreachable")

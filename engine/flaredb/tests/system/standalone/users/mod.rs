@@ -9,42 +9,24 @@ mod tools;
 
 use std::net::SocketAddr;
 
-use super::{TIMEOUT, call, connect, text};
-use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::wait_for;
-use crate::support::resp::{Connection, Reply, command};
+use test_support::wait::wait_for;
 
-/// Starts a cluster of one node, so that the cluster port redirects nothing.
-fn start_single(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name).with_standalone();
-    (cluster.layout.replicas, cluster.layout.groups) = (1, 2);
-    cluster.layout.peers.truncate(1);
-    cluster.start_node(1);
-    wait_for("the node is ready", TIMEOUT, || is_ready(cluster.client(1)));
-    cluster
-}
+use super::{TIMEOUT, start_single, text};
+use crate::support::cluster::Cluster;
+use crate::support::resp::{Connection, Reply, command};
 
 fn is_error(reply: &Reply, part: &str) -> bool {
     matches!(reply, Reply::Error(text) if text.contains(part))
 }
 
-/// Sends a command until it meets no election. It may be applied more than once.
-fn retry(client: &mut Connection, line: &str) -> Reply {
-    let mut reply = Reply::Nil;
-    wait_for(line, TIMEOUT, || {
-        reply = call(client, line);
-        !["CLUSTERDOWN", "LOADING", "UNCERTAIN"].iter().any(|code| is_error(&reply, code))
-    });
-    reply
-}
-
 fn set_user(admin: &mut Connection, rules: &str) {
-    assert_eq!(retry(admin, &format!("ACL SETUSER {rules}")), text("OK"), "{rules}");
+    let words = Vec::from_iter(["ACL", "SETUSER"].into_iter().chain(rules.split(' ')));
+    assert_eq!(admin.retry(&words), text("OK"), "{rules}");
 }
 
 /// Waits until a node's file has a user. The reply to a change does not wait for one slow disk.
 fn wait_until_stored(cluster: &Cluster, node: usize, user: &str) {
-    wait_for("the user is stored", TIMEOUT, || {
+    wait_for("the user is stored", || {
         let file = std::fs::read(cluster.data(node).join("USERS"));
         file.is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(user))
     });
@@ -52,9 +34,8 @@ fn wait_until_stored(cluster: &Cluster, node: usize, user: &str) {
 
 /// Connects as a user whose password is its name followed by `-secret`.
 fn log_in(addr: SocketAddr, user: &str) -> Connection {
-    wait_for("the node listens", TIMEOUT, || Connection::open(addr, TIMEOUT).is_ok());
-    let mut client = connect(addr);
-    assert_eq!(retry(&mut client, &format!("AUTH {user} {user}-secret")), text("OK"), "{user}");
+    let mut client = wait_for("the node listens", || Connection::open(addr, TIMEOUT));
+    assert_eq!(client.retry(&["AUTH", user, &format!("{user}-secret")]), text("OK"), "{user}");
     client
 }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use test_support::hanging_disk::HangingDisk;
+use test_support::wait::wait_for;
 
-use super::{is_error, log_in, pipeline, retry, set_user, start_single, wait_until_stored};
-use crate::standalone::{TIMEOUT, call, connect, start, text};
-use crate::support::chaos::nemesis::signal;
+use super::{is_error, log_in, pipeline, set_user, start_single, wait_until_stored};
+use crate::standalone::{call, connect, start, text};
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, wait_for};
+use crate::support::node::ask;
 use crate::support::resp::{Reply, command};
 
 fn with_all_rights(user: &str) -> String {
@@ -24,7 +24,7 @@ fn a_starting_node_closes_the_logins_whose_revocation_it_missed() {
     }
     wait_until_stored(&cluster, 3, "limited");
     cluster.kill(3);
-    retry(&mut admin, "ACL DELUSER deleted").integer();
+    admin.retry(&["ACL", "DELUSER", "deleted"]).integer();
     for rules in ["off off", "rotated resetpass >new", "limited -monitor resetkeys resetchannels"] {
         set_user(&mut admin, rules);
     }
@@ -46,7 +46,7 @@ fn a_starting_node_closes_the_logins_whose_revocation_it_missed() {
     cluster.start_node(1);
     assert!(revoked.iter_mut().flatten().all(|client| client.is_closed_soon()));
     for (client, line) in limited.iter_mut().zip(&uses[..3]) {
-        assert!(is_error(&retry(client, line), "NOPERM"), "{line}");
+        assert!(is_error(&client.retry(&Vec::from_iter(line.split(' '))), "NOPERM"), "{line}");
     }
 }
 
@@ -60,10 +60,10 @@ fn a_node_that_was_cut_off_checks_its_logins_again() {
     (1..=2).for_each(|node| cluster.kill(node));
     // The node has noticed that it is alone by the time this fails.
     assert!(is_error(&call(&mut kept, "ACL DELUSER nobody"), "CLUSTERDOWN"));
-    signal(&mut cluster, 3, libc::SIGSTOP);
+    cluster.process(3).pause();
     (1..=2).for_each(|node| cluster.start_node(node));
     set_user(&mut log_in(cluster.client(1), "kept"), "off off");
-    signal(&mut cluster, 3, libc::SIGCONT);
+    cluster.process(3).resume();
     assert!(off.is_closed_soon());
     assert_eq!(call(&mut kept, "ACL WHOAMI"), text("kept"));
 }
@@ -94,7 +94,7 @@ fn monitor_ends_with_any_revocation_even_if_its_output_is_unread() {
     let line = format!("ECHO {}", "\x01".repeat(256 << 10));
     (0..6).for_each(|_| drop(call(&mut admin, &line)));
     set_user(&mut admin, "u -monitor");
-    wait_for("the socket is closed", TIMEOUT, || unread.send(b"\r\n").is_err());
+    wait_for("the socket is closed", || unread.send(b"\r\n").is_err());
 }
 
 #[test]
@@ -105,19 +105,19 @@ fn a_follower_whose_disk_hangs_enforces_every_change() {
     let mut admin = connect(cluster.client(1));
     set_user(&mut admin, &with_all_rights("u"));
     ask(cluster.client(3), &["FLARE.ADMIN", "DRAIN", "ON"]).unwrap();
-    wait_for("node 3 leads no group", TIMEOUT, || {
+    wait_for("node 3 leads no group", || {
         cluster.groups(3).unwrap().values().all(|group| matches!(group.leader, 1 | 2))
     });
     let mut client = log_in(cluster.standalone_addr(3), "u");
 
     disk.hang();
     set_user(&mut admin, "first on");
-    retry(&mut admin, "ACL DELUSER u").integer();
+    admin.retry(&["ACL", "DELUSER", "u"]).integer();
     let mut local = connect(cluster.standalone_addr(3));
     let reply = call(&mut local, "AUTH u u-secret");
     assert!(is_error(&reply, "WRONGPASS"), "{reply:?}");
     assert!(client.is_closed_soon());
-    retry(&mut local, "ACL DELUSER first").integer();
+    local.retry(&["ACL", "DELUSER", "first"]).integer();
     assert_eq!(call(&mut admin, "ACL GETUSER first"), Reply::Nil);
 }
 
@@ -135,18 +135,18 @@ fn delete_user_while_core_0_blocks() -> bool {
     let mut admin = connect(cluster.standalone_addr(1));
     set_user(&mut admin, &with_all_rights("u"));
     ask(cluster.client(3), &["FLARE.ADMIN", "DRAIN", "ON"]).unwrap();
-    wait_for("node 3 leads no group", TIMEOUT, || {
+    wait_for("node 3 leads no group", || {
         cluster.groups(3).unwrap().values().all(|group| matches!(group.leader, 1 | 2))
     });
     let mut clients = [(); 48].map(|()| log_in(cluster.client(3), "u"));
-    clients.iter_mut().for_each(|client| assert_eq!(retry(client, "ACL WHOAMI"), text("u")));
+    clients.iter_mut().for_each(|client| assert_eq!(client.retry(&["ACL", "WHOAMI"]), text("u")));
     // Core 2 would block too if it had yet to finish the writes of the drain.
     std::thread::sleep(Duration::from_secs(3));
 
     disk.hang();
-    assert_eq!(retry(&mut admin, "SET c 1"), text("OK"));
+    assert_eq!(admin.retry(&["SET", "c", "1"]), text("OK"));
     set_user(&mut admin, "first on");
-    retry(&mut admin, "ACL DELUSER u").integer();
+    admin.retry(&["ACL", "DELUSER", "u"]).integer();
     let (sender, pongs) = std::sync::mpsc::channel();
     let has_replied = std::thread::scope(|scope| {
         for client in &mut clients {

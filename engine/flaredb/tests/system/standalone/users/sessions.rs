@@ -1,8 +1,9 @@
 //! What open connections may do, and how a change on another node affects them.
 
-use super::{field, is_error, log_in, pipeline, retry, set_user, start_single};
-use crate::standalone::{TIMEOUT, call, connect, key_of_each_group, start, text};
-use crate::support::node::wait_for;
+use test_support::wait::wait_for;
+
+use super::{field, is_error, log_in, pipeline, set_user, start_single};
+use crate::standalone::{call, connect, key_of_each_group, start, text};
 use crate::support::resp::{Reply, command};
 
 #[test]
@@ -17,7 +18,7 @@ fn a_change_reaches_the_connections_of_other_nodes() {
     for key in key_of_each_group(&cluster) {
         let script = "return{redis.call('incr',KEYS[1]),redis.pcall('set',ARGV[1],1),\
                       redis.acl_check_cmd('get',KEYS[1]),redis.acl_check_cmd('get',ARGV[1])}";
-        let reply = retry(&mut client, &format!("EVAL {script} 1 {key} {{{key}}}secret"));
+        let reply = client.retry(&["EVAL", script, "1", &key, &format!("{{{key}}}secret")]);
         assert!(is_error(&reply.list()[1], "can't access"), "{reply:?}");
         assert_eq!(reply.list()[2..], [Reply::Integer(1), Reply::Nil]);
     }
@@ -30,21 +31,21 @@ fn a_change_reaches_the_connections_of_other_nodes() {
     });
     [&mut kept, &mut dropped].into_iter().for_each(|client| drop(client.receive().unwrap()));
     let mut watcher = connect(ports[1]);
-    wait_for("two clients are blocked", TIMEOUT, || {
+    wait_for("two clients are blocked", || {
         call(&mut watcher, "CLIENT LIST").text().matches("flags=b").count() == 2
     });
     set_user(&mut admin, "u resetchannels &a resetkeys ~q1");
     for line in ["PUBLISH b1 hidden", "PUBLISH a seen", "RPUSH q1 1", "RPUSH q2 2"] {
-        retry(&mut watcher, line).integer();
+        watcher.retry(&Vec::from_iter(line.split(' '))).integer();
     }
     assert_eq!(kept.receive().unwrap().list()[2], text("seen"));
     assert_eq!(served.receive().unwrap().list()[1], text("1"));
     assert!(dropped.receive().is_err() && blocked.receive().is_err());
-    assert_eq!(retry(&mut watcher, "LINDEX q2 0"), text("2"));
+    assert_eq!(watcher.retry(&["LINDEX", "q2", "0"]), text("2"));
 
     assert_eq!(call(&mut watcher, "CLIENT LIST").text().matches(" user=u ").count(), 2);
     assert_eq!(call(&mut watcher, "CLIENT KILL USER u TYPE pubsub"), Reply::Integer(1));
-    retry(&mut admin, "ACL DELUSER u nobody").integer();
+    admin.retry(&["ACL", "DELUSER", "u", "nobody"]).integer();
     assert!(client.is_closed_soon() && served.is_closed_soon());
     assert!(is_error(&call(&mut watcher, "AUTH u u-secret"), "WRONGPASS"));
 }

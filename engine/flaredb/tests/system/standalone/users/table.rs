@@ -1,13 +1,12 @@
 //! Sends every command of the server's table by every path, as a user who may not run it.
 
-use std::process::Command as Program;
-
 use test_support::ports::address;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
 use super::{field, is_error, log_in, pipeline, set_user, start_single};
-use crate::standalone::{TIMEOUT, call, connect, text};
-use crate::support::cluster::fresh_folder;
-use crate::support::node::{Process, ask, wait_for};
+use crate::redis_server;
+use crate::standalone::{call, connect, text};
 use crate::support::resp::{Connection, Reply};
 use crate::support::tools;
 
@@ -148,10 +147,9 @@ fn assert_refused(client: &mut Connection, all: &[Forbidden]) {
     // With one key the leader runs it, and otherwise the client's node.
     for keys in ["0", "1 ok{a}", "2 ok{a} ok{b}"].into_iter().filter(|_| !forbids("eval")) {
         let words = ["EVAL", SCRIPT].into_iter().chain(keys.split(' ')).chain(lines.clone());
-        let (words, mut replies) = (Vec::from_iter(words), Reply::Nil);
-        wait_for("the script ends within its time limit", TIMEOUT, || {
-            replies = client.call(&words).unwrap();
-            !is_error(&replies, "time limit")
+        let words = Vec::from_iter(words);
+        let replies = wait_for("the script ends within its time limit", || {
+            Some(client.call(&words).unwrap()).filter(|reply| !is_error(reply, "time limit"))
         });
         assert_eq!(replies.list().len(), all.len());
         for (line, reply) in lines.iter().zip(replies.list()) {
@@ -243,11 +241,8 @@ fn every_forbidden_command_key_and_channel_is_refused_by_every_path() {
 #[test]
 fn categories_and_decisions_equal_those_of_redis() {
     let Some(program) = tools::find("redis-server") else { return };
-    let (folder, addr, mut program) = (fresh_folder(), address(), Program::new(program));
-    program.args(["--bind", "127.0.0.1", "--save", "", "--port", &addr.port().to_string()]);
-    program.current_dir(folder.path());
-    let _redis = Process::spawn(program, &folder.path().join("log"));
-    wait_for("Redis is up", TIMEOUT, || ask(addr, &["PING"]).is_ok());
+    let (directory, addr) = (temp_dir(), address());
+    let _redis = redis_server::spawn(program, directory.path(), addr, &[]);
     let cluster = start_single("users-redis");
     let mut servers = [addr, cluster.client(1)].map(connect);
     servers.iter_mut().for_each(|server| set_user(server, &format!("u {RULES}")));

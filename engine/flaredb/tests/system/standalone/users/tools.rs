@@ -2,9 +2,11 @@
 
 use std::process::Command;
 
-use super::{is_error, log_in, retry, set_user, start_single};
+use test_support::temp_dir;
+
+use super::{is_error, log_in, set_user, start_single};
 use crate::standalone::{call, connect, start, text};
-use crate::support::cluster::{flaredb, fresh_folder};
+use crate::support::cluster::flaredb;
 use crate::support::node::PROGRAM;
 use crate::support::resp::Reply;
 use crate::support::tools::find;
@@ -18,7 +20,7 @@ fn documented(user: &str) -> String {
 
 #[test]
 fn the_tools_work_with_their_documented_users_and_no_others() {
-    let (mut cluster, folder) = (start("users-tools"), fresh_folder());
+    let (mut cluster, folder) = (start("users-tools"), temp_dir());
     let (at, file) = (cluster.client(1), folder.path().join("backup.rdb"));
     let run = |user: &str, line: &str| {
         let mut command = Command::new(PROGRAM);
@@ -28,7 +30,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
         if output.status.success() { Ok(text) } else { Err(text) }
     };
     let mut admin = connect(cluster.standalone_addr(1));
-    assert_eq!(retry(&mut admin, "SET k v"), text("OK"));
+    assert_eq!(admin.retry(&["SET", "k", "v"]), text("OK"));
     let operator = "operator on >operator-secret +flare.admin +info +acl|list".to_owned();
     for rules in [documented("backup"), documented("monitor"), operator, "default off".into()] {
         set_user(&mut admin, &rules);
@@ -55,7 +57,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     assert!(is_error(&call(&mut guest, "FLARE.ADMIN NODES"), "NOPERM"));
     run("operator", &format!("admin node add {node} --peer {peer} --client {client}")).unwrap();
     let users = call(&mut backup, "ACL LIST");
-    assert_eq!(retry(&mut log_in(client, "operator"), "ACL LIST"), users);
+    assert_eq!(log_in(client, "operator").retry(&["ACL", "LIST"]), users);
     assert!(guest.is_closed_soon());
 
     // The users are in a backup and in a salvaged file, and Redis ignores them.
@@ -71,7 +73,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
         set_user(&mut admin, "monitor on >kept");
         restore(&["--skip-users"]).unwrap();
         assert_eq!(call(&mut admin, "ACL USERS").list().len(), 2);
-        assert_eq!(retry(&mut admin, "FLUSHALL"), text("OK"));
+        assert_eq!(admin.retry(&["FLUSHALL"]), text("OK"));
         restore(&[]).unwrap();
         let restored = call(&mut log_in(other.client(1), "backup"), "ACL LIST");
         let differs = |line: &&Reply| !restored.list().contains(line);
