@@ -3,14 +3,12 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use flaredb::config::{Config, ConfigError, NodeEntry, NumberOrWord, Partial};
 use flaredb::node::Node;
 use flaredb::resp::reply::{Reply, put_command};
 pub(crate) use test_support::ports::address;
-
-const PATIENCE: Duration = Duration::from_secs(30);
+use test_support::wait::wait_for;
 
 /// The settings of node 1 among those whose clients connect here, with these over the usual ones.
 pub(crate) fn config(
@@ -28,6 +26,7 @@ pub(crate) fn config(
         cores: Some(NumberOrWord::Number(2)),
         groups: Some(4),
         pin: Some(false),
+        log_sync: Some("dsync".into()),
         segment_bytes: Some(16 << 20),
         ..Partial::default()
     };
@@ -37,12 +36,6 @@ pub(crate) fn config(
 /// Starts a node whose clients connect here.
 pub(crate) fn start(folder: &Path, client: SocketAddr, more: Partial) -> Node {
     Node::start(&config(folder, &[client], more).unwrap()).unwrap()
-}
-
-pub(crate) fn connect(addr: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream
 }
 
 /// The reply to a command given as words.
@@ -63,14 +56,12 @@ pub(crate) fn ask(stream: &mut TcpStream, words: &str) -> Reply {
 
 /// Waits until every slot has a leader.
 pub(crate) fn wait_until_ready(stream: &mut TcpStream) {
-    let started = Instant::now();
     let is_ok = |reply| matches!(reply, Reply::Bulk(text) if text.starts_with(b"cluster_state:ok"));
     // An unknown user gets LOADING until the users are confirmed. Unlike GET, AUTH does not wait.
     let is_loading = |reply| matches!(reply, Reply::Error(text) if text.starts_with(b"LOADING"));
-    while !is_ok(ask(stream, "CLUSTER INFO")) || is_loading(ask(stream, "AUTH unknown password")) {
-        assert!(started.elapsed() < PATIENCE, "the node lacks leaders or confirmed users");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for("the node has leaders and confirmed users", || {
+        is_ok(ask(stream, "CLUSTER INFO")) && !is_loading(ask(stream, "AUTH unknown password"))
+    });
 }
 
 /// Waits until the node has closed the connection.

@@ -1,16 +1,18 @@
-//! Connections that the server closes: idle, killed, unauthenticated, over the limit or malformed.
+//! Connections that the server closes: idle, killed, over the limit or malformed.
 
 use std::io::{Read as _, Write as _};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::Reply;
+use test_support::connect;
+use test_support::wait::wait_for;
 
-use crate::common::one_node::{address, ask, connect, start, wait_for_end};
+use crate::common::one_node::{address, ask, start, wait_for_end};
 
 #[test]
 fn only_killed_and_idle_clients_are_disconnected() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = test_support::temp_dir();
     let addr = address();
     let node = start(folder.path(), addr, Partial::default());
     // On both cores.
@@ -39,21 +41,8 @@ fn only_killed_and_idle_clients_are_disconnected() {
 }
 
 #[test]
-fn an_unauthenticated_client_is_disconnected() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let addr = address();
-    let more = Partial { password: Some("secret".into()), ..Partial::default() };
-    let node = start(folder.path(), addr, more);
-    let (mut known, mut stranger) = (connect(addr), connect(addr));
-    assert_eq!(ask(&mut known, "AUTH secret"), Reply::Status(b"OK".into()));
-    wait_for_end(&mut stranger);
-    assert_eq!(ask(&mut known, "PING"), Reply::Status(b"PONG".into()));
-    node.shutdown();
-}
-
-#[test]
 fn a_client_over_the_limit_gets_an_error() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = test_support::temp_dir();
     let addr = address();
     let limits = LimitsEntry { connections_max: Some(2), ..LimitsEntry::default() };
     let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
@@ -68,22 +57,17 @@ fn a_client_over_the_limit_gets_an_error() {
     let info = String::from_utf8(info).unwrap();
     assert!(info.contains("maxclients:2\r\n") && info.contains("rejected_connections:1\r\n"));
     drop(clients);
-    let started = Instant::now();
-    // It may take a moment until the node has seen that they left.
-    let refused = || {
+    wait_for("a client is accepted again", || {
         let stream = connect(addr);
         stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        (&stream).read_to_string(&mut String::new()).is_ok()
-    };
-    while refused() {
-        assert!(started.elapsed() < Duration::from_secs(10), "nobody is let in again");
-    }
+        (&stream).read_to_string(&mut String::new()).is_err()
+    });
     node.shutdown();
 }
 
 #[test]
 fn a_protocol_error_is_delivered_before_the_connection_closes() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = test_support::temp_dir();
     let addr = address();
     let node = start(folder.path(), addr, Partial::default());
     let (mut client, mut told) = (connect(addr), String::new());
@@ -95,7 +79,7 @@ fn a_protocol_error_is_delivered_before_the_connection_closes() {
 
 #[test]
 fn a_command_sent_byte_by_byte_gets_a_reply() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = test_support::temp_dir();
     let addr = address();
     let node = start(folder.path(), addr, Partial::default());
     let mut client = connect(addr);

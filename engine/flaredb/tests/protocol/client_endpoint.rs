@@ -6,10 +6,11 @@ use flaredb::config::{Config, Partial};
 use flaredb::node::Node;
 use flaredb::resp::reply::Reply;
 use flaredb::slots::slot_of;
+use test_support::connect;
 use test_support::ports::port_with;
 
 use crate::common::one_node;
-use crate::common::one_node::{ask, connect, wait_until_ready};
+use crate::common::one_node::{ask, wait_until_ready};
 
 /// The first of two free ports in a row.
 fn two_ports() -> SocketAddr {
@@ -43,7 +44,7 @@ fn owners(stream: &mut TcpStream) -> Vec<(i64, i64, i64, Vec<u8>)> {
 
 #[test]
 fn clients_that_know_the_cluster_reach_the_right_core() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = test_support::temp_dir();
     let first = two_ports();
     let node = Node::start(&config(folder.path(), &[first]).unwrap()).unwrap();
     let port = |core: u16| SocketAddr::new(first.ip(), first.port() + core);

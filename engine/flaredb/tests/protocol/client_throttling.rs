@@ -3,27 +3,29 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use flaredb::config::{LimitsEntry, Partial};
 use flaredb::resp::reply::{Reply, put_command};
+use test_support::connect;
+use test_support::wait::wait_for;
 
-use crate::common::one_node::{address, ask, connect, start, wait_until_ready};
+use crate::common::one_node::{address, ask, start, wait_until_ready};
 
-const RATE: u64 = 1 << 20;
+const MIB: u64 = 1 << 20;
+/// A core saves up to four seconds of this rate.
+const RATE: u64 = 4 * MIB;
 
-/// Says in one go what takes eight seconds at that rate, twice what a core saves, then that this
-/// was all; expects every answer in its place. It is little work: a slow disk or processor would be
-/// pace enough.
-fn flood(addr: SocketAddr) {
+/// Sends in one write what takes `seconds` at that rate, closes its half of the connection, and
+/// expects every reply in order. It is little work, or a slow disk or CPU would set the pace.
+fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
     let (mut commands, mut expected) = (Vec::new(), String::from("+OK\r\n"));
-    put_command(&mut commands, &[b"SET", b"count", b"0"]);
-    for count in 1..=8 {
-        while (commands.len() as u64) < count * RATE {
+    put_command(&mut commands, &[b"SET", counter, b"0"]);
+    for count in 1..=seconds * RATE / MIB {
+        while (commands.len() as u64) < count * MIB {
             put_command(&mut commands, &[b"HEXISTS", b"none", &[b'f'; 16_000]]);
             expected.push_str(":0\r\n");
         }
-        put_command(&mut commands, &[b"INCR", b"count"]);
+        put_command(&mut commands, &[b"INCR", counter]);
         expected.push_str(&format!(":{count}\r\n"));
     }
     // More than is taken in one go, and nothing comes of it.
@@ -39,7 +41,7 @@ fn flood(addr: SocketAddr) {
 
 #[test]
 fn a_flood_is_paced_only_while_others_ask() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = test_support::temp_dir();
     let addr = address();
     let limits = LimitsEntry { flood_bytes_per_second: Some(RATE), ..LimitsEntry::default() };
     let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
@@ -47,17 +49,17 @@ fn a_flood_is_paced_only_while_others_ask() {
     // The cores take turns: this one comes to the first.
     let mut modest = connect(addr);
     wait_until_ready(&mut modest);
-    flood(addr);
+    flood(addr, b"a", 8);
     assert_eq!(pauses(0) + pauses(1), 0);
 
-    let started = Instant::now();
-    while pauses(0) == 0 || pauses(1) == 0 {
-        assert!(started.elapsed() < Duration::from_secs(60), "a flood is never paced");
-        let flooding = thread::spawn(move || flood(addr));
-        while !flooding.is_finished() {
+    // Each round floods both cores, so that neither saves up while the other is paced.
+    wait_for("both cores pace a flood", || {
+        let floods = [b"a", b"b"].map(|counter| thread::spawn(move || flood(addr, counter, 2)));
+        while !floods.iter().all(thread::JoinHandle::is_finished) {
             assert_eq!(ask(&mut modest, "EXISTS none"), Reply::Integer(0));
         }
-        flooding.join().unwrap();
-    }
+        floods.into_iter().for_each(|flood| flood.join().unwrap());
+        pauses(0) > 0 && pauses(1) > 0
+    });
     node.shutdown();
 }

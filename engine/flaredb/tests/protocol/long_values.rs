@@ -2,12 +2,14 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use flaredb::config::Partial;
 use flaredb::resp::reply::put_command;
+use test_support::connect;
 
-use crate::common::one_node::{address, connect, start, wait_until_ready};
+use crate::common::one_node::{address, start, wait_until_ready};
 
 /// Around the lengths from which on values are shared, and leave in pieces.
 const LENGTHS: [usize; 7] = [5, 16_300, 16_384, 65_536, 65_537, 262_144, 1 << 20];
@@ -42,14 +44,17 @@ impl Talk {
             }
         }
         sender.join().unwrap();
-        let differs = got.iter().zip(&self.expected).position(|(a, b)| a != b);
+        let differs = || got.iter().zip(&self.expected).position(|(a, b)| a != b);
         let lengths = (got.len(), self.expected.len());
-        assert!(differs.is_none() && lengths.0 == lengths.1, "{differs:?} {lengths:?}");
+        assert!(got == self.expected, "{:?} {lengths:?}", differs());
     }
 }
 
-fn value(length: usize) -> Vec<u8> {
-    (0..length as u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect()
+fn value(length: usize) -> &'static [u8] {
+    static BYTES: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        (0..1u32 << 20).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect()
+    });
+    &BYTES[..length]
 }
 
 fn bulk(value: &[u8]) -> Vec<u8> {
@@ -62,7 +67,7 @@ fn node(folder: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
     let node = start(folder.path(), client, Partial::default());
     let mut talk = Talk::default();
     for length in LENGTHS {
-        talk.say(&[b"SET", format!("{{x}}{length}").as_bytes(), &value(length)], b"+OK\r\n");
+        talk.say(&[b"SET", format!("{{x}}{length}").as_bytes(), value(length)], b"+OK\r\n");
     }
     wait_until_ready(&mut connect(client));
     talk.hold(connect(client), Duration::ZERO);
@@ -79,7 +84,7 @@ fn long_values_come_whole_and_in_order() {
         for round in 0..3 {
             for length in LENGTHS {
                 let key = format!("{{x}}{length}");
-                let long = bulk(&value(length));
+                let long = bulk(value(length));
                 talk.say(&[b"GET", key.as_bytes()], &long);
                 talk.say(&[b"PING"], b"+PONG\r\n");
                 let note = format!("{round}-{length}");
@@ -102,9 +107,9 @@ fn many_long_values_are_not_too_many_for_who_takes_them() {
     let mut talk = Talk::default();
     // Short answers before do not promise short ones after.
     for _ in 0..300 {
-        talk.say(&[b"GET", b"{x}5"], &bulk(&value(5)));
+        talk.say(&[b"GET", b"{x}5"], &bulk(value(5)));
     }
-    let long = bulk(&value(1 << 20));
+    let long = bulk(value(1 << 20));
     for _ in 0..128 {
         talk.say(&[b"GET", b"{x}1048576"], &long);
     }

@@ -139,28 +139,34 @@ fn sets_that_are_too_large_to_combine_are_not_copied() {
 fn keys_stops_reading_at_the_limit() {
     let (mut host, mut client, tags) = many_groups();
     for (tag, n) in tags.iter().flat_map(|tag| (0..16).map(move |n| (tag, n))) {
-        let key = format!("{tag}{n}{}", "k".repeat(MIB / 4));
+        let key = format!("{n}{tag}{}", "k".repeat(MIB / 4));
         client.raw(&mut host, &[b"SET", key.as_bytes(), b""]);
     }
     assert_refused(measure(&mut host, &mut client, "KEYS *"), "32 MiB", 5 * REPLY_BYTES_MAX / 2);
-    let (reply, _) = measure(&mut host, &mut client, "KEYS {*}15*");
+    let (reply, _) = measure(&mut host, &mut client, "KEYS 15*");
     assert!(matches!(reply, Reply::Array(keys) if keys.len() == GROUPS));
 }
 
 #[test]
 fn the_limit_counts_the_bytes_that_the_client_receives() {
     // In RESP a name of 1,015 bytes takes 1 KiB, and the array has a header.
-    let name = |n: usize| format!("{n:01015}");
+    let zeros = "0".repeat(1005);
     let (mut host, last) = (Host::new(2), REPLY_BYTES_MAX / 1024 - 1);
     let mut client = host.connect();
-    for n in 0..=last {
-        if n == last {
-            for command in [&b"KEYS 0*\r\n"[..], b"HKEYS hash\r\n"] {
-                assert_eq!(client.send(&mut host, command).len(), REPLY_BYTES_MAX - 1024 + 8);
-            }
+    let add = |host: &mut Host, client: &mut Client, numbers: &[usize]| {
+        // The two tags are in different groups.
+        let tag = ["{bar}", "{foo}"][numbers[0] / 256 % 2];
+        let names = Vec::from_iter(numbers.iter().map(|n| format!("{zeros}{n:05}{tag}")));
+        let pairs = Vec::from_iter(names.iter().flat_map(|name| [name.as_bytes(), b"v"]));
+        for command in [&[&b"MSET"[..]][..], &[b"HSET", b"hash"]] {
+            client.raw(host, &[command, &pairs].concat());
         }
-        client.send(&mut host, format!("SET {0} v\r\nHSET hash {0} v\r\n", name(n)).as_bytes());
+    };
+    Vec::from_iter(0..last).chunks(256).for_each(|numbers| add(&mut host, &mut client, numbers));
+    for command in [&b"KEYS 0*\r\n"[..], b"HKEYS hash\r\n"] {
+        assert_eq!(client.send(&mut host, command).len(), REPLY_BYTES_MAX - 1024 + 8);
     }
+    add(&mut host, &mut client, &[last]);
     let refused =
         ["KEYS 0*", "HKEYS hash"].map(|it| client.text(&mut host, it).starts_with("-ERR"));
     assert_eq!(refused, [true; 2]);
