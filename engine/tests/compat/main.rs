@@ -7,23 +7,20 @@
 
 #[path = "../../examples/range_store/range.rs"]
 mod range;
-#[path = "../release/mod.rs"]
-mod release;
 #[path = "../../examples/range_store/store.rs"]
 mod store;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use engine::{Client, Engine, GroupId, NodeId, Outcome, TestCluster};
+use engine::{Client, Engine, GroupId, NodeId, TestCluster};
+use test_support::release::THIRD;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::range::{Command, Link, Reply};
-use crate::release::{THIRD, TIMEOUT};
 use crate::store::{SESSION_PREFIX, Store};
-use crate::support::wait_for;
 
 /// Each group, and a key in its range.
 const RANGES: [(GroupId, &str); 3] = [(GroupId(1), "a"), (GroupId(3), "f"), (GroupId(2), "m")];
@@ -34,18 +31,10 @@ fn start(directory: &Path) -> TestCluster {
     TestCluster::new(directory, 3, 1, build).unwrap()
 }
 
-fn retry(mut request: impl FnMut() -> Outcome) -> Bytes {
-    let mut reply = None;
-    wait_for("the request succeeds", TIMEOUT, || {
-        reply = request().ok();
-        reply.is_some()
-    });
-    reply.unwrap()
-}
-
 /// Reads the replicas on the client's node, and follows the links between the ranges.
 fn get(client: &Client, group: GroupId, key: &str) -> Reply {
-    match postcard::from_bytes(&retry(|| client.read_on_follower(group, key).wait())).unwrap() {
+    let reply = wait_for("the read", || client.read_on_follower(group, key).wait());
+    match postcard::from_bytes(&reply).unwrap() {
         Reply::Moved(Link(_, next)) => get(client, GroupId(next), key),
         reply => reply,
     }
@@ -57,7 +46,7 @@ fn assert_sessions(client: &Client) {
     for hex in THIRD.lines("session-entries.txt") {
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let entry = Bytes::from_iter((0..hex.len()).step_by(2).map(byte));
-        let reply = retry(|| client.write(GroupId(1), entry.clone()).wait());
+        let reply = wait_for("the write", || client.write(GroupId(1), entry.clone()).wait());
         assert_eq!(reply, [SESSION_PREFIX, &[0], &five].concat(), "{hex}");
     }
 }
@@ -75,7 +64,7 @@ fn assert_content(cluster: &TestCluster, content: &BTreeMap<&str, &str>) {
     }
     let admin = cluster.client(NodeId(1)).cluster_admin(TIMEOUT);
     for (group, _) in RANGES {
-        wait_for("all replicas are compared", TIMEOUT, || {
+        wait_for("all replicas are compared", || {
             let digests = admin.compare_replicas(group).unwrap();
             assert!(!digests.has_diverged(), "group {group}: {digests:?}");
             digests.unchecked.is_empty()
@@ -86,7 +75,7 @@ fn assert_content(cluster: &TestCluster, content: &BTreeMap<&str, &str>) {
 #[test]
 fn released_data_directories_of_the_example_open() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let directory = temp_dir();
     THIRD.unpack(directory.path());
     let lines = THIRD.lines("content.txt");
     let mut content = BTreeMap::from_iter(lines.iter().map(|line| line.split_once(' ').unwrap()));

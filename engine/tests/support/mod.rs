@@ -2,22 +2,94 @@
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
 
-use engine::{NodeId, NodeSpec};
-pub(crate) use test_support::ports::addresses;
+use bytes::Bytes;
+use engine::{
+    ApplyBatch, Client, Engine, EngineConfig, LogSync, NodeId, NodeSpec, Outcome, RestoreError,
+    StateMachine,
+};
+use test_support::ports::addresses;
+use test_support::wait::wait_for;
 
-/// Nodes at such addresses, numbered from 1; they serve no clients.
+/// Returns nodes with reserved peer addresses, numbered from 1. They serve no clients.
 pub(crate) fn nodes(count: usize) -> Vec<NodeSpec> {
     let spec = |(id, peer_addr)| NodeSpec { id: NodeId(id), peer_addr, client_addr: None };
     (1..).zip(addresses(count)).map(spec).collect()
 }
 
-/// Waits until something holds; panics saying what did not.
-pub(crate) fn wait_for(what: &str, patience: Duration, mut holds: impl FnMut() -> bool) {
-    let until = Instant::now() + patience;
-    while !holds() {
-        assert!(Instant::now() < until, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(10));
+/// Makes a node cheap to start: it does not calibrate its disk, pin a CPU or fill large segments.
+pub(crate) fn small(config: EngineConfig) -> EngineConfig {
+    EngineConfig { log_sync: LogSync::Dsync, pin: false, segment_bytes: 1 << 20, ..config }
+}
+
+/// Returns a [small] [`EngineConfig::new`].
+pub(crate) fn member(node: NodeId, nodes: Vec<NodeSpec>, data: impl Into<PathBuf>) -> EngineConfig {
+    small(EngineConfig::new(node, nodes, data))
+}
+
+/// Returns a [small] [`EngineConfig::single`].
+pub(crate) fn single(data: impl Into<PathBuf>, groups: u64) -> EngineConfig {
+    small(EngineConfig::single(data, groups))
+}
+
+/// Returns the sum of a metric over the node's shards.
+pub(crate) fn metric(engine: &Engine, name: &str) -> u64 {
+    engine.metrics().total(name).unwrap()
+}
+
+/// Tries a request on each node in turn until it succeeds. An uncertain write is repeated too.
+#[track_caller]
+pub(crate) fn ask(clients: &[Client], request: impl Fn(&Client) -> Outcome) -> Bytes {
+    wait_for("a reply", || {
+        let mut errors = Vec::new();
+        let mut outcomes = clients.iter().map(&request);
+        outcomes.find_map(|outcome| outcome.map_err(|error| errors.push(error)).ok()).ok_or(errors)
+    })
+}
+
+/// Counts commands, and replies with the count in big-endian order.
+#[derive(Default)]
+pub(crate) struct Count {
+    count: u64,
+    padding_bytes: usize,
+}
+
+impl Count {
+    /// Returns one whose snapshots have this many extra bytes.
+    pub(crate) fn padded(padding_bytes: usize) -> Self {
+        Self { count: 0, padding_bytes }
+    }
+}
+
+impl StateMachine for Count {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        while let Some((_, _, reply)) = batch.next_entry() {
+            self.count += 1;
+            self.read(&[], reply);
+        }
+    }
+
+    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.extend_from_slice(&self.count.to_be_bytes());
+    }
+
+    fn digest(&self) -> u64 {
+        self.count
+    }
+
+    fn begin_snapshot(&mut self) -> bool {
+        true
+    }
+
+    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+        self.read(&[], chunk);
+        chunk.append(&mut vec![7; self.padding_bytes]);
+        false
+    }
+
+    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.count = u64::from_be_bytes(*chunk.first_chunk().ok_or(RestoreError("too short"))?);
+        Ok(())
     }
 }

@@ -4,16 +4,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, RequestError,
-    StateMachine,
+    ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, StateMachine,
 };
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
-use crate::support::{nodes, wait_for};
+use crate::support::{ask, member, metric, nodes};
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const GROUP: GroupId = GroupId(1);
 /// More than a leader keeps of what was fetched before.
 const WRITES: u32 = 600;
@@ -33,10 +32,8 @@ impl StateMachine for Chain {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while let Some((id, command, _)) = batch.next_entry() {
             self.count += 1;
-            for word in command.chunks(8).map(|chunk| chunk.iter().map(|&b| u64::from(b))) {
-                let word = word.fold(id.index.0, |word, byte| word << 8 ^ byte);
-                self.chain = (self.chain ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-            }
+            let word = (id.index.0 << 32) | u64::from(crc32c::crc32c(command));
+            self.chain = (self.chain ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         }
         self.seen.lock().unwrap().insert(self.node, (self.count, self.chain));
     }
@@ -50,9 +47,7 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path, seen: &Seen) -> Engine {
     let replicas = nodes.iter().map(|n| n.id).collect();
     let config = EngineConfig {
         groups: vec![GroupSpec { id: GROUP, replicas }],
-        pin: false,
-        segment_bytes: 1 << 20,
-        ..EngineConfig::new(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
+        ..member(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
     };
     let seen = Arc::clone(seen);
     Engine::builder(config)
@@ -64,33 +59,17 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path, seen: &Seen) -> Engine {
 }
 
 fn write(clients: &[Client], number: u32) {
-    let until = Instant::now() + Duration::from_secs(60);
-    let mut place = 0;
     let command = number.to_le_bytes().repeat(COMMAND_BYTES / 4);
-    loop {
-        match clients[place % clients.len()].write(GROUP, command.clone()).wait() {
-            Ok(_) => return,
-            Err(RequestError::NotLeader { leader }) if leader.0 as usize <= clients.len() => {
-                place = leader.0 as usize - 1;
-            }
-            Err(_) => {
-                place += 1;
-                std::thread::sleep(Duration::from_millis(20));
-            }
-        }
-        assert!(Instant::now() < until, "no leader answers");
-    }
+    ask(clients, |client| client.write(GROUP, command.clone()).wait());
 }
 
 fn fetches(engines: &[Engine]) -> u64 {
-    let of = |s: &engine::ShardMetrics| s.each().find(|(n, _)| *n == "wal_fetches").map(|m| m.1);
-    let engines = engines.iter().map(Engine::view);
-    engines.flat_map(|view| view.shards().iter().filter_map(|s| of(s)).collect::<Vec<_>>()).sum()
+    engines.iter().map(|engine| metric(engine, "wal_fetches")).sum()
 }
 
 #[test]
 fn a_follower_catches_up_from_a_cold_log() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (nodes, seen) = (nodes(3), Seen::default());
     let engines = |ids: std::ops::RangeInclusive<u64>| -> Vec<Engine> {
         ids.map(|id| start(id, &nodes, folder.path(), &seen)).collect()
@@ -109,12 +88,12 @@ fn a_follower_catches_up_from_a_cold_log() {
         let seen = seen.lock().unwrap();
         ids.iter().all(|id| seen.get(id) == Some(&written))
     };
-    wait_for("the two have applied their logs again", PATIENCE, || applied(&[1, 2]));
+    wait_for("the two have applied their logs again", || applied(&[1, 2]));
     let before = fetches(&two);
     assert!(before > 10, "a log of 12 MB was read in pieces: {before}");
 
     let three = engines(3..=3);
-    wait_for("the third has caught up", PATIENCE, || applied(&[1, 2, 3]));
+    wait_for("the third has caught up", || applied(&[1, 2, 3]));
     let after = fetches(&two);
     assert!(after > before + 3, "its leader read again what it had let go: {before}, {after}");
     three.into_iter().chain(two).for_each(Engine::shutdown);

@@ -2,14 +2,16 @@
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engine::{
     ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, Outcome,
     RequestError, StateMachine,
 };
+use test_support::temp_dir;
+use test_support::wait::TIMEOUT;
 
-use crate::support::nodes;
+use crate::support::{self, member, nodes, single};
 
 const GROUPS: u64 = 6;
 const SHARDS: usize = 2;
@@ -42,31 +44,23 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path) -> Engine {
     let config = EngineConfig {
         groups: groups.collect(),
         shards: SHARDS,
-        pin: false,
-        segment_bytes: 1 << 20,
-        ..EngineConfig::new(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
+        ..member(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
     };
     Engine::builder(config).state_machine(|_| Box::<Journal>::default()).start().unwrap()
 }
 
-/// Asks the leader, wherever it is, until it answers.
+/// Asks the leader, wherever it is, and never repeats an uncertain write.
 fn ask(clients: &[Client], request: impl Fn(&Client) -> Outcome) -> Vec<u8> {
-    let until = Instant::now() + Duration::from_secs(20);
-    let mut place = 0;
-    loop {
-        match request(&clients[place % clients.len()]) {
-            Ok(reply) => return reply.to_vec(),
-            Err(RequestError::Uncertain { id }) => panic!("the fate of {id} is unknown"),
-            Err(RequestError::NotLeader { leader }) => place = leader.0 as usize - 1,
-            Err(_) => place += 1,
-        }
-        assert!(Instant::now() < until, "no leader answers");
-    }
+    let certain = |client: &Client| match request(client) {
+        Err(RequestError::Uncertain { id }) => panic!("the outcome of {id} is unknown"),
+        outcome => outcome,
+    };
+    support::ask(clients, certain).to_vec()
 }
 
 #[test]
 fn three_nodes_agree_and_come_back() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let nodes = nodes(3);
     let engines: Vec<Engine> = (1..=3).map(|n| start(n, &nodes, folder.path())).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
@@ -93,8 +87,8 @@ fn three_nodes_agree_and_come_back() {
 
 #[test]
 fn a_handle_works_without_leaving_its_shard() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let config = EngineConfig { shards: 2, ..EngineConfig::single(folder.path(), 4) };
+    let folder = temp_dir();
+    let config = EngineConfig { shards: 2, pin: true, ..single(folder.path(), 4) };
     let engine =
         Engine::builder(config).state_machine(|_| Box::<Journal>::default()).start().unwrap();
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -111,15 +105,15 @@ fn a_handle_works_without_leaving_its_shard() {
         });
     });
     assert!(accepted);
-    let answer = receiver.recv_timeout(Duration::from_secs(10)).unwrap();
+    let answer = receiver.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(answer.unwrap().as_ref(), [8]);
     engine.shutdown();
 }
 
 #[test]
 fn an_idle_node_does_not_turn() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let engine = Engine::builder(EngineConfig::single(folder.path(), 8))
+    let folder = temp_dir();
+    let engine = Engine::builder(EngineConfig { pin: true, ..single(folder.path(), 8) })
         .state_machine(|_| Box::<Journal>::default())
         .start()
         .unwrap();
@@ -138,27 +132,27 @@ fn an_idle_node_does_not_turn() {
 
 #[test]
 fn what_keeps_a_node_from_starting_is_said_in_one_sentence() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let start = |config| {
         let builder = Engine::builder(config).state_machine(|_| Box::<Journal>::default());
         builder.start().unwrap_err().to_string()
     };
     let file = folder.path().join("file");
     std::fs::write(&file, "in the way").unwrap();
-    let error = start(EngineConfig::single(&file, 1));
+    let error = start(single(&file, 1));
     assert!(error.contains("cannot be used") && error.contains("choose a directory"), "{error}");
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut nodes = nodes(3);
     nodes[0].peer_addr = taken.local_addr().unwrap();
-    let error = start(EngineConfig::new(NodeId(1), nodes, folder.path().join("a")));
+    let error = start(member(NodeId(1), nodes, folder.path().join("a")));
     assert!(error.contains("already in use"), "{error}");
 
-    let running = Engine::builder(EngineConfig::single(folder.path().join("b"), 1))
+    let running = Engine::builder(single(folder.path().join("b"), 1))
         .state_machine(|_| Box::<Journal>::default())
         .start()
         .unwrap();
-    let error = start(EngineConfig::single(folder.path().join("b"), 1));
+    let error = start(single(folder.path().join("b"), 1));
     assert!(error.contains("WAL of shard 0"), "{error}");
     running.shutdown();
 }

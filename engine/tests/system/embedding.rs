@@ -22,22 +22,15 @@ use engine::{
     AdminStep, Client, Engine, EngineBuilder, EngineConfig, GroupId, NodeId, NodeSpec, TestCluster,
 };
 use tempfile::TempDir;
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support;
+use crate::support::{single, small};
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// These two share a shard on every node.
 const GROUP: GroupId = GroupId(1);
 const NEIGHBOUR: GroupId = GroupId(3);
-
-fn wait_for(name: &str, holds: impl FnMut() -> bool) {
-    support::wait_for(name, TIMEOUT, holds);
-}
-
-fn data_dir() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
 
 /// Counts the snapshot files in a data directory.
 fn snapshot_files(data: &Path) -> usize {
@@ -57,16 +50,12 @@ impl Cluster {
     ) -> Self {
         let _ = tracing_subscriber::fmt().with_test_writer().with_thread_names(true).try_init();
         let build = move |config: EngineConfig| {
-            let (node, mebibyte) = (config.node.0, 1 << 20);
-            let config = EngineConfig {
-                shards: 1 + node as usize % 2,
-                segment_bytes: mebibyte,
-                snapshot_log_bytes: mebibyte,
-                ..config
-            };
+            let node = config.node.0;
+            let shards = 1 + node as usize % 2;
+            let config = EngineConfig { shards, snapshot_log_bytes: 1 << 20, ..small(config) };
             configure(node, Engine::builder(config))
         };
-        let dir = data_dir();
+        let dir = temp_dir();
         let cluster = Self { nodes: TestCluster::new(dir.path(), 3, 4, build).unwrap(), _dir: dir };
         assert!((1..=3).all(|node| cluster.engine(node).wait_for_leaders(TIMEOUT)));
         cluster.wait_until_healthy();

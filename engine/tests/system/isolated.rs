@@ -3,48 +3,25 @@
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use engine::{
-    ApplyBatch, Engine, EngineConfig, GroupId, OnDamage, RequestError, StartError, StateMachine,
-};
+use engine::{Engine, EngineConfig, GroupId, OnDamage, RequestError, StartError};
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 use wal::inspect::{Files, Item, walk};
 
-/// How many commands there were.
-#[derive(Default)]
-struct Count(u64);
-
-impl StateMachine for Count {
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
-        while let Some((_, _, reply)) = batch.next_entry() {
-            self.0 += 1;
-            reply.extend_from_slice(&self.0.to_be_bytes());
-        }
-    }
-    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0.to_be_bytes());
-    }
-    fn digest(&self) -> u64 {
-        self.0
-    }
-}
+use crate::support::{Count, single};
 
 fn start(data: &Path, on_log_damage: OnDamage) -> Result<Engine, StartError> {
-    let segment_bytes = 1 << 20;
-    let config =
-        EngineConfig { on_log_damage, segment_bytes, pin: false, ..EngineConfig::single(data, 3) };
+    let config = EngineConfig { on_log_damage, ..single(data, 3) };
     Engine::builder(config).state_machine(|_| Box::<Count>::default()).start()
 }
 
 /// Asks until the group has a leader.
 fn write(engine: &Engine, group: u64) -> Result<Vec<u8>, RequestError> {
-    let until = Instant::now() + Duration::from_secs(20);
-    loop {
-        match engine.client().write(GroupId(group), vec![7; 600]).wait() {
-            Err(RequestError::NoLeader) if Instant::now() < until => {}
-            other => return other.map(|reply| reply.to_vec()),
-        }
-    }
+    wait_for("a leader", || match engine.client().write(GroupId(group), vec![7; 600]).wait() {
+        Err(RequestError::NoLeader) => None,
+        outcome => Some(outcome.map(|reply| reply.to_vec())),
+    })
 }
 
 /// Damages the payload of the newest entry of a group that has one.
@@ -70,7 +47,7 @@ fn damage(wal: &Path, group: u64) {
 
 #[test]
 fn a_group_that_lost_an_entry_neither_votes_nor_answers_and_the_others_serve() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let engine = start(folder.path(), OnDamage::Fail).unwrap();
     for count in 1..=5_u64 {
         for group in 1..=3 {

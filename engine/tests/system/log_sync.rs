@@ -2,41 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use engine::{ApplyBatch, Engine, EngineConfig, GroupId, LogSync, StateMachine};
-use tempfile::TempDir;
+use engine::{Engine, EngineConfig, GroupId, LogSync};
+use test_support::temp_dir;
+use test_support::wait::TIMEOUT;
 
-/// How many commands there were.
-#[derive(Default)]
-struct Count(u64);
-
-impl StateMachine for Count {
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
-        while let Some((_, _, reply)) = batch.next_entry() {
-            self.0 += 1;
-            reply.extend_from_slice(&self.0.to_be_bytes());
-        }
-    }
-    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0.to_be_bytes());
-    }
-    fn digest(&self) -> u64 {
-        self.0
-    }
-}
-
-fn folder() -> TempDir {
-    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
+use crate::support::{Count, single};
 
 fn start(data: &Path, log_sync: LogSync) -> Engine {
-    let segment_bytes = 1 << 20;
-    let config =
-        EngineConfig { log_sync, segment_bytes, pin: false, ..EngineConfig::single(data, 1) };
+    let config = EngineConfig { log_sync, ..single(data, 1) };
     let engine = Engine::builder(config).state_machine(|_| Box::<Count>::default()).start();
     let engine = engine.unwrap();
-    assert!(engine.wait_for_leaders(Duration::from_secs(20)));
+    assert!(engine.wait_for_leaders(TIMEOUT));
     engine
 }
 
@@ -58,7 +35,7 @@ fn ten_more(data: &Path, log_sync: LogSync, before: u64) -> &'static str {
 
 #[test]
 fn each_method_goes_on_where_another_ended() {
-    let dir = folder();
+    let dir = temp_dir();
     let mut before = 0;
     for (sync, expected) in [
         (LogSync::Blocking, "blocking"),
@@ -74,7 +51,7 @@ fn each_method_goes_on_where_another_ended() {
 
 #[test]
 fn the_measured_method_is_remembered() {
-    let dir = folder();
+    let dir = temp_dir();
     let first = ten_more(dir.path(), LogSync::Auto, 0);
     assert!(["dsync", "flush"].contains(&first), "{first}");
     let remembered = std::fs::read_to_string(dir.path().join("SYNC")).unwrap();
@@ -106,7 +83,7 @@ impl Drop for Plain {
 
 #[test]
 fn without_direct_io_a_node_writes_through_the_page_cache() {
-    let dir = folder();
+    let dir = temp_dir();
     let Some(plain) = Plain::mounted(dir.path()) else {
         test_support::skip("cannot mount a file system");
         return;

@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-#[path = "../../../net/tests/support/authority.rs"]
-mod authority;
 mod catch_up;
 mod cluster;
 mod embedding;

@@ -4,50 +4,34 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::time::Duration;
 
-use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, RequestError,
-    StateMachine,
-};
+use engine::{Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, RequestError};
 use net::{Answer, Bulk, Hello, Outbox, OutboxLimits, Piece};
 use raft_core::{ConfState, Heartbeat, Index, LogId, Message, PreVote, SnapshotMeta, Term};
+use test_support::wait::wait_for;
+use test_support::{connect, temp_dir};
 
-use crate::support::{nodes, wait_for};
+use crate::support::{Count, member, metric, nodes};
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const GROUP: GroupId = GroupId(1);
-
-struct Nothing;
-
-impl StateMachine for Nothing {
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
-        while batch.next_entry().is_some() {}
-    }
-    fn read(&mut self, _: &[u8], _: &mut Vec<u8>) {}
-    fn digest(&self) -> u64 {
-        0
-    }
-}
 
 fn start(node: u64, nodes: &[NodeSpec], folder: &Path) -> Engine {
     let replicas = nodes.iter().map(|n| n.id).collect();
     let config = EngineConfig {
         cluster_id: 77,
         groups: vec![GroupSpec { id: GROUP, replicas }],
-        pin: false,
         segment_bytes: 256 << 10,
-        ..EngineConfig::new(NodeId(node), nodes.to_vec(), folder.join(node.to_string()))
+        ..member(NodeId(node), nodes.to_vec(), folder.join(node.to_string()))
     };
-    Engine::builder(config).state_machine(|_| Box::new(Nothing)).start().unwrap()
+    Engine::builder(config).state_machine(|_| Box::<Count>::default()).start().unwrap()
 }
 
 fn refused(engine: &Engine) -> u64 {
-    engine.metrics().total("peers_refused").unwrap()
+    metric(engine, "peers_refused")
 }
 
 fn write(clients: &[Client]) {
-    wait_for("a write", PATIENCE, || {
+    wait_for("a write", || {
         clients.iter().any(|client| match client.write(GROUP, vec![1; 10]).wait() {
             Ok(_) => true,
             Err(RequestError::Uncertain { id }) => panic!("{id} is uncertain"),
@@ -58,8 +42,7 @@ fn write(clients: &[Client]) {
 
 /// Dials as node 1 and exchanges hellos.
 fn greet(addr: SocketAddr, incarnation: u64) -> TcpStream {
-    let mut stream = TcpStream::connect(addr).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut stream = connect(addr);
     let hello = Hello {
         protocol_version: net::PROTOCOL_VERSION,
         cluster_id: 77,
@@ -170,7 +153,7 @@ fn nonsense() -> Vec<(&'static str, Vec<u8>)> {
 
 #[test]
 fn every_kind_of_nonsense_is_cut_off_and_the_node_goes_on() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let nodes = nodes(3);
     let engines = [2, 3].map(|node| start(node, &nodes, folder.path()));
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
@@ -188,7 +171,7 @@ fn every_kind_of_nonsense_is_cut_off_and_the_node_goes_on() {
         let reset = |e: &std::io::Error| e.kind() == std::io::ErrorKind::ConnectionReset;
         assert!(ended.as_ref().map_or_else(reset, |_| true), "{what}: {ended:?}");
         // The lane itself, beside messages that were refused one by one.
-        wait_for(what, PATIENCE, || refused(&engines[0]) > before);
+        wait_for(what, || refused(&engines[0]) > before);
         write(&clients);
     }
     // As if nothing had been: the next life of node 1 gets its lane.

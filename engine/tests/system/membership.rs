@@ -1,17 +1,16 @@
 //! Groups that come and go on running engines, through the library.
 
-use std::net::SocketAddr;
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use engine::{
     AdminOp, AdminRefusal, AdminStep, AdminStepError, ApplyBatch, Client, ConfChange, ConfStep,
     Engine, EngineConfig, Event, GroupId, GroupReport, GroupSpec, Index, NodeId, NodeRecord,
-    NodeSpec, Outcome, RequestError, StateMachine, Term,
+    NodeSpec, RequestError, StateMachine, Term,
 };
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::addresses;
+use crate::support::{ask, member, nodes};
 
 /// Remembers commands; answers with how many there are, and with all of them.
 #[derive(Default)]
@@ -32,17 +31,7 @@ impl StateMachine for Journal {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(30);
 const G: GroupId = GroupId(2);
-
-fn specs(addresses: &[SocketAddr]) -> Vec<NodeSpec> {
-    let spec = |(place, addr): (usize, &SocketAddr)| NodeSpec {
-        id: NodeId(place as u64 + 1),
-        peer_addr: *addr,
-        client_addr: None,
-    };
-    addresses.iter().enumerate().map(spec).collect()
-}
 
 fn start(node: u64, nodes: &[NodeSpec], folder: &Path, join: bool) -> Engine {
     let replicas = [1, 2, 3].map(NodeId).to_vec();
@@ -50,9 +39,7 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path, join: bool) -> Engine {
         groups: vec![GroupSpec { id: GroupId(1), replicas }],
         join,
         shards: 2,
-        pin: false,
-        segment_bytes: 1 << 20,
-        ..EngineConfig::new(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
+        ..member(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
     };
     Engine::builder(config).state_machine(|_| Box::<Journal>::default()).start().unwrap()
 }
@@ -68,31 +55,12 @@ fn report(client: &Client, group: GroupId) -> Option<GroupReport> {
     step(client, group, AdminStep::status()).ok()
 }
 
-fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(Instant::now() < until, "not in time: {what}");
-        thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// The place of the client whose node leads.
 fn leader(clients: &[Client], group: GroupId) -> usize {
-    eventually("a leader", || {
+    wait_for("a leader", || {
         clients
             .iter()
             .position(|client| report(client, group).is_some_and(|r| r.leads && r.established))
-    })
-}
-
-fn ask(clients: &[Client], request: impl Fn(&Client) -> Outcome) -> Vec<u8> {
-    let mut place = 0;
-    eventually("an answer", || {
-        place += 1;
-        request(&clients[place % clients.len()]).ok().map(|reply| reply.to_vec())
     })
 }
 
@@ -106,8 +74,8 @@ fn create(clients: &[Client], group: GroupId) {
 
 #[test]
 fn a_group_lives_and_dies_and_lives_again() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let nodes = specs(&addresses(3));
+    let folder = temp_dir();
+    let nodes = nodes(3);
     let run = || (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect::<Vec<_>>();
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
@@ -115,7 +83,7 @@ fn a_group_lives_and_dies_and_lives_again() {
     assert_eq!(life(G), G);
     create(&clients, G);
     create(&clients, G);
-    assert_eq!(ask(&clients, |c| c.write(G, &b"a"[..]).wait()), [1]);
+    assert_eq!(ask(&clients, |c| c.write(G, &b"a"[..]).wait())[..], [1]);
     let other = step(&clients[0], G, AdminStep::create(vec![NodeId(1)]));
     assert_eq!(other, Err(RequestError::Refused(AdminRefusal::Exists)));
     for client in &clients {
@@ -131,8 +99,8 @@ fn a_group_lives_and_dies_and_lives_again() {
     assert_eq!(next, G.reborn().unwrap());
     create(&clients, next);
     // By its number, and empty.
-    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait()), b"");
-    assert_eq!(ask(&clients, |c| c.write(G, &b"c"[..]).wait()), [1]);
+    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait())[..], *b"");
+    assert_eq!(ask(&clients, |c| c.write(G, &b"c"[..]).wait())[..], [1]);
     assert_eq!(report(&clients[0], G).unwrap().group, next);
     let bad = step(&clients[0], GroupId(0), AdminStep::create(vec![NodeId(1)]));
     assert_eq!(bad, Err(RequestError::Refused(AdminRefusal::Number)));
@@ -141,23 +109,23 @@ fn a_group_lives_and_dies_and_lives_again() {
     engines.into_iter().for_each(Engine::shutdown);
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
-    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait()), b"c");
-    assert_eq!(ask(&clients, |c| c.write(next, &b"d"[..]).wait()), [2]);
+    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait())[..], *b"c");
+    assert_eq!(ask(&clients, |c| c.write(next, &b"d"[..]).wait())[..], [2]);
     let old = clients[0].admin(G, AdminOp::Drop { epoch: Index(0), gone: true });
     assert_eq!(old.wait().unwrap().to_vec(), b"ok", "the old life is gone already");
-    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait()), b"cd");
+    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait())[..], *b"cd");
 }
 
 #[test]
 fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let all = specs(&addresses(4));
+    let folder = temp_dir();
+    let all = nodes(4);
     let mut engines: Vec<Engine> =
         (1..=3).map(|n| start(n, &all[..3], folder.path(), false)).collect();
     engines.push(start(4, &all, folder.path(), true));
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     let group = GroupId(1);
-    assert_eq!(ask(&clients, |c| c.write(group, &b"a"[..]).wait()), [1]);
+    assert_eq!(ask(&clients, |c| c.write(group, &b"a"[..]).wait())[..], [1]);
     let record = |version| NodeRecord { spec: all[3].clone(), version, removed: false };
     step(&clients[0], GroupId(0), AdminStep::set_node(record(1))).unwrap();
     let old = step(
@@ -168,15 +136,15 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     assert_eq!(old, Err(RequestError::Refused(AdminRefusal::OldNews)));
     // The others hear of it from the first, without being told.
     for client in &clients {
-        eventually("everybody is connected", || {
-            (1..=4).all(|id| client.view().is_connected(NodeId(id))).then_some(())
+        wait_for("everybody is connected", || {
+            (1..=4).all(|id| client.view().is_connected(NodeId(id)))
         });
     }
     assert_eq!(step(&clients[3], group, AdminStep::join()), Ok(Term(0)));
     let place = leader(&clients, group);
     let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(NodeId(4))]), None);
     step(&clients[place], group, add).unwrap();
-    eventually("the learner has it all", || {
+    wait_for("the learner has it all", || {
         let report = report(&clients[3], group)?;
         (report.applied >= report.epoch && report.conf.learners == [NodeId(4)]).then_some(())
     });
@@ -188,17 +156,15 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     step(&clients[place], group, change).unwrap();
     let others: Vec<Client> =
         (0..4).filter(|other| *other != place).map(|other| clients[other].clone()).collect();
-    assert_eq!(ask(&others, |c| c.write(group, &b"b"[..]).wait()), [2]);
+    assert_eq!(ask(&others, |c| c.write(group, &b"b"[..]).wait())[..], [2]);
     // It answers no more; once it is dropped it says who does.
     let epoch = report(&others[leader(&others, group)], group).unwrap().epoch;
-    eventually("it has heard that it is no member", || {
-        report(&clients[place], group).is_none().then_some(())
-    });
+    wait_for("it has heard that it is no member", || report(&clients[place], group).is_none());
     let drop = AdminStep::drop_replica(epoch);
     assert_eq!(step(&clients[place], group, drop), Ok(()));
     let unknown = clients[place].read(group, &b""[..]).wait();
     assert_eq!(unknown, Err(RequestError::UnknownGroup(group)));
-    eventually("it knows who leads", || clients[place].view().leader(group).filter(|l| *l != me));
+    wait_for("it knows who leads", || clients[place].view().leader(group).filter(|l| *l != me));
     // Restarted it remembers that it holds nothing.
     engines.remove(place).shutdown();
     let known = if place == 3 { &all[..] } else { &all[..3] };
@@ -208,15 +174,15 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     // Back again, in a term after the one it left in.
     let began = step(&client, group, AdminStep::join()).unwrap();
     assert!(began > Term(0));
-    assert_eq!(ask(&others, |c| c.read(group, &b""[..]).wait()), b"ab");
-    let there = eventually("a leader that speaks to it", || {
+    assert_eq!(ask(&others, |c| c.read(group, &b""[..]).wait())[..], *b"ab");
+    let there = wait_for("a leader that speaks to it", || {
         let there = leader(&others, group);
         let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(me)]), None);
         let added = step(&others[there], group, add);
         let unchanged = AdminRefusal::Change(engine::ConfChangeError::Unchanged);
         (added.is_ok() || added == Err(RequestError::Refused(unchanged))).then_some(there)
     });
-    eventually("it has it all again", || {
+    wait_for("it has it all again", || {
         let report = report(&client, group)?;
         report.conf.learners.contains(&me).then_some(())
     });
@@ -227,41 +193,39 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     step(&others[leader(&others, group)], group, remove).unwrap();
     let again = start(me.0, known, folder.path(), place == 3);
     let client = again.client();
-    eventually("it holds nothing", || {
+    wait_for("it holds nothing", || {
         let status = step(&client, group, AdminStep::status());
-        (status == Err(RequestError::UnknownGroup(group))).then_some(())
+        status == Err(RequestError::UnknownGroup(group))
     });
 }
 
 /// Whoever sent something to a node on its old lane must hear that it is lost.
 #[test]
 fn a_node_that_moves_is_away_until_it_is_reached_again() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let all = specs(&addresses(4));
+    let folder = temp_dir();
+    let all = nodes(4);
     let engines: Vec<Engine> = (1..=3).map(|n| start(n, &all[..3], folder.path(), false)).collect();
     let client = engines[0].client();
-    eventually("everybody is connected", || {
-        (1..=3).all(|id| client.view().is_connected(NodeId(id))).then_some(())
-    });
+    wait_for("everybody is connected", || (1..=3).all(|id| client.view().is_connected(NodeId(id))));
     let events = engines[0].events();
     let moved = NodeSpec { peer_addr: all[3].peer_addr, ..all[2].clone() };
     let record = NodeRecord { spec: moved, version: 1, removed: false };
     step(&client, GroupId(0), AdminStep::set_node(record)).unwrap();
     let gone = Event::PeerDown { node: NodeId(3) };
-    eventually("node 3 is away", || events.take().filter(|event| *event == gone));
+    wait_for("node 3 is away", || events.take().filter(|event| *event == gone));
     assert!(!client.view().is_connected(NodeId(3)));
 }
 
 #[test]
 fn typed_steps_agree_with_the_state_of_the_cluster() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = specs(&addresses(4));
+    let folder = temp_dir();
+    let mut nodes = nodes(4);
     let learner = nodes.pop().unwrap();
     let engines: Vec<Engine> = (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     let group = GroupId(1);
 
-    let table = clients[0].admin_step(group, AdminStep::nodes()).wait_timeout(PATIENCE);
+    let table = clients[0].admin_step(group, AdminStep::nodes()).wait_timeout(TIMEOUT);
     let configured =
         |spec: &NodeSpec| NodeRecord { spec: spec.clone(), version: 0, removed: false };
     assert_eq!(table, Some(Ok(nodes.iter().map(configured).collect())));
@@ -275,7 +239,7 @@ fn typed_steps_agree_with_the_state_of_the_cluster() {
     let empty = step(&clients[0], GroupId(2), AdminStep::groups()).unwrap();
     assert_eq!(empty.groups, [], "the other shard has no replica");
 
-    eventually("a transfer to another node", || {
+    wait_for("a transfer to another node", || {
         let from = leader(&clients, group);
         let to = (from + 1) % 3;
         step(&clients[from], group, AdminStep::transfer(nodes[to].id)).ok()?;
@@ -287,9 +251,9 @@ fn typed_steps_agree_with_the_state_of_the_cluster() {
     step(&clients[0], group, AdminStep::set_node(record.clone())).unwrap();
     for client in &clients {
         let is_listed = || step(client, group, AdminStep::nodes()).unwrap().contains(&record);
-        eventually("the node table lists the learner", || is_listed().then_some(()));
+        wait_for("the node table lists the learner", is_listed);
         // Changes are checked against the view, which follows the table.
-        eventually("the view lists the learner", || client.view().node_spec(learner.id));
+        wait_for("the view lists the learner", || client.view().node_spec(learner.id));
     }
     let on_leader = |epoch| {
         let change = ConfChange::new([ConfStep::AddLearner(learner.id)]);
@@ -297,8 +261,8 @@ fn typed_steps_agree_with_the_state_of_the_cluster() {
     };
     let epoch = || report(&clients[leader(&clients, group)], group).unwrap().epoch;
     let before = epoch();
-    let added = eventually("the change", || on_leader(before).ok());
+    let added = wait_for("the change", || on_leader(before));
     assert_eq!((added > before, epoch()), (true, added));
     let changed = RequestError::Refused(AdminRefusal::Changed);
-    eventually("a stale epoch is refused", || on_leader(before).err().filter(|e| *e == changed));
+    wait_for("a stale epoch is refused", || on_leader(before).err().filter(|e| *e == changed));
 }

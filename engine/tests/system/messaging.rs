@@ -10,20 +10,14 @@ mod protocol;
 mod wakeups;
 
 use std::path::Path;
-use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, Outcome, Pending};
-use tempfile::TempDir;
+use engine::{
+    Engine, EngineBuilder, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, Outcome, Pending,
+};
+use test_support::wait::TIMEOUT;
 
-use crate::support;
-
-/// Bounds every wait. Only a failing test reaches it.
-const TIMEOUT: Duration = Duration::from_secs(90);
-
-fn data_dir() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
+use crate::support::{self, member};
 
 /// Nodes with peer and client addresses.
 fn nodes(count: usize) -> Vec<NodeSpec> {
@@ -42,20 +36,20 @@ fn config(node: u64, nodes: &[NodeSpec], placement: &[&[u64]], dir: &Path) -> En
     EngineConfig {
         groups: (1..).zip(placement).map(group).collect(),
         shards: 2,
-        pin: false,
-        segment_bytes: 1 << 20,
         election_timeout_ticks: 500,
-        ..EngineConfig::new(NodeId(node), nodes.to_vec(), dir.join(node.to_string()))
+        ..member(NodeId(node), nodes.to_vec(), dir.join(node.to_string()))
     }
 }
 
-fn start(config: EngineConfig) -> Engine {
+fn builder(config: EngineConfig) -> EngineBuilder {
     let node = config.node;
     Engine::builder(config)
         .state_machine(move |group| Box::new(bank::Account::new(node, group)))
         .protocol(|_| Box::new(protocol::Server::default()))
-        .start()
-        .unwrap()
+}
+
+fn start(config: EngineConfig) -> Engine {
+    builder(config).start().unwrap()
 }
 
 #[track_caller]

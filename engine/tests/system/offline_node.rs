@@ -7,7 +7,10 @@ use engine::{
     ApplyBatch, Engine, EngineConfig, GroupId, Remains, RemainsError, RestoreError, StateMachine,
 };
 use raft_core::{ConfState, Index, LogId, NodeId, SnapshotMeta, Term};
+use test_support::temp_dir;
 use wal::snapshot::FileWriter;
+
+use crate::support::single;
 
 /// Remembers the last command; all of them begin with these bytes.
 #[derive(Default)]
@@ -40,10 +43,9 @@ impl StateMachine for Last {
 fn write(folder: &Path, commands: &[&[u8]]) {
     let config = EngineConfig {
         shards: 2,
-        pin: false,
         segment_bytes: 256 << 10,
         command_version: 1,
-        ..EngineConfig::single(folder, 2)
+        ..single(folder, 2)
     };
     let node = Engine::builder(config).state_machine(|_| Box::<Last>::default()).start().unwrap();
     let client = node.client();
@@ -63,7 +65,7 @@ fn last(node: &mut Remains, group: u64, version: u8) -> (Vec<u8>, Option<Remains
 
 #[test]
 fn the_state_of_each_group_is_that_after_its_last_entry() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     write(folder.path(), &[b"one", b"two", b"later"]);
     let mut node = Remains::open(folder.path()).unwrap();
     assert!(node.failures().is_empty() && node.replica(3).is_none());
@@ -76,7 +78,7 @@ fn the_state_of_each_group_is_that_after_its_last_entry() {
 
 #[test]
 fn what_is_before_damage_can_be_had_and_all_other_groups() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     write(folder.path(), &[b"one", b"two", b"three", b"four"]);
     let damaged = [MARK, b"three"].concat();
     let log = fs::read_dir(folder.path().join("core-000/wal")).unwrap();
@@ -96,7 +98,7 @@ fn what_is_before_damage_can_be_had_and_all_other_groups() {
 
 #[test]
 fn a_log_that_a_snapshot_was_about_to_replace_is_not_applied() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     write(folder.path(), &[b"one", b"never committed"]);
     let conf = ConfState::of_voters([NodeId(1)]);
     let meta = SnapshotMeta { last: LogId::new(Term(9), Index(2)), conf };

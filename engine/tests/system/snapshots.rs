@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use engine::{
     AdminStep, ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, Index, NodeId,
     NodeSpec, RequestError, RestoreError, StateMachine,
 };
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
-use crate::support::{nodes, wait_for};
+use crate::support::{ask, member, metric, nodes};
 
-const PATIENCE: Duration = Duration::from_secs(30);
 const COMMAND_BYTES: usize = 20 << 10;
 
 /// What the state machines of all nodes came to, by node and group.
@@ -100,12 +100,11 @@ fn start(node: u64, nodes: &[NodeSpec], groups: u64, folder: &Path, seen: &Seen)
     let group = |id| GroupSpec { id: GroupId(id), replicas: replicas.clone() };
     let config = EngineConfig {
         groups: (1..=groups).map(group).collect(),
-        pin: false,
         segment_bytes: 4 << 20,
         // Above the size of the state, which would otherwise decide when a snapshot is due.
         snapshot_log_bytes: 128 * COMMAND_BYTES as u64,
         snapshot_bytes_per_second: 2 << 20,
-        ..EngineConfig::new(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
+        ..member(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
     };
     let seen = Arc::clone(seen);
     Engine::builder(config)
@@ -120,34 +119,14 @@ fn write(clients: &[Client], group: u64, byte: u8, times: usize) {
 }
 
 fn write_command(clients: &[Client], group: u64, command: &[u8], times: usize) {
-    let until = Instant::now() + Duration::from_secs(60);
-    let mut place = 0;
-    let mut done = 0;
-    while done < times {
-        assert!(Instant::now() < until, "no leader answers");
-        let client = &clients[place % clients.len()];
-        match client.write(GroupId(group), command.to_vec()).wait() {
-            Ok(_) => done += 1,
-            Err(RequestError::NotLeader { leader }) if leader.0 as usize <= clients.len() => {
-                place = leader.0 as usize - 1;
-            }
-            Err(_) => {
-                place += 1;
-                std::thread::sleep(Duration::from_millis(20));
-            }
-        }
+    for _ in 0..times {
+        ask(clients, |client| client.write(GroupId(group), command.to_vec()).wait());
     }
 }
 
 /// Adds the client of a node that has returned: leader balancing may give it a group at any time.
 fn with(clients: &[Client], returned: &Engine) -> Vec<Client> {
     [clients, &[returned.client()]].concat()
-}
-
-fn metric(engine: &Engine, name: &str) -> u64 {
-    let view = engine.view();
-    let of = |s: &engine::ShardMetrics| s.each().find(|(n, _)| *n == name).map(|(_, v)| v);
-    view.shards().iter().filter_map(|s| of(s)).sum()
 }
 
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
@@ -166,7 +145,7 @@ fn segments(folder: &Path, node: u64) -> usize {
 
 #[test]
 fn a_restart_begins_at_the_newest_snapshot_that_can_be_read() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (nodes, seen) = (nodes(1), Seen::default());
     let engine = start(1, &nodes, 2, folder.path(), &seen);
     let clients = [engine.client()];
@@ -174,7 +153,7 @@ fn a_restart_begins_at_the_newest_snapshot_that_can_be_read() {
         write(&clients, 1, byte, 200);
         write(&clients, 2, byte, 20);
     }
-    wait_for("three snapshots", PATIENCE, || metric(&engine, "snapshots_taken") >= 3);
+    wait_for("three snapshots", || metric(&engine, "snapshots_taken") >= 3);
     let applied = metric(&engine, "entries_applied");
     engine.shutdown();
     let before = seen.lock().unwrap().clone();
@@ -185,9 +164,7 @@ fn a_restart_begins_at_the_newest_snapshot_that_can_be_read() {
     let again = metric(&engine, "entries_applied");
     assert!(again < applied / 2, "{again} of {applied} entries were applied again");
     assert_ne!(seen.lock().unwrap()[&(1, 1)], before[&(1, 1)]);
-    wait_for("the quiet group is as it was", PATIENCE, || {
-        seen.lock().unwrap()[&(1, 2)] == before[&(1, 2)]
-    });
+    wait_for("the quiet group is as it was", || seen.lock().unwrap()[&(1, 2)] == before[&(1, 2)]);
     let count = engine.client().read(GroupId(1), vec![3]).wait().unwrap();
     assert_eq!(count.as_ref(), 200u64.to_be_bytes());
     engine.shutdown();
@@ -202,14 +179,14 @@ fn a_restart_begins_at_the_newest_snapshot_that_can_be_read() {
     let engine = start(1, &nodes, 2, folder.path(), &seen);
     let count = engine.client().read(GroupId(1), vec![9]).wait().unwrap();
     assert_eq!(count.as_ref(), 1u64.to_be_bytes());
-    wait_for("all is as it was", PATIENCE, || *seen.lock().unwrap() == before);
+    wait_for("all is as it was", || *seen.lock().unwrap() == before);
     assert_eq!(files(folder.path(), "damaged").len(), 1);
     engine.shutdown();
 }
 
 #[test]
 fn who_was_away_too_long_gets_a_snapshot() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (nodes, seen) = (nodes(3), Seen::default());
     let mut engines: Vec<Engine> =
         (1..=3).map(|n| start(n, &nodes, 3, folder.path(), &seen)).collect();
@@ -221,27 +198,25 @@ fn who_was_away_too_long_gets_a_snapshot() {
         (1..=3).for_each(|group| write(clients, group, round, 100));
     }
     let taken = || engines.iter().map(|e| metric(e, "snapshots_taken")).min();
-    wait_for("two snapshots of each group", PATIENCE, || taken() >= Some(6));
+    wait_for("two snapshots of each group", || taken() >= Some(6));
 
     let late = start(3, &nodes, 3, folder.path(), &seen);
-    wait_for("a snapshot of each group is installed", PATIENCE, || {
-        metric(&late, "snapshots_installed") == 3
-    });
+    wait_for("a snapshot of each group is installed", || metric(&late, "snapshots_installed") == 3);
     (1..=3).for_each(|group| write(&with(clients, &late), group, 7, 10));
     let equal = || {
         let seen = seen.lock().unwrap();
         (1..=3).all(|g| seen[&(1, g)] == seen[&(2, g)] && seen[&(2, g)] == seen[&(3, g)])
     };
-    wait_for("all nodes have the same state", PATIENCE, equal);
+    wait_for("all nodes have the same state", equal);
 
     // It goes on from what it was given, also after a restart.
     late.shutdown();
     seen.lock().unwrap().retain(|(node, _), _| *node != 3);
     let late = start(3, &nodes, 3, folder.path(), &seen);
-    wait_for("it has its state again", PATIENCE, || {
+    wait_for("it has its state again", || {
         (1..=3).all(|g| seen.lock().unwrap().contains_key(&(3, g)))
     });
-    wait_for("all nodes have the same state", PATIENCE, equal);
+    wait_for("all nodes have the same state", equal);
     let view = late.view();
     assert!((1..=3).all(|g| view.leader(GroupId(g)).is_some()));
     for node in 1..=3 {
@@ -251,7 +226,7 @@ fn who_was_away_too_long_gets_a_snapshot() {
 
 #[test]
 fn a_snapshot_that_travels_for_long_is_followed_by_the_log() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (nodes, seen) = (nodes(3), Seen::default());
     let engines: Vec<Engine> = (1..=2).map(|n| start(n, &nodes, 1, folder.path(), &seen)).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
@@ -280,7 +255,7 @@ fn a_snapshot_that_travels_for_long_is_followed_by_the_log() {
     }
     assert!(taken() > before.map(|n| n + 2), "no other snapshot was taken meanwhile");
     (0..5).for_each(|_| write_round());
-    wait_for("it has caught up", PATIENCE, || {
+    wait_for("it has caught up", || {
         let seen = seen.lock().unwrap();
         seen.get(&(3, 1)) == seen.get(&(1, 1))
     });
@@ -293,14 +268,14 @@ fn a_snapshot_that_travels_for_long_is_followed_by_the_log() {
 /// know.
 #[test]
 fn a_snapshot_that_the_log_does_not_know_of_stands_for_nothing() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (nodes, seen) = (nodes(3), Seen::default());
     let start = |node| start(node, &nodes, 1, folder.path(), &seen);
     let engines: Vec<Engine> = (1..=3).map(start).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     write(&clients, 1, 1, 300);
     let snapshots = ["snapshots_taken", "snapshots_installed"];
-    wait_for("a snapshot", PATIENCE, || snapshots.iter().any(|s| metric(&engines[2], s) > 0));
+    wait_for("a snapshot", || snapshots.iter().any(|s| metric(&engines[2], s) > 0));
     engines.into_iter().for_each(Engine::shutdown);
 
     // An empty WAL, as on a new disk. A missing one would be corruption.
@@ -316,13 +291,13 @@ fn a_snapshot_that_the_log_does_not_know_of_stands_for_nothing() {
         let seen = seen.lock().unwrap();
         seen.len() == 3 && seen.values().all(|state| *state == seen[&(1, 1)])
     };
-    wait_for("it is filled again", PATIENCE, equal);
+    wait_for("it is filled again", equal);
     others.into_iter().chain([new]).for_each(Engine::shutdown);
 }
 
 #[test]
 fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (nodes, seen) = (nodes(3), Seen::default());
     let mut engines: Vec<Engine> =
         (1..=3).map(|n| start(n, &nodes, 2, folder.path(), &seen)).collect();
@@ -332,9 +307,9 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     let clients = &clients[..2];
     (0..8).for_each(|round| write(clients, 1, round, 100));
     let taken = || engines.iter().map(|e| metric(e, "snapshots_taken")).min();
-    wait_for("two snapshots", PATIENCE, || taken() >= Some(2));
+    wait_for("two snapshots", || taken() >= Some(2));
     let late = start(3, &nodes, 2, folder.path(), &seen);
-    wait_for("a snapshot is installed", PATIENCE, || metric(&late, "snapshots_installed") == 1);
+    wait_for("a snapshot is installed", || metric(&late, "snapshots_installed") == 1);
     write(&with(clients, &late), 1, 7, 10);
     late.shutdown();
 
@@ -352,22 +327,20 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     let own = start(3, &nodes, 2, folder.path(), &seen);
     assert_eq!(metric(&own, "groups_faulted"), 1);
     write(&with(clients, &own), 2, 5, 1);
-    wait_for("the other group runs", PATIENCE, || seen.lock().unwrap().contains_key(&(3, 2)));
+    wait_for("the other group runs", || seen.lock().unwrap().contains_key(&(3, 2)));
     let ask = || own.client().write(GroupId(1), vec![9; 8]).wait();
-    wait_for("it says where to go", PATIENCE, || {
-        matches!(ask(), Err(RequestError::NotLeader { .. }))
-    });
+    wait_for("it says where to go", || matches!(ask(), Err(RequestError::NotLeader { .. })));
     // Its leader sends it a snapshot, and it runs again without being started again.
-    wait_for("it runs again", PATIENCE, || metric(&own, "snapshots_installed") == 1);
+    wait_for("it runs again", || metric(&own, "snapshots_installed") == 1);
     write(&with(clients, &own), 1, 8, 10);
     let equal = || {
         let seen = seen.lock().unwrap();
         seen.get(&(3, 1)).is_some() && seen.get(&(3, 1)) == seen.get(&(1, 1))
     };
-    wait_for("it has caught up", PATIENCE, equal);
+    wait_for("it has caught up", equal);
     own.shutdown();
     seen.lock().unwrap().retain(|(node, _), _| *node != 3);
     let own = start(3, &nodes, 2, folder.path(), &seen);
     assert_eq!(metric(&own, "groups_faulted"), 0);
-    wait_for("it has it all after a start", PATIENCE, equal);
+    wait_for("it has it all after a start", equal);
 }

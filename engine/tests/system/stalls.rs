@@ -4,19 +4,21 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 use engine::{
     ApplyBatch, Client, Engine, EngineConfig, Event, GroupId, GroupSpec, NodeId, Pending,
-    StateMachine, TlsFiles,
+    StateMachine,
 };
 use tempfile::TempDir;
+use test_support::certs::Authority;
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
-use crate::authority::Authority;
-use crate::support::{nodes, wait_for};
+use crate::support::{member, nodes};
+use crate::tls::node_files;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 /// Each node leads one on each of its two shards.
 const GROUPS: u64 = 6;
 
@@ -43,7 +45,7 @@ impl Sleeper {
 impl StateMachine for Sleeper {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while let Some((_, command, reply)) = batch.next_entry() {
-            wait_for("the end of the hang", TIMEOUT, || !self.0.hangs.load(Relaxed));
+            wait_for("the end of the hang", || !self.0.hangs.load(Relaxed));
             self.run(command, reply);
         }
     }
@@ -63,16 +65,7 @@ fn number(reply: &[u8]) -> u64 {
     u64::from_le_bytes(reply.try_into().unwrap())
 }
 
-fn certificates(ca: &Authority, node: u64, dir: &Path) -> TlsFiles {
-    let [cert, key] = ca.sign(&[&format!("node-{node}.example")]);
-    let [cert, key, ca] = [("cert", &cert), ("key", &key), ("ca", &ca.pem)].map(|(name, pem)| {
-        let path = dir.join(format!("{name}-{node}.pem"));
-        fs::write(&path, pem).unwrap();
-        path
-    });
-    TlsFiles { cert, key, ca, domain: "example".to_owned() }
-}
-
+/// Not a [`engine::TestCluster`], which does not support peer TLS.
 struct Cluster {
     nodes: Vec<(Engine, Arc<Shared>)>,
     _dir: TempDir,
@@ -81,7 +74,7 @@ struct Cluster {
 impl Cluster {
     /// Returns once each node leads its share of the groups, and knows the other leaders.
     fn start(configure: impl Fn(&mut EngineConfig, &Path)) -> Self {
-        let (dir, specs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), nodes(3));
+        let (dir, specs) = (temp_dir(), nodes(3));
         let start = |node: u64| {
             let replicas = |id: u64| (0..3).map(|k| NodeId((id + k) % 3 + 1)).collect();
             let groups =
@@ -89,9 +82,7 @@ impl Cluster {
             let mut config = EngineConfig {
                 groups: groups.collect(),
                 shards: 2,
-                pin: false,
-                segment_bytes: 1 << 20,
-                ..EngineConfig::new(NodeId(node), specs.clone(), dir.path().join(node.to_string()))
+                ..member(NodeId(node), specs.clone(), dir.path().join(node.to_string()))
             };
             configure(&mut config, dir.path());
             let shared = Arc::<Shared>::default();
@@ -101,7 +92,7 @@ impl Cluster {
             (builder.start().unwrap(), shared)
         };
         let cluster = Self { nodes: (1..=3).map(start).collect(), _dir: dir };
-        wait_for("balanced leaders", TIMEOUT, || {
+        wait_for("balanced leaders", || {
             let is_balanced =
                 |engine: &Engine| engine.view().shards().iter().all(|s| s.groups_led.read() == 1);
             let is_known = |group: GroupId| {
@@ -148,7 +139,7 @@ impl Cluster {
 
     fn await_slow(&self, count: u64) {
         let has_all = |(_, shared): &(Engine, Arc<Shared>)| shared.slow.load(Relaxed) == count;
-        wait_for("all replicas", TIMEOUT, || self.nodes.iter().all(has_all));
+        wait_for("all replicas", || self.nodes.iter().all(has_all));
     }
 }
 
@@ -173,7 +164,7 @@ fn an_entry_that_takes_seconds_causes_no_election() {
 fn an_entry_that_takes_seconds_causes_no_election_with_tls_and_leases() {
     let ca = Authority::new();
     assert_leaders_outlast_slow_entries(&Cluster::start(|config, dir| {
-        config.tls = Some(certificates(&ca, config.node.0, dir));
+        config.tls = Some(node_files(&ca, config.node.0, dir));
         config.read_leases = true;
     }));
 }
@@ -186,9 +177,7 @@ fn a_hung_shard_loses_its_leaders() {
     shared.hangs.store(true, Relaxed);
     let _write = hung.client().write(GroupId(1), sleep(0));
     let (other, _) = cluster.nodes.iter().find(|(engine, _)| engine.view().node() != node).unwrap();
-    wait_for("a new leader", TIMEOUT, || {
-        other.view().leader(GroupId(1)).is_some_and(|l| l != node)
-    });
+    wait_for("a new leader", || other.view().leader(GroupId(1)).is_some_and(|l| l != node));
     other.client().forwarding().write(GroupId(1), sleep(0)).wait().unwrap();
     shared.hangs.store(false, Relaxed);
 }
@@ -203,7 +192,7 @@ fn a_group_is_served_between_the_slow_requests_of_its_neighbour() {
         for submit in [Client::read, Client::write] {
             let before = shared.slow.load(Relaxed);
             let pending = Vec::from_iter((0..SLOW).map(|_| submit(&client, GroupId(1), sleep(30))));
-            wait_for("the first request", TIMEOUT, || shared.slow.load(Relaxed) > before);
+            wait_for("the first request", || shared.slow.load(Relaxed) > before);
             // Group 3 is on the same shards.
             client.forwarding().write(GroupId(3), sleep(0)).wait().unwrap();
             assert!(shared.slow.load(Relaxed) < before + SLOW);

@@ -1,66 +1,34 @@
 //! What a node tells of itself: events as they happen, counters and timings that add up.
 
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use engine::{ApplyBatch, Engine, EngineConfig, Event, GroupId, NodeId, StateMachine};
+use engine::{Engine, EngineConfig, Event, GroupId, NodeId};
+use test_support::temp_dir;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::nodes;
+use crate::support::{Count, member, nodes, single};
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const GROUPS: u64 = 4;
-
-/// Counts commands, and can say so in a snapshot.
-#[derive(Default)]
-struct Counter(u64);
-
-impl StateMachine for Counter {
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
-        while let Some((_, _, reply)) = batch.next_entry() {
-            self.0 += 1;
-            reply.extend_from_slice(&self.0.to_be_bytes());
-        }
-    }
-    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0.to_be_bytes());
-    }
-    fn digest(&self) -> u64 {
-        self.0
-    }
-    fn begin_snapshot(&mut self) -> bool {
-        true
-    }
-    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
-        piece.extend_from_slice(&self.0.to_le_bytes());
-        false
-    }
-}
 
 /// Reads events until one is found.
 fn hear(events: &engine::Events, what: &str, is_it: impl Fn(&Event) -> bool) -> Event {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        assert!(Instant::now() < until, "not heard: {what}");
-        if let Some(event) = events.wait(Duration::from_millis(50)).filter(&is_it) {
-            return event;
-        }
-    }
+    wait_for(what, || events.wait(Duration::from_millis(50)).filter(&is_it))
 }
 
 #[test]
 fn a_node_tells_what_happens_and_counts_what_it_does() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let config = EngineConfig {
         shards: 2,
-        pin: false,
         segment_bytes: 256 << 10,
         snapshot_log_bytes: 16 << 10,
-        ..EngineConfig::single(folder.path(), GROUPS)
+        ..single(folder.path(), GROUPS)
     };
-    let builder = Engine::builder(config).state_machine(|_| Box::<Counter>::default());
+    let builder = Engine::builder(config).state_machine(|_| Box::<Count>::default());
     let engine = builder.start().unwrap();
     let (events, client) = (engine.events(), engine.client());
-    assert!(engine.wait_for_leaders(PATIENCE));
+    assert!(engine.wait_for_leaders(TIMEOUT));
     for group in 1..=GROUPS {
         for _ in 0..40 {
             assert!(client.write(GroupId(group), vec![7; 1000]).wait().is_ok());
@@ -79,7 +47,7 @@ fn a_node_tells_what_happens_and_counts_what_it_does() {
             done.send((asked.shard(), outcome.is_ok())).unwrap();
         });
     }));
-    assert_eq!(heard.recv_timeout(PATIENCE).unwrap(), (0, true));
+    assert_eq!(heard.recv_timeout(TIMEOUT).unwrap(), (0, true));
 
     let metrics = engine.metrics();
     assert_eq!(metrics.total("proposals"), Some(40 * GROUPS + 1));
@@ -88,13 +56,8 @@ fn a_node_tells_what_happens_and_counts_what_it_does() {
     assert_eq!(metrics.total("groups_faulted"), Some(0));
     for stage in ["queue", "batch", "wal", "commit", "apply", "reply"] {
         // What was just answered is noted at the end of its turn.
-        let until = Instant::now() + PATIENCE;
-        while metrics.stage(stage).unwrap().count() == 0 {
-            assert!(Instant::now() < until, "nothing was timed in {stage}");
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        let durations = metrics.stage(stage).unwrap();
-        assert!(durations.sum() < PATIENCE, "{stage}: {:?}", durations.sum());
+        let durations = wait_for(stage, || metrics.stage(stage).filter(|it| it.count() > 0));
+        assert!(durations.sum().as_secs() < 20, "{stage}: {:?}", durations.sum());
         println!("{stage}: {} times, median {:?}", durations.count(), durations.quantile(0.5));
     }
     // Without peers nobody is waited for.
@@ -106,18 +69,17 @@ fn a_node_tells_what_happens_and_counts_what_it_does() {
 
 #[test]
 fn leaders_are_told_of() {
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let folder = temp_dir();
     let (first, second) = (NodeId(1), NodeId(2));
     let nodes = nodes(2);
     let start = |node: NodeId| {
         let replicas = vec![first, second];
         let config = EngineConfig {
             groups: vec![engine::GroupSpec { id: GroupId(1), replicas }],
-            pin: false,
             segment_bytes: 256 << 10,
-            ..EngineConfig::new(node, nodes.clone(), folder.path().join(node.to_string()))
+            ..member(node, nodes.clone(), folder.path().join(node.to_string()))
         };
-        Engine::builder(config).state_machine(|_| Box::<Counter>::default()).start().unwrap()
+        Engine::builder(config).state_machine(|_| Box::<Count>::default()).start().unwrap()
     };
     let one = start(first);
     let events = one.events();
@@ -127,11 +89,7 @@ fn leaders_are_told_of() {
     println!("{:?}", hear(&events, "a leader", led));
     // Whichever of them leads asks the other, and that answers when its disk has done its part.
     let answers = |node: &Engine| node.metrics().stage("replicate").unwrap().count();
-    let asked = Instant::now();
-    while answers(&one) + answers(&two) == 0 {
-        assert!(asked.elapsed() < PATIENCE, "no follower ever answered");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait_for("a follower's reply", || answers(&one) + answers(&two) > 0);
     two.shutdown();
     hear(&events, "that the peer is gone", |e| *e == Event::PeerDown { node: second });
     let none = |e: &Event| matches!(e, Event::Leader { group: GroupId(1), leader: None, .. });

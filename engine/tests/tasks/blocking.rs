@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use engine::{Cut, CutError, CutReader, EngineConfig, GroupId, GroupSpec, NodeId};
 use engine::{RequestError, TaskError};
+use test_support::temp_dir;
+use test_support::wait::TIMEOUT;
 
-use crate::{FOREVER, GROUPS, TIMEOUT, Tally, count, data_dir, join, quiet_node, run, start};
+use crate::support::{member, nodes};
+use crate::{FOREVER, GROUPS, Tally, count, join, quiet_node, run, start};
 
 #[test]
 fn waiting_for_a_request_fails_at_once() {
@@ -41,9 +44,9 @@ fn waiting_for_cuts_events_and_tasks_fails_at_once() {
 
 #[test]
 fn a_task_may_own_its_engine() {
-    let (dir, nodes) = (data_dir(), crate::support::nodes(2));
+    let (dir, nodes) = (temp_dir(), nodes(2));
     let groups = vec![GroupSpec { id: GroupId(1), replicas: vec![NodeId(1), NodeId(2)] }];
-    let config = EngineConfig { groups, ..EngineConfig::new(NodeId(1), nodes, dir.path()) };
+    let config = EngineConfig { groups, shards: 2, ..member(NodeId(1), nodes, dir.path()) };
     let engine = Arc::new(start(config));
     let (own, (release, released)) = (Arc::clone(&engine), oneshot::channel());
     let (done, result) = mpsc::channel();

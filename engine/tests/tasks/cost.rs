@@ -1,39 +1,20 @@
 //! What tasks cost a shard: iterations, allocations and time for Raft.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::glommio::timer::sleep;
 use engine::{EngineConfig, GroupSpec, NodeId, ShardHandle, glommio};
 use rustix::time::{ClockId, clock_gettime};
+use test_support::allocations::{self, Counting};
+use test_support::temp_dir;
+use test_support::wait::TIMEOUT;
 
-use crate::{FOREVER, GROUPS, TIMEOUT, count, data_dir, metric, quiet_node, run, start};
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Counts the allocations of each thread.
-struct PerThread;
-
-// SAFETY: every call is passed on to the system allocator.
-unsafe impl GlobalAlloc for PerThread {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: the caller upholds the same contract.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: the caller upholds the same contract.
-        unsafe { System.dealloc(memory, layout) }
-    }
-}
+use crate::support::{member, metric, nodes, single};
+use crate::{FOREVER, GROUPS, count, quiet_node, run, start};
 
 #[global_allocator]
-static ALLOCATOR: PerThread = PerThread;
+static ALLOCATOR: Counting = Counting;
 
 fn burn(time: Duration) {
     let until = Instant::now() + time;
@@ -65,8 +46,8 @@ fn a_shard_without_tasks_never_leaves_its_loop() {
 #[test]
 fn an_idle_shard_with_sleeping_tasks_does_not_poll() {
     const IDLE: Duration = Duration::from_secs(2);
-    let dir = data_dir();
-    let engine = start(EngineConfig::single(dir.path(), 2));
+    let dir = temp_dir();
+    let engine = start(EngineConfig { shards: 2, ..single(dir.path(), 2) });
     assert!(engine.wait_for_leaders(TIMEOUT));
     let (iterations, cpu, elapsed) = run(&engine, |shard| async move {
         glommio::spawn_local(sleep(FOREVER)).detach();
@@ -94,11 +75,11 @@ fn an_awaited_write_allocates_nothing() {
             }
         };
         let tasks = Vec::from_iter((0..TASKS).map(|_| shard.spawn(write(shard.clone()))));
-        let before = ALLOCATIONS.get();
+        let before = allocations::count();
         for task in tasks {
             task.await.unwrap();
         }
-        ALLOCATIONS.get() - before
+        allocations::count() - before
     }
     let (_dir, engine) = quiet_node();
     let (allocations, turns) = run(&engine, |shard| async move {
@@ -137,13 +118,14 @@ fn busy_tasks_are_polled_over_many_turns_and_write_in_one_batch() {
 
 #[test]
 fn busy_tasks_do_not_starve_raft() {
-    let (dir, nodes) = (data_dir(), crate::support::nodes(3));
+    let (dir, nodes) = (temp_dir(), nodes(3));
     let ids = [1, 2, 3].map(NodeId);
     let engines = ids.map(|id| {
         let engine = start(EngineConfig {
             groups: vec![GroupSpec { id: GROUPS[1], replicas: ids.to_vec() }],
+            shards: 2,
             election_timeout_ticks: 500,
-            ..EngineConfig::new(id, nodes.clone(), dir.path().join(id.to_string()))
+            ..member(id, nodes.clone(), dir.path().join(id.to_string()))
         });
         let started = engine.spawn_on(1, |shard| async move {
             for always_yields in [false, true] {

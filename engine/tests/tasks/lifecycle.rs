@@ -11,9 +11,10 @@ use std::time::Duration;
 use engine::glommio::net::TcpListener;
 use engine::glommio::timer::sleep;
 use engine::{RequestError, TaskError, glommio};
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::wait_for;
-use crate::{FOREVER, GROUPS, TIMEOUT, count, join, metric, quiet_node, run};
+use crate::support::metric;
+use crate::{FOREVER, GROUPS, count, join, quiet_node, quiet_node_with_shards, run};
 
 /// Reports the thread that drops it.
 struct Dropped(mpsc::Sender<ThreadId>);
@@ -183,7 +184,8 @@ fn shutdown_cancels_tasks_and_closes_their_sockets() {
 
 #[test]
 fn a_failed_shard_cancels_started_and_queued_tasks() {
-    let (_dir, engine) = quiet_node();
+    // At shutdown, a second shard would wait seconds for the failed one.
+    let (_dir, engine) = quiet_node_with_shards(1);
     let held = Arc::new(());
     let own = Arc::clone(&held);
     let started = engine.spawn_on(0, |shard| async move {
@@ -197,7 +199,7 @@ fn a_failed_shard_cancels_started_and_queued_tasks() {
     drop(release);
     assert_eq!(join(started.unwrap()), Err(TaskError::Cancelled));
     assert_eq!(join(queued.unwrap()), Err(TaskError::Cancelled));
-    wait_for("the shard fails", TIMEOUT, || !engine.is_running());
+    wait_for("the shard fails", || !engine.is_running());
     assert_eq!(Arc::strong_count(&held), 1);
     assert_eq!(engine.spawn_on_each(|_| async {}).unwrap_err(), TaskError::Cancelled);
 }

@@ -22,9 +22,11 @@ use engine::{
     TaskHandle,
 };
 use tempfile::TempDir;
+use test_support::temp_dir;
+use test_support::wait::TIMEOUT;
 
-/// Bounds every wait. Only a failing test reaches it.
-const TIMEOUT: Duration = Duration::from_secs(120);
+use crate::support::single;
+
 const FOREVER: Duration = Duration::from_secs(3600);
 /// The group of shard 0, and that of shard 1.
 const GROUPS: [GroupId; 2] = [GroupId(2), GroupId(1)];
@@ -54,19 +56,18 @@ fn count(outcome: Outcome) -> u64 {
     u64::from_le_bytes(outcome.unwrap()[..].try_into().unwrap())
 }
 
-fn data_dir() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
-
 fn start(config: EngineConfig) -> Engine {
-    let config = EngineConfig { shards: 2, pin: false, segment_bytes: 1 << 20, ..config };
     Engine::builder(config).state_machine(|_| Box::<Tally>::default()).start().unwrap()
 }
 
 /// A single node whose ticks are so long that no timer of its own can hide a lost wake-up.
 fn quiet_node() -> (TempDir, Engine) {
-    let dir = data_dir();
-    let engine = start(EngineConfig { tick: FOREVER, ..EngineConfig::single(dir.path(), 2) });
+    quiet_node_with_shards(2)
+}
+
+fn quiet_node_with_shards(shards: usize) -> (TempDir, Engine) {
+    let dir = temp_dir();
+    let engine = start(EngineConfig { shards, tick: FOREVER, ..single(dir.path(), 2) });
     assert!(engine.wait_for_leaders(TIMEOUT));
     (dir, engine)
 }
@@ -87,11 +88,7 @@ where
     join(engine.spawn_on(0, make).unwrap()).unwrap()
 }
 
-fn metric(engine: &Engine, name: &str) -> u64 {
-    engine.metrics().total(name).unwrap()
-}
-
 #[test]
 fn the_sharded_service_example_runs() {
-    sharded_service::run(&support::addresses(3)).unwrap();
+    sharded_service::run(&test_support::ports::addresses(3)).unwrap();
 }

@@ -8,8 +8,10 @@ use std::time::Duration;
 use engine::glommio::io::{BufferedFile, DmaFile};
 use engine::glommio::timer::sleep;
 use engine::{AdminOp, AdminStep, GroupId, RequestError, glommio};
+use test_support::wait::TIMEOUT;
 
-use crate::{GROUPS, TIMEOUT, count, join, quiet_node, run};
+use crate::support::metric;
+use crate::{GROUPS, count, join, quiet_node, run};
 
 #[test]
 fn a_glommio_task_spawned_in_run_on_resumes() {
@@ -62,7 +64,7 @@ fn a_task_on_each_shard_awaits_requests_without_leaving_it() {
         shard.shard()
     });
     assert_eq!(Vec::from_iter(tasks.unwrap().into_iter().map(join)), [Ok(0), Ok(1)]);
-    assert_eq!(crate::metric(&engine, "mesh_requests"), 0);
+    assert_eq!(metric(&engine, "mesh_requests"), 0);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! No wake-up is lost. The node has no timers of its own, so a loss is a hang.
 //!
 //! A *lane* is a task that waits for each source in turn. With one lane, every wake-up finds both
-//! shards asleep or falling asleep. `ENGINE_WAKEUPS` sets the number of wake-ups.
+//! shards asleep or falling asleep. `TEST_SCALE` multiplies the number of wake-ups.
 
 use std::future::{Future, poll_fn};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,8 +15,10 @@ use engine::glommio::net::{TcpListener, TcpStream};
 use engine::glommio::timer::sleep;
 use engine::{Engine, ShardHandle, glommio};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use test_support::settings::scaled;
+use test_support::wait::TIMEOUT;
 
-use crate::{GROUPS, TIMEOUT, count, join, quiet_node};
+use crate::{GROUPS, count, join, quiet_node};
 
 const TIMER: usize = 0;
 const SOCKET: usize = 1;
@@ -129,7 +131,7 @@ async fn echo(mut stream: TcpStream, wakeups: Arc<Wakeups>) {
 
 #[test]
 fn mixed_wakeups_arrive() {
-    let total = std::env::var("ENGINE_WAKEUPS").map_or(100_000, |total| total.parse().unwrap());
+    let total = scaled(100_000_u64);
     let (_dir, engine) = quiet_node();
     let sources = Sources::start(&engine);
     for (lanes, until) in [(1, total / 50), (4, total / 20), (200, total)] {

@@ -192,7 +192,7 @@ mod tests {
         for _ in 0..100 {
             // A signal would end a park, so see the loop run after the previous one.
             for _ in 0..3 {
-                resumptions.recv_timeout(Duration::from_secs(90)).unwrap();
+                resumptions.recv_timeout(test_support::wait::TIMEOUT).unwrap();
             }
             thread::sleep(Duration::from_micros(100));
             // SAFETY: the thread has not been joined.

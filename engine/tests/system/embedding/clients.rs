@@ -75,12 +75,10 @@ pub(crate) fn wait_for_event(events: &mut EventStream, is_wanted: impl Fn(NodeEv
 
 /// Waits for a comparison that covers this many members.
 pub(crate) fn compare(client: &Client, members: usize) -> ReplicaDigests {
-    let mut result = None;
     wait_for("the digests", || {
-        let digests = client.cluster_admin(TIMEOUT).compare_replicas(GROUP).unwrap();
-        result.insert(digests).digests.len() == members
-    });
-    result.unwrap()
+        let result = client.cluster_admin(TIMEOUT).compare_replicas(GROUP).unwrap();
+        if result.digests.len() == members { Ok(result) } else { Err(result) }
+    })
 }
 
 /// Sets a flag when it is dropped, also by a panic.
@@ -235,10 +233,9 @@ fn replicas_are_compared_at_one_index_under_load() {
 
 #[test]
 fn a_stream_reports_a_ready_leader_from_the_start_and_ends_with_its_node() {
-    let (dir, applied) = (data_dir(), Arc::new(AtomicU64::new(0)));
+    let (dir, applied) = (temp_dir(), Arc::new(AtomicU64::new(0)));
     for round in 0..2 {
-        let builder =
-            Engine::builder(EngineConfig { pin: false, ..EngineConfig::single(dir.path(), 1) });
+        let builder = Engine::builder(single(dir.path(), 1));
         let shared = Arc::clone(&applied);
         let mut builder = builder.state_machine(move |_| Box::new(Tally(Arc::clone(&shared))));
         let mut events = builder.event_stream();

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc;
 
-use engine::{ApplyBatch, Event, ReplicaFault, RequestError, StateMachine};
+use engine::{ApplyBatch, Event, Outcome, Pending, ReplicaFault, RequestError, StateMachine};
 
 use super::*;
 
@@ -53,6 +53,22 @@ pub(crate) fn wait_until_stopped(client: &Client, node: u64, group: GroupId) {
     });
 }
 
+/// Makes `node` the leader and submits a request there. Repeats both if an election intervenes.
+fn on_leader(
+    cluster: &Cluster,
+    node: u64,
+    group: GroupId,
+    submit: impl Fn(GroupId) -> Pending,
+) -> Outcome {
+    wait_for("a request on the leader", || {
+        cluster.make_leader(node, group);
+        match submit(group).wait() {
+            Err(error @ (RequestError::NotLeader { .. } | RequestError::NoLeader)) => Err(error),
+            outcome => Ok(outcome),
+        }
+    })
+}
+
 #[test]
 fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
     let mut cluster = Cluster::new(in_memory);
@@ -81,10 +97,11 @@ fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
 fn a_panic_in_another_method_stops_only_its_replica() {
     let cluster = Cluster::new(in_memory);
     let (local, groups) = (cluster.engine(2).client(), [1, 2, 3, 4].map(GroupId));
-    groups.into_iter().for_each(|group| cluster.make_leader(2, group));
-    assert_eq!(local.read(groups[0], "read").wait(), Err(RequestError::Stopped));
-    assert_eq!(local.read_stale(groups[1], "read").wait(), Err(RequestError::Stopped));
-    assert_eq!(local.write(groups[2], "command_version").wait(), Err(RequestError::Stopped));
+    let stopped = Err(RequestError::Stopped);
+    assert_eq!(on_leader(&cluster, 2, groups[0], |it| local.read(it, "read")), stopped);
+    assert_eq!(on_leader(&cluster, 2, groups[1], |it| local.read_stale(it, "read")), stopped);
+    assert_eq!(on_leader(&cluster, 2, groups[2], |it| local.write(it, "command_version")), stopped);
+    cluster.make_leader(2, groups[3]);
     local.admin_step(groups[3], AdminStep::snapshot(engine::Index(1))).wait().unwrap();
     for group in groups {
         wait_until_stopped(&local, 2, group);
@@ -98,7 +115,7 @@ fn a_panic_in_another_method_stops_only_its_replica() {
 
 #[test]
 fn a_task_does_not_wait_for_a_shard_that_has_failed() {
-    let cluster = Cluster::new(in_memory);
+    let mut cluster = Cluster::new(in_memory);
     let (engine, (release, released)) = (cluster.engine(1), mpsc::channel::<()>());
     assert!(engine.run_on(1, move |_| released.recv().unwrap()));
     let task = engine.spawn_on(0, |shard| async move {
@@ -109,4 +126,6 @@ fn a_task_does_not_wait_for_a_shard_that_has_failed() {
         write.await
     });
     assert_eq!(task.unwrap().wait(), Ok(Err(RequestError::Stopped)));
+    // A graceful shutdown does not wait for it for ever either.
+    cluster.stop(1);
 }

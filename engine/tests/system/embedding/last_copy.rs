@@ -83,11 +83,11 @@ fn start(nodes: u64) -> (Cluster, [Database; 4]) {
 }
 
 fn start_with_repair(nodes: u64, auto_repair: bool) -> (Cluster, [Database; 4]) {
-    let (databases, dir) = (<[Database; 4]>::default(), data_dir());
+    let (databases, dir) = (<[Database; 4]>::default(), temp_dir());
     let shared = databases.clone();
     let build = move |config: EngineConfig| {
         let database = shared[config.node.0 as usize].clone();
-        let config = EngineConfig { segment_bytes: 1 << 20, snapshot_log_bytes: 1 << 20, ..config };
+        let config = EngineConfig { snapshot_log_bytes: 1 << 20, ..small(config) };
         let builder = Engine::builder(config).disk_state_machine(database);
         builder.balance_leaders(false).auto_repair(auto_repair)
     };
@@ -99,12 +99,8 @@ fn start_with_repair(nodes: u64, auto_repair: bool) -> (Cluster, [Database; 4]) 
 
 /// Returns the result of a linearizable read.
 fn count(client: &Client) -> u64 {
-    let mut reply = None;
-    wait_for("the read", || {
-        reply = client.read(GROUP, "").wait().ok();
-        reply.is_some()
-    });
-    u64::from_le_bytes(reply.unwrap()[..].try_into().unwrap())
+    let reply = wait_for("the read", || client.read(GROUP, "").wait());
+    u64::from_le_bytes(reply[..].try_into().unwrap())
 }
 
 /// 100 of these writes compact the log.
@@ -117,7 +113,7 @@ fn count_to(client: &Client, total: u64) {
 
 /// Runs `check` while a file or directory is missing.
 fn without(path: &Path, check: impl FnOnce()) {
-    let aside = data_dir();
+    let aside = temp_dir();
     fs::rename(path, aside.path().join("part")).unwrap();
     check();
     if path.is_dir() {
@@ -211,7 +207,7 @@ fn a_state_outlives_its_wal_even_if_its_group_is_created_again() {
         client.admin_step(NEIGHBOUR, AdminStep::create([NodeId(1)])).wait().unwrap();
     };
     create(&cluster.client(1));
-    wait_for("the write", || cluster.client(1).write(NEIGHBOUR, "x").wait().is_ok());
+    wait_for("the write", || cluster.client(1).write(NEIGHBOUR, "x").wait());
     count_to(&cluster.client(1), 3);
     cluster.stop(1);
     let rows = [GROUP, NEIGHBOUR].map(|group| database.get(group));
@@ -281,12 +277,7 @@ fn a_missing_or_corrupt_snapshot_file_replaces_nothing() {
 
 /// Starts a single node with this many shards.
 fn start_alone(data: &Path, shards: usize, database: &Database) -> Result<Engine, String> {
-    let config = EngineConfig {
-        shards,
-        pin: false,
-        segment_bytes: 1 << 20,
-        ..EngineConfig::single(data, 1)
-    };
+    let config = EngineConfig { shards, ..single(data, 1) };
     Engine::builder(config)
         .disk_state_machine(database.clone())
         .start()
@@ -295,7 +286,7 @@ fn start_alone(data: &Path, shards: usize, database: &Database) -> Result<Engine
 
 #[test]
 fn an_incomplete_data_directory_is_refused() {
-    let (dir, database) = (data_dir(), Database::default());
+    let (dir, database) = (temp_dir(), Database::default());
     let start = |shards| start_alone(dir.path(), shards, &database);
     count_to(&start(2).unwrap().client(), 3);
     for part in ["core-000", "core-001", "NODE"] {
@@ -310,7 +301,7 @@ fn an_incomplete_data_directory_is_refused() {
 
 #[test]
 fn a_change_of_cores_deletes_no_wal_that_it_has_not_copied() {
-    let (dir, database) = (data_dir(), Database::default());
+    let (dir, database) = (temp_dir(), Database::default());
     let start = |shards| start_alone(dir.path(), shards, &database);
     count_to(&start(2).unwrap().client(), 3);
     let node = dir.path().join("NODE");

@@ -117,7 +117,9 @@ fn put(client: &Client, key: usize) -> Pending {
 }
 
 fn fill(client: &Client, megabytes: usize) {
-    (0..10 * megabytes).for_each(|key| wait_for("the write", || put(client, key).wait().is_ok()));
+    for key in 0..10 * megabytes {
+        wait_for("the write", || put(client, key).wait());
+    }
 }
 
 fn wait_for_count(cluster: &Cluster, node: u64, expected: u64) {
@@ -183,7 +185,7 @@ fn a_cut_reads_the_state_of_its_instant() {
         let cut = Cut::take(&mut client, TIMEOUT).unwrap();
         increment(&client, GROUP).wait().unwrap();
         let open = || {
-            dirs.push(data_dir());
+            dirs.push(temp_dir());
             Store::open(GROUP, dirs.last().unwrap().path())
         };
         let mut reader = CutReader::new(&cut, &mut client);

@@ -5,16 +5,19 @@
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 use std::{env, fs, thread};
 
+use engine::LogSync;
 use linearizability::{Operation, Verdict};
+use test_support::ports::addresses;
+use test_support::process::{Process, peak_bytes};
+use test_support::settings::scaled;
 
 use super::*;
-use crate::support;
 
 /// Set for a node process, with one argument of the example per line.
 const NODE_VARIABLE: &str = "RANGE_STORE_NODE";
@@ -39,6 +42,10 @@ impl Connection {
             return None;
         }
         reply.strip_suffix('\n').map(str::to_owned)
+    }
+
+    fn call_until_ok(&mut self, line: &str) -> String {
+        wait_for("a reply", || self.call(line))
     }
 }
 
@@ -90,7 +97,7 @@ fn run_client(key: &str, addr: SocketAddr, epoch: Instant, stop: &AtomicBool) ->
 }
 
 struct Nodes {
-    children: BTreeMap<usize, Child>,
+    children: BTreeMap<usize, Process>,
     peers: Vec<SocketAddr>,
     clients: Vec<SocketAddr>,
     peak_bytes: usize,
@@ -101,7 +108,6 @@ struct Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         self.stop.store(true, Relaxed);
-        self.children.values_mut().for_each(|child| drop((child.kill(), child.wait())));
     }
 }
 
@@ -114,32 +120,28 @@ impl Nodes {
         for &node in nodes {
             let addrs = self.clients[node - 1..node].iter().chain(&self.peers[..node.max(3)]);
             let addrs = String::from_iter(addrs.map(|addr| format!("\n{addr}")));
-            let child = Command::new(env::current_exe().unwrap())
-                .args(test_support::own_arguments())
-                .env(NODE_VARIABLE, format!("{node}\n{}{addrs}", self.data(node).display()))
-                .stdin(Stdio::piped())
-                .stdout(Stdio::null())
-                .spawn();
-            self.children.insert(node, child.unwrap());
+            let mut command = Command::new(env::current_exe().unwrap());
+            command.args(test_support::own_arguments());
+            command.env(NODE_VARIABLE, format!("{node}\n{}{addrs}", self.data(node).display()));
+            let log = self.data(node).with_extension("log");
+            self.children.insert(node, Process::spawn_appending(command, &log));
         }
         let is_up = |node: &usize| Connection::open(self.clients[node - 1]).is_some();
         wait_for("the start", || nodes.iter().all(is_up));
     }
 
     fn kill(&mut self, nodes: &[usize]) {
-        let mut children = Vec::from_iter(nodes.iter().map(|it| self.children.remove(it).unwrap()));
-        for child in &mut children {
-            let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
-            let kib = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-            self.peak_bytes = self.peak_bytes.max(kib.unwrap().parse::<usize>().unwrap() << 10);
-            child.kill().unwrap();
+        for node in nodes {
+            let child = self.children.get_mut(node).unwrap();
+            self.peak_bytes = self.peak_bytes.max(peak_bytes(child.pid()) as usize);
+            child.signal(libc::SIGKILL);
         }
-        children.iter_mut().for_each(|child| _ = child.wait().unwrap());
+        self.children.retain(|node, _| !nodes.contains(node));
     }
 
     /// Repeats a request until it succeeds.
     fn call(&self, node: usize, line: &str) -> String {
-        retry(&mut Connection::open(self.clients[node - 1]).unwrap(), line)
+        Connection::open(self.clients[node - 1]).unwrap().call_until_ok(line)
     }
 
     /// Passes each key and its value to `visit`, on several connections.
@@ -158,36 +160,27 @@ impl Nodes {
     }
 }
 
-fn retry(connection: &mut Connection, line: &str) -> String {
-    let mut reply = None;
-    wait_for("a reply", || {
-        reply = connection.call(line);
-        reply.is_some()
-    });
-    reply.unwrap()
-}
-
 #[test]
 fn the_example_is_linearizable_through_faults() {
     let megabytes = env::var("RANGE_STORE_MEGABYTES").ok().map(|it| it.parse::<usize>().unwrap());
     if let Ok(args) = env::var(NODE_VARIABLE) {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
-        thread::spawn(|| std::process::exit(io::stdin().lines().count() as i32));
         let args = Vec::from_iter(args.lines().map(str::to_owned));
         let mut config = server::config(&args[0], &args[1], &args[3..]).unwrap();
+        config.log_sync = LogSync::Dsync;
         if megabytes.is_none() {
             config.snapshot_log_bytes = 256 << 10;
         }
         return server::run(config, &args[2]).unwrap();
     }
-    let [peers, clients] = [4; 2].map(support::addresses);
-    let (children, stop, dir) = (BTreeMap::new(), Arc::default(), data_dir());
+    let [peers, clients] = [4; 2].map(addresses);
+    let (children, stop, dir) = (BTreeMap::new(), Arc::default(), temp_dir());
     let mut nodes = Nodes { children, peers, clients, peak_bytes: 0, stop, dir };
-    let (keys, epoch) = ((megabytes.unwrap_or(6) << 20) / VALUE_BYTES + 1, Instant::now());
+    let (keys, epoch) = ((megabytes.unwrap_or(scaled(6)) << 20) / VALUE_BYTES + 1, Instant::now());
     let report = |stage: &str| println!("{:7.2} s: {stage}", epoch.elapsed().as_secs_f64());
     nodes.start(&[1, 2, 3]);
-    nodes.each_key(1, keys, |it, key, value| drop(retry(it, &format!("put {key} {value}"))));
+    nodes.each_key(1, keys, |it, key, value| drop(it.call_until_ok(&format!("put {key} {value}"))));
     report("filled");
     let clients = COUNTERS.map(|key| {
         let with_stop = nodes.clients.iter().map(|addr| (*addr, Arc::clone(&nodes.stop)));
@@ -212,14 +205,13 @@ fn the_example_is_linearizable_through_faults() {
     nodes.call(1, &format!("replace 3 4 {}", nodes.peers[3]));
     nodes.kill(&[3]);
     report("wiped node 2 and replaced node 3");
-    // The file of an interrupted transfer stays for a minute.
-    support::wait_for("the repair", TIMEOUT * (2 + keys as u32 / 10_000), || {
+    wait_for("the repair", || {
         let groups = nodes.data(2).join("state").read_dir().unwrap().count();
         let are_equal = || Connection::open(nodes.clients[0])?.call("check");
-        groups >= 3
-            && are_equal().is_some()
-            && [1, 2, 4].iter().all(|node| snapshot_files(&nodes.data(*node)) == 0)
+        groups >= 3 && are_equal().is_some()
     });
+    // The file of an interrupted transfer stays for a minute.
+    wait_for("the deletion", || [1, 2, 4].iter().all(|it| snapshot_files(&nodes.data(*it)) == 0));
 
     // Only the repaired node and the new one remain.
     nodes.kill(&[1, 2, 4]);
@@ -227,7 +219,7 @@ fn the_example_is_linearizable_through_faults() {
     nodes.start(&[2, 4]);
     report("started");
     nodes.each_key(4, keys, |it, key, value| {
-        assert!(retry(it, &format!("get {key}")) == format!("value {value}"), "{key}");
+        assert!(it.call_until_ok(&format!("get {key}")) == format!("value {value}"), "{key}");
     });
     nodes.stop.store(true, Relaxed);
     for (key, clients) in COUNTERS.into_iter().zip(clients) {

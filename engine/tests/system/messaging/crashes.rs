@@ -1,25 +1,28 @@
 //! Bank transfers between real processes that are killed, paused and restarted.
 //!
-//! The test binary runs itself as each node. `ENGINE_SOAK_SECONDS` sets the minimum duration of the
-//! faults; every kind of fault occurs at least once.
+//! The test binary runs itself as each node. `TEST_SCALE` sets the number of rounds, each of which
+//! has every kind of fault.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
+use std::env;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{self, sleep};
-use std::time::{Duration, Instant};
-use std::{env, io};
+use std::time::Duration;
 
 use engine::{EngineConfig, NodeId, NodeSpec};
 use tempfile::TempDir;
+use test_support::process::Process;
+use test_support::settings::{scaled, seed};
+use test_support::temp_dir;
+use test_support::wait::wait_for;
 
 use super::bank::{POSITION, STATEMENT, Statement, audit, transfer};
 use super::protocol::{Connection, LOCAL_READ, READ, Reply, SNAPSHOTS, WRITE};
-use super::{TIMEOUT, config, data_dir, decode, nodes, start};
-use crate::support::wait_for;
+use super::{config, decode, nodes, start};
 
 /// Set for a node process. Its lines are the node ID, the directory and all addresses.
 const NODE_VARIABLE: &str = "ENGINE_MESSAGING_NODE";
@@ -29,11 +32,16 @@ const PLACEMENT: &[&[u64]] = &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
 const GROUPS: [u64; 3] = [1, 2, 3];
 const TRANSFERS_PER_PIPELINE: u64 = 6;
 
-fn random(below: u64) -> u64 {
-    RandomState::new().hash_one(()) % below
+/// Returns a generator of numbers below its argument. Each stream has its own sequence.
+fn generator(stream: u64) -> impl FnMut(u64) -> u64 {
+    let mut state = seed(1) ^ (stream << 32);
+    move |below| {
+        state = BuildHasherDefault::<DefaultHasher>::default().hash_one(state);
+        state % below
+    }
 }
 
-/// Runs a node until it fails or the test process exits.
+/// Runs a node until it fails or is killed.
 fn run_node(settings: &str) -> ! {
     let lines = Vec::from_iter(settings.lines());
     let nodes = Vec::from_iter((1..).zip(lines[2..].chunks(2)).map(|(id, addrs)| NodeSpec {
@@ -49,20 +57,10 @@ fn run_node(settings: &str) -> ! {
         entry_bytes_max: 4096,
         ..config(lines[0].parse().unwrap(), &nodes, PLACEMENT, Path::new(lines[1]))
     });
-    let parent = thread::spawn(|| io::copy(&mut io::stdin(), &mut io::sink()));
-    while engine.is_running() && !parent.is_finished() {
+    while engine.is_running() {
         sleep(Duration::from_millis(20));
     }
     std::process::exit(1)
-}
-
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// The state that the test shares with its client threads.
@@ -93,13 +91,11 @@ impl Cluster {
         let addrs = |n: &NodeSpec| format!("{}\n{}\n", n.peer_addr, n.client_addr.unwrap());
         let addrs = String::from_iter(self.nodes.iter().map(addrs));
         for node in nodes {
-            let child = Command::new(env::current_exe().unwrap())
-                .args(test_support::own_arguments())
-                .env(NODE_VARIABLE, format!("{node}\n{}\n{addrs}", self.dir.path().display()))
-                .stdin(Stdio::piped())
-                .stdout(Stdio::null())
-                .spawn();
-            self.processes.insert(*node, Process(child.unwrap()));
+            let mut command = Command::new(env::current_exe().unwrap());
+            command.args(test_support::own_arguments());
+            command.env(NODE_VARIABLE, format!("{node}\n{}\n{addrs}", self.dir.path().display()));
+            let log = self.dir.path().join(format!("{node}.log"));
+            self.processes.insert(*node, Process::spawn_appending(command, &log));
         }
         self.wait("startup", |c| nodes.iter().all(|node| c.snapshots(*node).is_some()));
     }
@@ -107,8 +103,7 @@ impl Cluster {
     fn signal(&mut self, nodes: &[u64], signal: i32) {
         self.assert_running();
         for node in nodes {
-            // SAFETY: `kill` takes no pointer. The child is not reaped, so its PID is valid.
-            assert_eq!(unsafe { libc::kill(self.processes[node].0.id() as i32, signal) }, 0);
+            self.processes.get_mut(node).unwrap().signal(signal);
         }
     }
 
@@ -119,12 +114,12 @@ impl Cluster {
 
     fn assert_running(&mut self) {
         for (node, process) in &mut self.processes {
-            assert_eq!(process.0.try_wait().unwrap(), None, "node {node} exited");
+            assert!(process.is_running(), "node {node} exited");
         }
     }
 
     fn wait(&mut self, name: &str, mut holds: impl FnMut(&Self) -> bool) {
-        wait_for(name, TIMEOUT, || {
+        wait_for(name, || {
             self.assert_running();
             holds(self)
         });
@@ -162,7 +157,7 @@ impl Cluster {
     }
 
     /// Injects one fault of each kind.
-    fn inject_faults(&mut self) {
+    fn inject_faults(&mut self, random: &mut impl FnMut(u64) -> u64) {
         let victim = 1 + random(3);
         self.kill(&[victim]);
         self.progress(50);
@@ -217,6 +212,7 @@ fn position(reply: &Reply) -> Option<u64> {
 /// Sends pipelines to one group through one node. Never resends a transfer.
 fn run_client(node: &NodeSpec, group: u64, load: &Load) -> Vec<Pipeline> {
     let (mut history, mut kept, index) = (Vec::new(), None, group as usize - 1);
+    let mut random = generator((group << 8) | node.id.0);
     while !load.stop.load(Relaxed) {
         sleep(Duration::from_millis(random(40)));
         let Some(mut connection) = kept.take().or_else(|| Connection::open(node).ok()) else {
@@ -224,7 +220,8 @@ fn run_client(node: &NodeSpec, group: u64, load: &Load) -> Vec<Pipeline> {
         };
         let first_id = load.next_id.fetch_add(TRANSFERS_PER_PIPELINE, Relaxed);
         let requests = Vec::from_iter((0..TRANSFERS_PER_PIPELINE).flat_map(|n| {
-            let bytes = 8 + random(if random(40) == 0 { 10_000 } else { 50 }) as usize;
+            let bytes_max = if random(40) == 0 { 10_000 } else { 50 };
+            let bytes = 8 + random(bytes_max) as usize;
             let to = 1 + random(GROUPS.len() as u64);
             [(READ, vec![POSITION]), (WRITE, transfer(first_id + n, to, bytes))]
         }));
@@ -267,8 +264,7 @@ fn transfers_arrive_once_and_in_order_despite_kills_and_pauses() {
     if let Ok(settings) = env::var(NODE_VARIABLE) {
         run_node(&settings);
     }
-    let seconds = env::var("ENGINE_SOAK_SECONDS").map_or(0, |text| text.parse().unwrap());
-    let (nodes, dir) = (nodes(NODES.len()), data_dir());
+    let (nodes, dir) = (nodes(NODES.len()), temp_dir());
     let mut cluster = Cluster { processes: BTreeMap::new(), nodes, load: Arc::default(), dir };
     cluster.start(&NODES);
     let clients = GROUPS.map(|group| {
@@ -278,21 +274,15 @@ fn transfers_arrive_once_and_in_order_despite_kills_and_pauses() {
         }))
     });
     cluster.progress(50);
-    let until = Instant::now() + Duration::from_secs(seconds);
-    let mut rounds = 0;
-    while rounds == 0 || Instant::now() < until {
-        cluster.inject_faults();
-        rounds += 1;
-    }
+    let (rounds, mut random) = (scaled(1_u32), generator(0));
+    (0..rounds).for_each(|_| cluster.inject_faults(&mut random));
     cluster.load.stop.store(true, Relaxed);
     let histories = clients.map(|c| Vec::from_iter(c.into_iter().flat_map(|c| c.join().unwrap())));
 
-    let mut accounts = None;
-    cluster.wait("empty outboxes and equal replicas", |cluster| {
-        accounts = cluster.settled_accounts();
-        accounts.is_some()
+    let accounts = wait_for("empty outboxes and equal replicas", || {
+        cluster.assert_running();
+        cluster.settled_accounts()
     });
-    let accounts = accounts.unwrap();
     audit(&accounts);
     for (account, history) in accounts.iter().zip(&histories) {
         let debits = account.debit_positions();

@@ -5,11 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use engine::{AdminOp, Client, Cut, CutError, CutReader, GroupId, NodeId, StateMachine};
+use test_support::wait::{TIMEOUT, wait_for};
 
 use super::bank::{Account, POSITION, STATEMENT, Statement, transfer};
 use super::embedded::Cluster;
-use super::{TIMEOUT, outcome, reply};
-use crate::support::wait_for;
+use super::{outcome, reply};
+use crate::support::metric;
 
 const THREE: &[&[u64]] = &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
 
@@ -25,9 +26,8 @@ fn read(cut: &Cut, client: &Client) -> Result<Vec<Statement>, CutError> {
     statements.collect()
 }
 
-fn snapshots_taken(cluster: &Cluster) -> u64 {
-    let views = Vec::from_iter(cluster.engines.iter().map(|engine| engine.view()));
-    views.iter().flat_map(|view| view.shards()).map(|shard| shard.snapshots_taken.read()).sum()
+fn snapshots_taken(cluster: &Cluster, nodes: &[u64]) -> u64 {
+    nodes.iter().map(|node| metric(cluster.engine(*node), "snapshots_taken")).sum()
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn cuts_respect_real_time_and_mail_while_leaders_change() {
         let checker = scope.spawn(|| {
             for round in 0..12 {
                 let target = acknowledged.load(Ordering::SeqCst) + 10;
-                wait_for("writes", TIMEOUT, || acknowledged.load(Ordering::SeqCst) >= target);
-                for engine in &cluster.engines[..3] {
+                wait_for("writes", || acknowledged.load(Ordering::SeqCst) >= target);
+                for engine in (1..=3).map(|node| cluster.engine(node)) {
                     drop(
                         engine.client().admin(GroupId(1), AdminOp::Transfer(NodeId(round % 3 + 1))),
                     );
@@ -78,16 +78,17 @@ fn a_cut_stays_readable_after_later_writes_and_the_loss_of_a_node() {
         ids.for_each(|id| drop(reply(client.write(GroupId(1), transfer(id, 2, 1000)))));
     };
     write(&cluster.client, 0..20);
-    wait_for("a snapshot", TIMEOUT, || snapshots_taken(&cluster) > 0);
+    wait_for("a snapshot", || snapshots_taken(&cluster, &[1, 2, 3]) > 0);
     let cut = Cut::take(&mut cluster.client.clone(), TIMEOUT).unwrap();
     // Ten times the usual amount of log between two snapshots.
     write(&cluster.client, 20..60);
     let leader = cut.groups()[0].replicas[0];
-    cluster.engines.remove(leader.0 as usize - 1).shutdown();
-    let before = snapshots_taken(&cluster);
+    cluster.engines.stop(leader);
+    let others = [leader.0 % 3 + 1, (leader.0 + 1) % 3 + 1];
+    let before = snapshots_taken(&cluster, &others);
     let accounts = read(&cut, &cluster.client).unwrap();
     assert_eq!(accounts[0].debits(), Vec::from_iter(0..20));
-    wait_for("the delayed snapshots", TIMEOUT, || snapshots_taken(&cluster) > before);
+    wait_for("the delayed snapshots", || snapshots_taken(&cluster, &others) > before);
 }
 
 #[test]
@@ -95,10 +96,10 @@ fn a_cut_that_is_never_read_does_not_let_the_log_grow_without_limit() {
     let cluster = Cluster::start(&[&[1]], |config| config.snapshot_log_bytes = 4 << 10);
     let cut = Cut::take(&mut cluster.client.clone(), TIMEOUT).unwrap();
     let mut ids = 0..;
-    wait_for("snapshots", TIMEOUT, || {
+    wait_for("snapshots", || {
         reply(cluster.client.write(GroupId(1), [vec![POSITION], vec![0; 8 << 10]].concat()));
         assert!(ids.next() < Some(1000), "the pin keeps 8 MiB of log");
-        snapshots_taken(&cluster) >= 3
+        snapshots_taken(&cluster, &[1]) >= 3
     });
     assert_eq!(read(&cut, &cluster.client).err(), Some(CutError::Unavailable(GroupId(1))));
 }
@@ -109,11 +110,11 @@ fn a_group_without_a_quorum_or_a_destroyed_one_is_named() {
     reply(cluster.client.write(GroupId(1), transfer(0, 1, 8)));
     let cut = Cut::take(&mut cluster.client.clone(), TIMEOUT).unwrap();
     let destroy = AdminOp::Drop { epoch: engine::Index(0), gone: true };
-    reply(cluster.engines[0].client().admin(GroupId(1), destroy));
+    reply(cluster.engine(1).client().admin(GroupId(1), destroy));
     assert_eq!(read(&cut, &cluster.client).err(), Some(CutError::Unavailable(GroupId(1))));
 
-    cluster.engines.remove(2).shutdown();
-    wait_for("the error", TIMEOUT, || {
+    cluster.engines.stop(NodeId(3));
+    wait_for("the error", || {
         Cut::take(&mut cluster.client.clone(), Duration::ZERO)
             == Err(CutError::NoLeader(GroupId(2)))
     });

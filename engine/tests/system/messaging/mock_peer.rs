@@ -6,10 +6,11 @@ use std::net::TcpStream;
 use engine::{Engine, EngineConfig, GroupId, NodeId, RequestError};
 use net::{Bulk, FORWARDING_TAG, Hello, Inbox};
 use tempfile::TempDir;
+use test_support::wait::{TIMEOUT, wait_for};
+use test_support::{connect, temp_dir};
 
 use super::bank::{ECHO, POSITION, fill, transfer};
-use super::{TIMEOUT, config, data_dir, decode, encode, nodes, outcome, reply, start};
-use crate::support::wait_for;
+use super::{config, decode, encode, nodes, outcome, reply, start};
 
 /// The group of the mock, and that of the real node.
 const REMOTE: GroupId = GroupId(1);
@@ -26,12 +27,17 @@ const STOPPED: [u8; 4] = [4, 8, 0, 0];
 const UNCERTAIN: [u8; 4] = [4, 9, 0, 0];
 
 fn start_node() -> (TempDir, Engine) {
-    let dir = data_dir();
-    let config = EngineConfig {
+    start_node_with(|_| {})
+}
+
+fn start_node_with(adjust: fn(&mut EngineConfig)) -> (TempDir, Engine) {
+    let dir = temp_dir();
+    let mut config = EngineConfig {
         shards: 1,
         leaderless_wait: TIMEOUT,
         ..config(2, &nodes(2), &[&[1], &[2], &[1, 2]], dir.path())
     };
+    adjust(&mut config);
     let engine = start(config);
     reply(engine.client().forwarding().read(LOCAL, vec![POSITION]));
     (dir, engine)
@@ -53,8 +59,7 @@ impl Peer {
     }
 
     pub(crate) fn with_features(engine: &Engine, features: u32) -> Self {
-        let mut socket = TcpStream::connect(engine.view().peer_addr().unwrap()).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut socket = connect(engine.view().peer_addr().unwrap());
         let hello = Hello {
             protocol_version: net::PROTOCOL_VERSION,
             cluster_id: 0,
@@ -131,7 +136,7 @@ fn a_malformed_record_closes_the_connection_and_nothing_after_it_is_applied() {
         assert_eq!(peer.receive(), Some(record(REPLY, LOCAL, 7, &[42])), "before {name}");
         peer.send([&bytes[..], &write]);
         assert_eq!(peer.receive(), None, "{name}");
-        wait_for(name, TIMEOUT, || engine.metrics().total("peers_refused") == Some(count));
+        wait_for(name, || engine.metrics().total("peers_refused") == Some(count));
     }
     assert_eq!(decode(&reply(engine.client().write(LOCAL, vec![POSITION]))), [0]);
 }
@@ -197,7 +202,7 @@ fn a_congested_connection_loses_large_replies_but_not_small_ones() {
     let reads = [1, 2, 3].map(|id| record(READ, LOCAL, id, &fill(LARGE))).concat();
     peer.send([&reads[..], &record(WRITE, LOCAL, 4, &transfer(0, LOCAL.0, 8))]);
     let position = || decode(&reply(engine.client().read(LOCAL, vec![POSITION])));
-    wait_for("the write", TIMEOUT, || position() != [0]);
+    wait_for("the write", || position() != [0]);
     for _ in 0..2 {
         assert_eq!(peer.receive().unwrap().len(), 24 + LARGE);
     }
@@ -207,15 +212,17 @@ fn a_congested_connection_loses_large_replies_but_not_small_ones() {
 
 #[test]
 fn a_leader_too_old_for_health_reports_counts_as_a_leader_and_a_frozen_one_does_not() {
-    let is_listed = |features| {
-        let (_dir, engine) = start_node();
+    let is_listed = |features, adjust: fn(&mut EngineConfig)| {
+        let (_dir, engine) = start_node_with(adjust);
         let _peer = Peer::with_features(&engine, features);
-        wait_for("the peer is connected", TIMEOUT, || engine.view().is_connected(NodeId(1)));
+        wait_for("the peer is connected", || engine.view().is_connected(NodeId(1)));
         engine.view().note_leader(REMOTE, Some(NodeId(1)));
         // The relayed request times out by itself.
         let health = engine.client().health(TIMEOUT);
         health.groups.iter().any(|group| group.group == REMOTE && group.leader.is_none())
     };
-    assert!(!is_listed(net::FEATURE_NOTES));
-    assert!(is_listed(net::FEATURE_NOTES | net::FEATURE_FORWARDING));
+    assert!(!is_listed(net::FEATURE_NOTES, |_| {}));
+    // This waits for two election timeouts, so it uses the default one.
+    let features = net::FEATURE_NOTES | net::FEATURE_FORWARDING;
+    assert!(is_listed(features, |config| config.election_timeout_ticks = 80));
 }

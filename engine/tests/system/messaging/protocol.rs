@@ -10,8 +10,9 @@ use bytes::{Bytes, BytesMut};
 use engine::{
     GroupId, NodeSpec, Op, Outcome, PipelineId, Protocol, ProtocolContext, RequestError, Ticket,
 };
+use test_support::wait::TIMEOUT;
 
-use super::{TIMEOUT, decode, encode};
+use super::{decode, encode};
 
 pub(crate) const WRITE: u64 = 0;
 pub(crate) const READ: u64 = 1;

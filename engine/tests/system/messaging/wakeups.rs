@@ -1,7 +1,6 @@
 //! Connection wakers and timers, and node messages.
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -12,9 +11,10 @@ use engine::{
     ConnectionWaker, Engine, EngineConfig, GroupId, Messenger, NodeId, Outcome, Protocol,
     ProtocolContext, Ticket,
 };
+use test_support::wait::{TIMEOUT, wait_for};
+use test_support::{connect, temp_dir};
 
-use super::{TIMEOUT, bank, config, data_dir, nodes, pattern, reply};
-use crate::support::wait_for;
+use super::{bank, config, nodes, pattern, reply};
 
 /// Echoes its input, but pauses after `w` until its waker is called, and after `t` for 5 ms.
 struct Sleeper {
@@ -53,14 +53,13 @@ impl Protocol for Sleeper {
 
 #[test]
 fn a_paused_connection_wakes_and_notices_a_closed_client() {
-    let (dir, nodes, (sender, wakers)) = (data_dir(), nodes(1), channel());
+    let (dir, nodes, (sender, wakers)) = (temp_dir(), nodes(1), channel());
     let engine = Engine::builder(config(1, &nodes, &[&[1]], dir.path()))
         .state_machine(|group| Box::new(bank::Account::new(NodeId(1), group)))
         .protocol(move |_| Box::new(Sleeper { wakers: sender.clone(), is_waiting: false }))
         .start()
         .unwrap();
-    let mut client = TcpStream::connect(nodes[0].client_addr.unwrap()).unwrap();
-    client.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut client = connect(nodes[0].client_addr.unwrap());
     client.write_all(b"awbtcwd").unwrap();
     let waker = wakers.recv_timeout(TIMEOUT).unwrap();
     let mut echo = [0; 5];
@@ -72,7 +71,7 @@ fn a_paused_connection_wakes_and_notices_a_closed_client() {
     client.write_all(&[b'x'; 100_000]).unwrap();
     drop(client);
     let view = engine.view();
-    wait_for("the connection is dropped", TIMEOUT, || {
+    wait_for("the connection is dropped", || {
         view.shards().iter().all(|shard| shard.connections.read() == 0)
     });
     waker.wake();
@@ -99,12 +98,12 @@ fn start(config: EngineConfig) -> Node {
 
 #[test]
 fn node_messages_arrive_in_order_and_only_at_nodes_that_accept_them() {
-    let (dir, nodes) = (data_dir(), nodes(3));
+    let (dir, nodes) = (temp_dir(), nodes(3));
     let config =
         |node, shards| EngineConfig { shards, ..config(node, &nodes, &[&[1]], dir.path()) };
     let (first, second, without) =
         (start(config(1, 2)), start(config(2, 1)), super::start(config(3, 1)));
-    wait_for("the nodes are connected", TIMEOUT, || {
+    wait_for("the nodes are connected", || {
         first.messenger.peers() == [NodeId(2)] && first.engine.view().is_connected(NodeId(3))
     });
     let messages = [0, 1, 3 << 20, 100, 200_000].map(|length| Bytes::from(pattern(length)));
@@ -119,19 +118,19 @@ fn node_messages_arrive_in_order_and_only_at_nodes_that_accept_them() {
     assert!(without.view().shards().iter().all(|shard| shard.peers_refused.read() == 0));
 
     drop(second);
-    wait_for("the peer is unreachable", TIMEOUT, || !first.messenger.send(NodeId(2), "old".into()));
+    wait_for("the peer is unreachable", || !first.messenger.send(NodeId(2), "old".into()));
     let second = start(config(2, 1));
-    wait_for("the peer is back", TIMEOUT, || first.messenger.send(NodeId(2), "new".into()));
+    wait_for("the peer is back", || first.messenger.send(NodeId(2), "new".into()));
     assert_eq!(second.received.recv_timeout(TIMEOUT).unwrap().1, b"new");
 }
 
 #[test]
 fn a_peer_that_does_not_read_costs_bounded_memory() {
-    let (dir, nodes) = (data_dir(), nodes(2));
+    let (dir, nodes) = (temp_dir(), nodes(2));
     let node = start(EngineConfig { shards: 1, ..config(2, &nodes, &[&[2]], dir.path()) });
     let features = net::FEATURE_NOTES | net::FEATURE_NODE_MESSAGES;
     let _peer = super::mock_peer::Peer::with_features(&node.engine, features);
-    wait_for("the peer is connected", TIMEOUT, || node.messenger.peers() == [NodeId(1)]);
+    wait_for("the peer is connected", || node.messenger.peers() == [NodeId(1)]);
     let (message, mut accepted) = (Bytes::from(vec![0; 1 << 20]), 0);
     for _ in 0..200 {
         accepted += usize::from(node.messenger.send(NodeId(1), message.clone()));
@@ -145,7 +144,7 @@ fn a_peer_that_does_not_read_costs_bounded_memory() {
 #[test]
 fn a_slow_handler_leaves_the_shard_time_for_requests() {
     const COUNT: usize = 20_000;
-    let (dir, nodes) = (data_dir(), nodes(2));
+    let (dir, nodes) = (temp_dir(), nodes(2));
     let config = |node| EngineConfig { shards: 1, ..config(node, &nodes, &[&[2]], dir.path()) };
     let (sender, handled) = (start(config(1)), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&handled);
@@ -159,7 +158,7 @@ fn a_slow_handler_leaves_the_shard_time_for_requests() {
         .unwrap();
     let request = || reply(receiver.client().forwarding().read(GroupId(1), vec![bank::POSITION]));
     request();
-    wait_for("the peer is connected", TIMEOUT, || sender.messenger.peers() == [NodeId(2)]);
+    wait_for("the peer is connected", || sender.messenger.peers() == [NodeId(2)]);
     assert!((0..COUNT).all(|_| sender.messenger.send(NodeId(2), Bytes::new())));
     // A shard that handles all it has received would serve one of these only afterwards.
     while handled.load(Ordering::Relaxed) < 200 {

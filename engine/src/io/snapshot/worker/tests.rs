@@ -79,7 +79,7 @@ fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
     assert!(worker.send(SnapshotJob::End));
     open.store(true, Ordering::Relaxed);
     loop {
-        match heard.recv_timeout(Duration::from_secs(10)).unwrap() {
+        match heard.recv_timeout(test_support::wait::TIMEOUT).unwrap() {
             SnapshotEvent::Taken { meta: taken, .. } => break assert_eq!(taken, meta(7)),
             SnapshotEvent::NotTaken { .. } => panic!("it could be written"),
             _ => {}
