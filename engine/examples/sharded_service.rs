@@ -97,6 +97,7 @@ pub(crate) fn run(peers: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
             groups: (1..=GROUPS).map(group).collect(),
             shards: 2,
             pin: false,
+            segment_bytes: 4 << 20,
             ..EngineConfig::new(id, nodes.clone(), dir.path().join(id.to_string()))
         };
         let engine =
