@@ -1,10 +1,6 @@
 //! TLS between two in-memory endpoints: authentication, data integrity and certificate checks.
 
-#[path = "../../tests/support/authority.rs"]
-mod authority;
-
-use authority::Authority;
-use rcgen::KeyPair;
+use test_support::certs::Authority;
 
 use super::renewal::{CertificateError, Chain};
 use super::*;
@@ -12,7 +8,7 @@ use super::*;
 /// The TLS configuration of a node whose certificate has this name.
 fn tls(name: &str, signed_by: &Authority, trusts: &Authority) -> Tls {
     let [cert, key] = signed_by.sign(&[name]);
-    Tls::new(cert.as_bytes(), key.as_bytes(), trusts.pem.as_bytes(), "example").unwrap()
+    Tls::new(cert.as_bytes(), key.as_bytes(), trusts.pem().as_bytes(), "example").unwrap()
 }
 
 /// Runs the handshake, sends each side's bytes, and returns the plaintext that each received.
@@ -108,7 +104,7 @@ fn a_client_trusts_the_dialed_address_or_a_configured_name() {
     let (by_address, by_name) = (node("10.0.0.2"), node("node-2.example"));
     let reaches = |names: &[&str], authority: &Authority, node: &ClientTls| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let client = NodeTls::new(authority.pem.as_bytes(), None, &names).unwrap();
+        let client = NodeTls::new(authority.pem().as_bytes(), None, &names).unwrap();
         let mut dialer = client.dial([10, 0, 0, 2].into()).unwrap();
         exchange((&mut dialer, b"secret"), (&mut node.accept().unwrap(), b"")).map(|(_, got)| got)
     };
@@ -118,7 +114,7 @@ fn a_client_trusts_the_dialed_address_or_a_configured_name() {
     assert!(error.contains("node-2.example"), "it says whose certificate it is: {error}");
     assert!(reaches(&["node-1.example"], &ca, &by_name).is_err());
     assert!(reaches(&[], &Authority::new(), &by_address).is_err());
-    let error = NodeTls::new(ca.pem.as_bytes(), None, &["no name".to_owned()]).unwrap_err();
+    let error = NodeTls::new(ca.pem().as_bytes(), None, &["no name".to_owned()]).unwrap_err();
     assert!(error.to_string().contains("`no name`"), "{error}");
 }
 
@@ -126,15 +122,15 @@ fn a_client_trusts_the_dialed_address_or_a_configured_name() {
 fn invalid_configurations_name_the_cause() {
     let ca = Authority::new();
     let [cert, own] = ca.sign(&["node-1.example"]);
-    let foreign = KeyPair::generate().unwrap().serialize_pem();
+    let [_, foreign] = ca.sign(&["node-1.example"]);
     let make = |cert: &str, key: &str, ca: &str, domain: &str| {
         Tls::new(cert.as_bytes(), key.as_bytes(), ca.as_bytes(), domain).unwrap_err().to_string()
     };
-    assert!(make("", &own, &ca.pem, "example").contains("certificate"));
-    assert!(make(&cert, &cert, &ca.pem, "example").contains("key"));
+    assert!(make("", &own, ca.pem(), "example").contains("certificate"));
+    assert!(make(&cert, &cert, ca.pem(), "example").contains("key"));
     assert!(make(&cert, &own, "-----BEGIN", "example").contains("certificate"));
-    assert!(make(&cert, &foreign, &ca.pem, "example").contains("invalid TLS certificate or key"));
-    assert!(make(&cert, &own, &ca.pem, "not a name").contains("domain"));
+    assert!(make(&cert, &foreign, ca.pem(), "example").contains("invalid TLS certificate or key"));
+    assert!(make(&cert, &own, ca.pem(), "not a name").contains("domain"));
 }
 
 fn chain([cert, _key]: [String; 2]) -> Chain {
@@ -151,7 +147,8 @@ fn assert_refused(checked: Result<(), CertificateError>, cause: &str) {
 fn a_peer_certificate_needs_its_dates_name_and_ca() {
     let (ca, other, names) = (Authority::new(), Authority::new(), ["node-1.example"]);
     let own = name_of(NodeId(1), "example");
-    let check = |new| chain(new).check_for_peers(ca.pem.as_bytes(), own.as_ref(), UnixTime::now());
+    let check =
+        |new| chain(new).check_for_peers(ca.pem().as_bytes(), own.as_ref(), UnixTime::now());
     assert_eq!(check(ca.sign(&names)), Ok(()));
     assert_refused(check(ca.sign_for_years(&names, 2000..2001)), "expired at 2001-01-01");
     assert_refused(check(ca.sign_for_years(&names, 3000..3001)), "not valid before 3000-01-01");
@@ -165,7 +162,7 @@ fn a_certificate_for_clients_keeps_the_names_and_issuer_of_the_one_in_use() {
     let names = ["db.example.org", "*.db.example.org", "10.0.0.1", "fd00::1"];
     let in_use = chain(ca.sign(&names));
     let check = |new, trusted: Option<&Authority>| {
-        let trusted = trusted.map(|authority| authority.pem.as_bytes());
+        let trusted = trusted.map(|authority| authority.pem().as_bytes());
         chain(new).check_for_clients(Some(&in_use), trusted, UnixTime::now())
     };
     for trusted in [None, Some(&ca), Some(&unrelated)] {

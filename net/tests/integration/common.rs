@@ -1,16 +1,16 @@
 //! A test driver that runs sockets on its own io_uring.
 
 use std::net::{SocketAddr, TcpStream};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue};
 use net::{SocketEvent, SocketId, SocketLimits, Sockets, bind_listener};
+use test_support::wait::{TIMEOUT, wait_for};
 
 /// The tag of the sockets; the bits are arbitrary.
 const TAG: u8 = 0xA5;
-/// The upper limit for any wait in a test.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A shard reduced to its sockets.
 pub(crate) struct Driver {
@@ -118,11 +118,12 @@ impl Driver {
         for id in ids {
             self.sockets.close(*id, false);
         }
-        let start = Instant::now();
-        while !self.sockets.is_empty() {
-            assert!(start.elapsed() < TIMEOUT, "sockets remain: {:?}", self.sockets);
-            self.turn(Duration::from_millis(10));
-        }
+        wait_for("no socket remains", || {
+            if !self.sockets.is_empty() {
+                self.turn(Duration::from_millis(10));
+            }
+            if self.sockets.is_empty() { Ok(()) } else { Err(format!("{:?}", self.sockets)) }
+        });
         assert_eq!(self.sockets.in_flight(), 0);
     }
 }
@@ -130,16 +131,23 @@ impl Driver {
 /// Two ends of a TCP connection.
 pub(crate) fn tcp_pair() -> (TcpStream, TcpStream) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let there = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let there = test_support::connect(listener.local_addr().unwrap());
     let (here, _) = listener.accept().unwrap();
-    there.set_read_timeout(Some(TIMEOUT)).unwrap();
     there.set_write_timeout(Some(TIMEOUT)).unwrap();
     (here, there)
 }
 
-/// Bytes that differ by position.
+/// Bytes with a long prime period, which reveals a misplaced chunk.
 pub(crate) fn pattern(bytes: usize) -> Vec<u8> {
-    (0..bytes as u64).map(|i| (i.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56) as u8).collect()
+    // Without optimisation, computing every byte takes seconds.
+    static PERIOD: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        (0..1_000_003_u64).map(|i| (i.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56) as u8).collect()
+    });
+    let mut data = Vec::with_capacity(bytes);
+    while data.len() < bytes {
+        data.extend_from_slice(&PERIOD[..PERIOD.len().min(bytes - data.len())]);
+    }
+    data
 }
 
 /// How many descriptors this process has open.

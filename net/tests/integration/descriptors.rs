@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use net::{BindError, SocketEvent, SocketLimits, bind_listener};
+use test_support::wait::wait_for;
 
 use crate::common::Driver;
 
@@ -74,12 +75,13 @@ fn a_listener_without_descriptors_waits_and_recovers() {
     });
     // Under a low limit, the caller can refuse each client of a burst before the next is accepted.
     let burst: Vec<_> = (0..20).map(|_| TcpStream::connect(addr).unwrap()).collect();
-    let (mut waiting, start) = (burst.len(), Instant::now());
-    while waiting > 0 {
+    let mut waiting = burst.len();
+    wait_for("the burst is accepted", || {
         let events = driver.turn(backoff);
-        assert!(events.len() <= 1 && start.elapsed().as_secs() < 60, "{events:?}");
+        assert!(events.len() <= 1, "{events:?}");
         waiting -= events.len();
-    }
+        waiting == 0
+    });
     // Closing a listener also cancels its backoff.
     while let Ok(file) = File::open("/dev/null") {
         open_files.push(file);
@@ -87,8 +89,9 @@ fn a_listener_without_descriptors_waits_and_recovers() {
     open_files.pop();
     let _client = TcpStream::connect(addr).unwrap();
     let stalls = driver.sockets.accept_stalls();
-    while driver.sockets.accept_stalls() == stalls {
+    wait_for("the listener stalls again", || {
         driver.turn(Duration::from_millis(10));
-    }
+        driver.sockets.accept_stalls() > stalls
+    });
     driver.finish(&[listener, accepted.unwrap()]);
 }

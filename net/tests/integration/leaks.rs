@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use net::{SocketEvent, SocketId, SocketLimits};
+use test_support::settings::seeds;
 
 use crate::common::{Driver, descriptors};
 
@@ -79,7 +80,7 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addrs: [Sock
     match action {
         4 => {
             if let Some(output) = driver.sockets.output(id) {
-                output.resize(output.len() + (1 << random.below(23)), 7);
+                output.extend_from_slice(&vec![7; 1 << random.below(23)]);
             }
         }
         5 => driver.sockets.close(id, false),
@@ -147,8 +148,8 @@ fn random_operations_leak_nothing() {
     run_seed(0);
     let before = descriptors();
     let mut ended = 0;
-    for seed in 1..=20 {
-        ended += run_seed(seed);
+    for seed in seeds(20) {
+        ended += run_seed(seed + 1);
     }
     assert!(ended > 5000, "{ended} sockets lived");
     assert_eq!(descriptors(), before);

@@ -1,37 +1,13 @@
 //! The memory use of connections, measured by an allocator that counts per thread.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use net::{Inbox, Outbox, OutboxLimits, SocketEvent, SocketId};
 use raft_core::{GroupId, Heartbeat, Index, Message, Term};
+use test_support::allocations::{self, Counting};
 
 use crate::common::Driver;
-
-thread_local! {
-    static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
-    static BYTES: Cell<isize> = const { Cell::new(0) };
-}
-
-struct Counting;
-
-// SAFETY: Every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        BYTES.set(BYTES.get() + layout.size() as isize);
-        // SAFETY: The caller upholds the contract of `alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        BYTES.set(BYTES.get() - layout.size() as isize);
-        // SAFETY: The caller upholds the contract of `dealloc`.
-        unsafe { System.dealloc(block, layout) }
-    }
-}
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -82,11 +58,11 @@ fn an_active_peer_connection_does_not_allocate() {
     for round in 0..100 {
         connection.carry(&mut driver, round);
     }
-    let before = ALLOCATIONS.get();
+    let before = allocations::count();
     for round in 0..1000 {
         connection.carry(&mut driver, round);
     }
-    let allocations = ALLOCATIONS.get() - before;
+    let allocations = allocations::count() - before;
     assert!(allocations <= 10, "{allocations} allocations for 1000 frames");
     driver.finish(&[from, to]);
 }
@@ -100,7 +76,7 @@ fn an_active_client_does_not_allocate() {
     let mut before = 0;
     for round in 0..2000 {
         if round == 1000 {
-            before = ALLOCATIONS.get();
+            before = allocations::count();
         }
         driver.sockets.output(client).unwrap().extend_from_slice(b"*1\r\n$4\r\nPING\r\n");
         let mut answered = false;
@@ -117,7 +93,7 @@ fn an_active_client_does_not_allocate() {
             }
         }
     }
-    let allocations = ALLOCATIONS.get() - before;
+    let allocations = allocations::count() - before;
     assert!(allocations <= 10, "{allocations} allocations for 1000 requests");
     driver.finish(&[server, client]);
 }
@@ -127,12 +103,13 @@ fn an_idle_connection_costs_little_even_after_a_large_exchange() {
     const CONNECTIONS: usize = 100;
     const ANSWER_BYTES: usize = 1 << 20;
     let mut driver = Driver::new();
-    let before = BYTES.get();
+    let reply = vec![7; ANSWER_BYTES];
+    let before = allocations::live_bytes();
     let mut peers = Vec::new();
     for _ in 0..CONNECTIONS {
         let (id, there) = driver.pair();
         let peer = driver.sockets.adopt(there.into());
-        driver.sockets.output(id).unwrap().resize(ANSWER_BYTES, 7);
+        driver.sockets.output(id).unwrap().extend_from_slice(&reply);
         let mut got = 0;
         driver.until(|sockets, event| {
             if let SocketEvent::Received { id } = event {
@@ -147,7 +124,7 @@ fn an_idle_connection_costs_little_even_after_a_large_exchange() {
     }
     // Spare buffers are shared and bounded. The rest counts toward the connections.
     let spare = 9 << 20;
-    let each = (BYTES.get() - before - spare).max(0) as usize / peers.len();
+    let each = (allocations::live_bytes() - before - spare).max(0) as usize / peers.len();
     assert!(each <= 20 << 10, "{each} bytes each");
     driver.finish(&peers);
 }
