@@ -164,7 +164,7 @@ mod tests {
     fn a_busy_process_uses_processor_time() {
         let before = cpu_seconds(std::process::id());
         assert!(busy_seconds() >= before);
-        let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
+        let until = std::time::Instant::now() + test_support::wait::TIMEOUT;
         while cpu_seconds(std::process::id()) <= before {
             assert!(std::time::Instant::now() < until, "no processor time seen");
         }

@@ -37,18 +37,18 @@ fn config(folder: &Path) -> WalConfig {
 }
 
 fn append_aged(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
-    let config = config(folder);
-    std::fs::create_dir_all(&config.dir).tried("creating the WAL directory")?;
+    let dir = config(folder).dir;
+    std::fs::create_dir_all(&dir).tried("creating the WAL directory")?;
     let zeros = vec![0; 1 << 20];
     for segment in 1..=SEGMENTS_AGED {
-        let path = config.dir.join(SegmentId(segment).to_string());
+        let path = dir.join(SegmentId(segment).to_string());
         let mut file = File::create(&path).tried(format!("creating {}", path.display()))?;
-        for _ in 0..config.segment_bytes / zeros.len() as u64 {
+        for _ in 0..load.segment_bytes / zeros.len() as u64 {
             file.write_all(&zeros).tried(format!("filling {}", path.display()))?;
         }
         pages::forget(&file).tried(format!("filling {}", path.display()))?;
     }
-    append(folder, load, corpus, Some(config.segment_bytes))
+    append(folder, load, corpus, Some(load.segment_bytes))
 }
 
 fn append_new(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
@@ -65,7 +65,8 @@ fn append(
     let waits = std::sync::atomic::AtomicU64::new(0);
     let purge_every = purge_every.map(|bytes| bytes / record_bytes(load.payload) as u64);
     let (latency, usage) = stage::run(folder, load, 1, |_, stage| {
-        let opened = Driver::open(config(folder));
+        let opened =
+            Driver::open(WalConfig { segment_bytes: load.segment_bytes, ..config(folder) });
         stage.ready();
         let (mut log, _) = opened.map_err(unexpected)?;
         let latency = run(&mut log, load, corpus, purge_every, stage)?;

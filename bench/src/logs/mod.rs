@@ -41,6 +41,8 @@ pub(crate) struct Load {
     pub(crate) warm_up: Duration,
     /// Time of the measurement.
     pub(crate) measured: Duration,
+    /// Size of a segment of FlareDB's WAL, and of the region of each raw writer.
+    pub(crate) segment_bytes: u64,
 }
 
 impl Load {
@@ -124,7 +126,7 @@ mod tests {
         for millis in [100, 1_000, 10_000] {
             let folder = Scratch::new(Path::new("."), "logs").unwrap();
             let measured = Duration::from_millis(millis);
-            let load = Load { outstanding, payload, warm_up, measured };
+            let load = Load { outstanding, payload, warm_up, measured, segment_bytes: 8 << 20 };
             match (system.append)(folder.path(), &load, corpus) {
                 Err(BenchError::Stalled { .. }) => {}
                 done => return done.unwrap(),

@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Instant;
@@ -16,8 +17,6 @@ use crate::error::{BenchError, Tried};
 
 pub(crate) const SYSTEM: LogSystem = LogSystem { name: "disk", append, reopen: None };
 
-/// Each writer goes round in a region of this length that was filled before.
-const REGION_BYTES: u64 = 64 << 20;
 /// How much is read at once.
 const READ_BYTES: usize = 8 << 20;
 
@@ -47,7 +46,8 @@ impl Shape {
 fn append(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
     let shape = Shape::of(load);
     let path = folder.join("disk");
-    fill(&path, shape.depth as u64 * REGION_BYTES, corpus)?;
+    // Each writer cycles through a region that was filled before.
+    fill(&path, shape.depth as u64 * load.segment_bytes, corpus)?;
     let file = OpenOptions::new()
         .write(true)
         .custom_flags(libc::O_DIRECT | libc::O_DSYNC)
@@ -55,7 +55,8 @@ fn append(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchErro
         .tried(format!("opening {} with O_DIRECT", path.display()))?;
     let (latency, usage) = stage::run(folder, load, shape.depth, |writer, stage| {
         stage.ready();
-        write(&file, writer as u64 * REGION_BYTES, shape, corpus, stage)
+        let start = writer as u64 * load.segment_bytes;
+        write(&file, start..start + load.segment_bytes, shape, corpus, stage)
     })?;
     Ok(Done { latency, usage, segment_waits: None })
 }
@@ -71,7 +72,7 @@ fn fill(path: &Path, bytes: u64, corpus: &Corpus) -> Result<(), BenchError> {
 
 fn write(
     file: &File,
-    region: u64,
+    region: Range<u64>,
     shape: Shape,
     corpus: &Corpus,
     stage: &Stage,
@@ -79,16 +80,16 @@ fn write(
     // As much as makes it huge pages, which ours writes from as well.
     let mut memory = Blocks::zeroed(shape.bytes.max(HUGE_BYTES));
     let memory = &mut memory.bytes_mut()[..shape.bytes];
-    memory.copy_from_slice(&corpus.payload(region, shape.bytes));
+    memory.copy_from_slice(&corpus.payload(region.start, shape.bytes));
     let mut tally = stage.tally()?;
-    let mut at = 0;
+    let mut at = region.start;
     while stage.is_running() {
         let started = Instant::now();
-        file.write_all_at(memory, region + at).tried("writing the test file")?;
+        file.write_all_at(memory, at).tried("writing the test file")?;
         tally.record(started.elapsed(), shape.appends as u64);
         at += shape.bytes as u64;
-        if at + shape.bytes as u64 > REGION_BYTES {
-            at = 0;
+        if at + shape.bytes as u64 > region.end {
+            at = region.start;
         }
     }
     Ok(tally.into_latency())
@@ -129,7 +130,7 @@ mod tests {
     fn writes_have_the_shape_of_ours() {
         let load = |outstanding, payload| {
             let (warm_up, measured) = (Duration::ZERO, Duration::ZERO);
-            Shape::of(&Load { outstanding, payload, warm_up, measured })
+            Shape::of(&Load { outstanding, payload, warm_up, measured, segment_bytes: 0 })
         };
         assert_eq!(load(1, 128), Shape { bytes: 4_096, appends: 1, depth: 1 });
         assert_eq!(load(64, 4096), Shape { bytes: 266_240, appends: 64, depth: 1 });

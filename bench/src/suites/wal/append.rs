@@ -57,7 +57,8 @@ fn rounds_of(
     samples: &mut Vec<Sample>,
 ) -> Result<(), BenchError> {
     let Cell { outstanding, payload } = cell;
-    let load = Load { outstanding, payload, warm_up: WARM_UP, measured };
+    let segment_bytes = wal::WalConfig::new("").segment_bytes;
+    let load = Load { outstanding, payload, warm_up: WARM_UP, measured, segment_bytes };
     let (systems, mut progress) = (args.systems(), Progress::default());
     for round in 0..rounds {
         for turn in 0..systems.len() {

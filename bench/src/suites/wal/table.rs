@@ -87,9 +87,9 @@ pub(super) fn print_notes(samples: &[Sample]) {
 
 /// The writes of the disk in this cell.
 pub(super) fn shape(cell: Cell) -> Shape {
-    let (warm_up, measured) = Default::default();
+    let (warm_up, measured, segment_bytes) = Default::default();
     let Cell { outstanding, payload } = cell;
-    Shape::of(&Load { outstanding, payload, warm_up, measured })
+    Shape::of(&Load { outstanding, payload, warm_up, measured, segment_bytes })
 }
 
 /// Prints the longest waits of each log.
