@@ -1,6 +1,6 @@
-//! The autopilot under faults. `sim swarm --autopilot` runs more seeds, and `sim plants` more bugs.
+//! The autopilot under faults. `sim swarm --autopilot` runs more seeds.
 
-use sim::{AUTOPILOT_PLANT_SEEDS, AutopilotPlant, Scenario};
+use sim::{AUTOPILOT_PLANT_SEEDS, Scenario};
 
 use crate::seeds;
 
@@ -21,23 +21,4 @@ fn the_autopilot_replaces_a_node_and_settles() {
             },
         );
     }
-}
-
-fn assert_found(plant: AutopilotPlant, invariant: &str) {
-    let mut scenario = Scenario::default();
-    scenario.autopilot_plant = Some(plant);
-    seeds::assert_found(plant, scenario, AUTOPILOT_PLANT_SEEDS, invariant);
-}
-
-#[test]
-fn unsafe_changes_are_found() {
-    assert_found(AutopilotPlant::RemoveBeforeAdd, "Voters Kept");
-    assert_found(AutopilotPlant::StalePlannerUnfenced, "Record Fenced");
-    assert_found(AutopilotPlant::GroupNumberIssuedTwice, "Numbers Unique");
-    assert_found(AutopilotPlant::GraceIgnored, "Grace Period");
-}
-
-#[test]
-fn endless_rebalancing_is_found() {
-    assert_found(AutopilotPlant::EndlessRebalancing, "Autopilot Settles");
 }

@@ -1,11 +1,10 @@
-//! Short runs of each scenario, and the detection of some planted bugs.
+//! A few seeds of each scenario, and the command line.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod autopilot;
+mod cli;
 mod cores;
-mod on_disk;
 mod repair;
 mod seeds;
 mod smoke;
-mod stalls;

@@ -4,7 +4,6 @@
 //! `RECORD_SEEDS=1 cargo test -p sim --profile checked --test '*'`.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::io::Write;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -61,12 +60,4 @@ pub(crate) fn assert_any(
         // Unlike `eprintln!`, this is also shown for a test that passes.
         let _ = writeln!(io::stderr(), "{name}: the recorded seed is stale; see {}", file!());
     }
-}
-
-/// Asserts that a seed below `budget` detects the `plant` of `scenario` through `invariant`.
-#[track_caller]
-pub(crate) fn assert_found(plant: impl Debug, scenario: Scenario, budget: u64, invariant: &str) {
-    assert_any(&format!("{plant:?} violates {invariant}"), scenario, budget, |run| {
-        run.report.failure.as_ref().is_some_and(|failure| failure.law() == invariant)
-    });
 }

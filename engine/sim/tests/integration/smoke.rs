@@ -1,16 +1,11 @@
-//! Smoke and regression seeds, and the determinism check.
+//! Smoke seeds and the determinism check.
 
 use sim::{
-    MessagingCounts, NANOS_PER_MS, Options, Report, Scenario, TransactionCounts, run, run_elsewhere,
+    MessagingCounts, NANOS_PER_MS, Options, Scenario, TransactionCounts, run, run_elsewhere,
 };
 
 /// Seeds of the smoke: each draws sizes and faults of its own. These take little time.
 const SEEDS: [u64; 5] = [1, 4, 5, 10, 13];
-
-/// Seeds of members that found a fault once: a node said again that a replica was dropped (26) or
-/// made (30), and died before the record of that was durable. 73 and 122 ended with replicas that
-/// no leader heard.
-const FOUND: [u64; 4] = [26, 30, 73, 122];
 
 #[test]
 fn bad_days_break_no_law() {
@@ -20,33 +15,6 @@ fn bad_days_break_no_law() {
         assert_eq!(failure, None, "`sim run --seed {seed}` shows the trace");
         assert!(report.answered > 0 && report.elections > 0, "seed {seed} does nothing");
     }
-}
-
-/// Long runs found a fault by these once: a group was left to voters who lacked its entries (108),
-/// a snapshot was promised before the log went on from it (386), and an operator's step was taken
-/// for members that had changed meanwhile (1488).
-const MENDED: [u64; 3] = [108, 386, 1488];
-
-#[test]
-fn what_long_runs_found_stays_mended() {
-    for seed in MENDED {
-        let failure = run(seed, Options::default()).failure.map(|f| f.what);
-        assert_eq!(failure, None, "`sim run --seed {seed}` shows the trace");
-    }
-}
-
-#[test]
-fn members_and_groups_come_and_go_on_bad_days() {
-    let members = Options { members: true, ..Options::default() };
-    let reports = FOUND.map(|seed| run(seed, members));
-    for report in &reports {
-        let failure = report.failure.as_ref().map(|f| &f.what);
-        assert_eq!(failure, None, "`sim run --members --seed {}` shows the trace", report.seed);
-    }
-    let any = |count: fn(&Report) -> u64| reports.iter().any(|report| count(report) > 0);
-    assert!(any(|report| report.configurations), "nobody came or went");
-    assert!(any(|report| report.buried), "no replica was dropped");
-    assert!(any(|report| report.destroyed), "no group was destroyed");
 }
 
 #[test]
@@ -128,20 +96,6 @@ fn cuts_are_consistent_while_slots_move() {
 }
 
 #[test]
-fn a_cut_may_lack_what_a_leader_with_a_full_disk_has_not_applied() {
-    let mut scenario = Scenario::from(Options::default()).with_cuts(true);
-    scenario.short_turns = true;
-    let trace = "`sim run --reshard --cuts --short-turns --seed 53` shows the trace";
-    assert_eq!(scenario.run(53).report.failure, None, "{trace}");
-}
-
-#[test]
-fn a_key_may_expire_just_before_the_replicas_are_compared() {
-    let failure = Scenario::default().with_cuts(true).run(18).report.failure;
-    assert_eq!(failure, None, "`sim run --reshard --cuts --seed 18` shows the trace");
-}
-
-#[test]
 fn collections_survive_faults_and_handoffs_deterministically() {
     let (mut scenario, mut counts) = (Scenario::default(), sim::CollectionCounts::default());
     scenario.collections = true;
@@ -192,4 +146,20 @@ fn scripts_survive_faults_and_handoffs_deterministically() {
     assert!(wanted.all(|(.., count)| count > 0), "a path was not taken:\n{counts}");
     scenario.options.until = 3000 * NANOS_PER_MS;
     assert_eq!(scenario.run(1).report.hash, scenario.run_elsewhere(1).report.hash);
+}
+
+#[test]
+fn on_disk_state_machines_survive_faults() {
+    let mut scenario = Scenario::default();
+    scenario.on_disk = true;
+    let failure = scenario.run(1).report.failure;
+    assert_eq!(failure, None, "`sim run --on-disk --seed 1` shows the trace");
+}
+
+#[test]
+fn leases_survive_stalls() {
+    let mut scenario = Scenario::from(Options { leases: true, ..Options::default() });
+    scenario.stalls = true;
+    let failure = scenario.run(1).report.failure;
+    assert_eq!(failure, None, "`sim run --stalls --leases --seed 1` shows the trace");
 }

@@ -1,45 +1,56 @@
 //! Checks that a few seeds detect selected planted bugs through the expected invariant. `sim
 //! plants` checks all of them.
 
+use std::fmt::Debug;
+
 use sim::{
-    CutPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, ReshardPlant, Scenario,
-    TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
+    AUTOPILOT_PLANT_SEEDS, AutopilotPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant, DiskPlant,
+    MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant, ReshardPlant, Scenario,
+    StallPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
 };
 
 use crate::seeds;
 
-fn assert_found(plant: Plant, invariant: &str) {
+/// Asserts that a seed below `budget` detects the `plant` of `scenario` through `invariant`.
+#[track_caller]
+fn assert_found(plant: impl Debug, scenario: Scenario, budget: u64, invariant: &str) {
+    seeds::assert_any(&format!("{plant:?} violates {invariant}"), scenario, budget, |run| {
+        run.report.failure.as_ref().is_some_and(|failure| failure.law() == invariant)
+    });
+}
+
+fn assert_base_found(plant: Plant, invariant: &str) {
     let scenario = Scenario::from(Options { plant: Some(plant), ..Options::default() });
-    seeds::assert_found(plant, scenario, 50, invariant);
+    assert_found(plant, scenario, 50, invariant);
 }
 
 #[test]
 fn careless_hosts_are_found() {
-    assert_found(Plant::AckBeforeDurable, "Committed Is Durable");
-    assert_found(Plant::CountAckTwice, "Committed Is Durable");
-    assert_found(Plant::ForgetHardState, "Sound Nodes Start");
-    assert_found(Plant::AnswerTwice, "One Answer");
+    assert_base_found(Plant::AckBeforeDurable, "Committed Is Durable");
+    assert_base_found(Plant::CountAckTwice, "Committed Is Durable");
+    assert_base_found(Plant::ForgetHardState, "Sound Nodes Start");
+    assert_base_found(Plant::AnswerTwice, "One Answer");
 }
 
 #[test]
 fn careless_state_machines_are_found() {
-    assert_found(Plant::ApplyTwice, "Equal States");
-    assert_found(Plant::SkipApply, "Equal States");
-    assert_found(Plant::LocalClock, "Equal States");
+    assert_base_found(Plant::ApplyTwice, "Equal States");
+    assert_base_found(Plant::SkipApply, "Equal States");
+    assert_base_found(Plant::LocalClock, "Equal States");
 }
 
 #[test]
 fn careless_disks_are_found() {
-    assert_found(Plant::CutTail, "Recovery Forgets Nothing");
-    assert_found(Plant::FullDiskSaysYes, "Log Continuity");
+    assert_base_found(Plant::CutTail, "Recovery Forgets Nothing");
+    assert_base_found(Plant::FullDiskSaysYes, "Log Continuity");
 }
 
 #[test]
 fn careless_clients_and_commands_are_found() {
-    assert_found(Plant::HalfCommand, "Linearizability");
-    assert_found(Plant::UnknownMeansAgain, "Linearizability");
-    assert_found(Plant::WatchedNotCompared, "Linearizability");
-    assert_found(Plant::OnceMeansAgain, "Linearizability");
+    assert_base_found(Plant::HalfCommand, "Linearizability");
+    assert_base_found(Plant::UnknownMeansAgain, "Linearizability");
+    assert_base_found(Plant::WatchedNotCompared, "Linearizability");
+    assert_base_found(Plant::OnceMeansAgain, "Linearizability");
 }
 
 #[test]
@@ -52,7 +63,7 @@ fn what_depends_on_addresses_is_found() {
 
 #[test]
 fn careless_readers_are_found() {
-    assert_found(Plant::AnyReplicaReads, "Linearizability");
+    assert_base_found(Plant::AnyReplicaReads, "Linearizability");
 }
 
 #[test]
@@ -73,7 +84,7 @@ fn messaging_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.messaging_plant = Some(plant);
-        seeds::assert_found(plant, scenario, plant.seeds(), invariant);
+        assert_found(plant, scenario, plant.seeds(), invariant);
     }
 }
 
@@ -96,7 +107,7 @@ fn handoff_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.reshard_plant = Some(plant);
-        seeds::assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
+        assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
     }
 }
 
@@ -113,7 +124,7 @@ fn collection_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.collection_plant = Some(plant);
-        seeds::assert_found(plant, scenario, sim::COLLECTION_PLANT_SEEDS, invariant);
+        assert_found(plant, scenario, sim::COLLECTION_PLANT_SEEDS, invariant);
     }
 }
 
@@ -126,7 +137,7 @@ fn cut_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.cut_plant = Some(plant);
-        seeds::assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
+        assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
     }
 }
 
@@ -156,7 +167,7 @@ fn transaction_bugs_are_found() {
         scenario.reshard_plant = Some(plant);
         // Without scripts, few batches have several members.
         scenario.scripts = plant == ReshardPlant::BatchRepliesSwapped;
-        seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
+        assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
     }
 }
 
@@ -173,7 +184,7 @@ fn script_bugs_are_found() {
     ] {
         let mut scenario = Scenario::default();
         scenario.script_plant = Some(plant);
-        seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
+        assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, invariant);
     }
 }
 
@@ -182,5 +193,98 @@ fn a_kept_origin_stamp_is_found() {
     let mut scenario = Scenario::default();
     let plant = TransactionPlant::OriginStampKept;
     scenario.transaction_plant = Some(plant);
-    seeds::assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, "Leader Stamp");
+    assert_found(plant, scenario, TRANSACTION_PLANT_SEEDS, "Leader Stamp");
+}
+
+fn assert_found_in_autopilot(plant: AutopilotPlant, invariant: &str) {
+    let mut scenario = Scenario::default();
+    scenario.autopilot_plant = Some(plant);
+    assert_found(plant, scenario, AUTOPILOT_PLANT_SEEDS, invariant);
+}
+
+#[test]
+fn unsafe_changes_are_found() {
+    assert_found_in_autopilot(AutopilotPlant::RemoveBeforeAdd, "Voters Kept");
+    assert_found_in_autopilot(AutopilotPlant::StalePlannerUnfenced, "Record Fenced");
+    assert_found_in_autopilot(AutopilotPlant::GroupNumberIssuedTwice, "Numbers Unique");
+    assert_found_in_autopilot(AutopilotPlant::GraceIgnored, "Grace Period");
+}
+
+#[test]
+fn endless_rebalancing_is_found() {
+    assert_found_in_autopilot(AutopilotPlant::EndlessRebalancing, "Autopilot Settles");
+}
+
+#[test]
+fn core_count_bugs_are_found() {
+    for (plant, invariant) in [
+        (CoresPlant::RewriteLosesVote, "Core Change Keeps State"),
+        (CoresPlant::RewriteLosesTombstone, "Core Change Keeps State"),
+        (CoresPlant::RewriteLosesMark, "Core Change Keeps State"),
+        (CoresPlant::CommitBeforeSync, "Core Change Keeps State"),
+        (CoresPlant::BeatOnOtherConnection, "Idle Groups Quiesce"),
+        (CoresPlant::FormerCountKept, "Equal States"),
+    ] {
+        let mut planted = Scenario::default().with_cores(true);
+        planted.cores_plant = Some(plant);
+        assert_found(plant, planted, CORES_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
+fn on_disk_bugs_are_found() {
+    for (plant, invariant) in [
+        (DiskPlant::EarlyCompaction, "Sound Nodes Start"),
+        (DiskPlant::CheckpointWithoutSync, "Sound Nodes Start"),
+        (DiskPlant::AppliedIndexIgnored, "Sound Nodes Serve"),
+        (DiskPlant::DestroyWithoutReplacement, "Sound Nodes Start"),
+        (DiskPlant::CheckpointWithoutIndex, "Equal States"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.disk_plant = Some(plant);
+        assert_found(plant, scenario, DiskPlant::SEEDS, invariant);
+    }
+}
+
+#[test]
+fn repair_bugs_are_found() {
+    let silent = "Lost Replicas Are Silent";
+    for (plant, invariant) in [
+        (RepairPlant::RebuildInSameTerm, "Sound Nodes Serve"),
+        (RepairPlant::RolledBackReplicaVotes, silent),
+        (RepairPlant::EmptyDirectoryFounds, silent),
+        (RepairPlant::QuarantineRestartsEmpty, silent),
+        (RepairPlant::PeerIncarnationNotStored, silent),
+        (RepairPlant::IncarnationsComparedByOrder, silent),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.repair_plant = Some(plant);
+        assert_found(plant, scenario, RepairPlant::SEEDS, invariant);
+    }
+}
+
+#[test]
+fn a_rebuilt_replica_that_the_view_lacks_is_found() {
+    let mut scenario = Scenario::default().combined();
+    scenario.repair_plant = Some(RepairPlant::RebuildNotPublished);
+    seeds::assert_any("RebuildNotPublished hides a group", scenario, 50, |run| {
+        let failure = run.report.failure.as_ref();
+        failure.is_some_and(|f| f.law() == "View Lists Replicas" && f.what.ends_with("has None"))
+    });
+}
+
+#[test]
+fn stall_bugs_are_found() {
+    for (plant, invariant) in [
+        (StallPlant::StallTakesNoTime, "Linearizability"),
+        (StallPlant::NoBusyNotices, "Stalls Keep Leaders"),
+        (StallPlant::UnreadNoticesIgnored, "Stalls Keep Leaders"),
+        (StallPlant::UnboundedGrace, "Hung Shards Lose Leaders"),
+        (StallPlant::LaggingReplicaAccepts, "Lagging Replicas Decline"),
+    ] {
+        let mut scenario = Scenario::from(Options { leases: true, ..Options::default() });
+        scenario.stall_plant = Some(plant);
+        scenario.messaging = plant == StallPlant::LaggingReplicaAccepts;
+        assert_found(plant, scenario, StallPlant::SEEDS, invariant);
+    }
 }

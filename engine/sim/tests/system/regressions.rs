@@ -1,0 +1,63 @@
+//! Seeds that once found a bug.
+
+use sim::{Options, Report, Scenario, run};
+
+/// Long runs found a fault by these once: a group was left to voters who lacked its entries (108),
+/// a snapshot was promised before the log went on from it (386), and an operator's step was taken
+/// for members that had changed meanwhile (1488).
+const MENDED: [u64; 3] = [108, 386, 1488];
+
+#[test]
+fn what_long_runs_found_stays_mended() {
+    for seed in MENDED {
+        let failure = run(seed, Options::default()).failure.map(|f| f.what);
+        assert_eq!(failure, None, "`sim run --seed {seed}` shows the trace");
+    }
+}
+
+/// Seeds of members that found a fault once: a node said again that a replica was dropped (26) or
+/// made (30), and died before the record of that was durable. 73 and 122 ended with replicas that
+/// no leader heard.
+const FOUND: [u64; 4] = [26, 30, 73, 122];
+
+#[test]
+fn members_and_groups_come_and_go_on_bad_days() {
+    let members = Options { members: true, ..Options::default() };
+    let reports = FOUND.map(|seed| run(seed, members));
+    for report in &reports {
+        let failure = report.failure.as_ref().map(|f| &f.what);
+        assert_eq!(failure, None, "`sim run --members --seed {}` shows the trace", report.seed);
+    }
+    let any = |count: fn(&Report) -> u64| reports.iter().any(|report| count(report) > 0);
+    assert!(any(|report| report.configurations), "nobody came or went");
+    assert!(any(|report| report.buried), "no replica was dropped");
+    assert!(any(|report| report.destroyed), "no group was destroyed");
+}
+
+#[test]
+fn a_cut_may_lack_what_a_leader_with_a_full_disk_has_not_applied() {
+    let mut scenario = Scenario::from(Options::default()).with_cuts(true);
+    scenario.short_turns = true;
+    let trace = "`sim run --reshard --cuts --short-turns --seed 53` shows the trace";
+    assert_eq!(scenario.run(53).report.failure, None, "{trace}");
+}
+
+#[test]
+fn a_key_may_expire_just_before_the_replicas_are_compared() {
+    let failure = Scenario::default().with_cuts(true).run(18).report.failure;
+    assert_eq!(failure, None, "`sim run --reshard --cuts --seed 18` shows the trace");
+}
+
+#[test]
+fn a_rerouted_write_gets_the_time_of_its_new_leader() {
+    assert_eq!(Scenario::default().combined().run(1404).report.failure, None);
+}
+
+/// An operator moves slots to the incomplete group of a split (42), or empties its source (341).
+#[test]
+fn a_split_ends_although_an_operator_interferes() {
+    for seed in [42, 341] {
+        let failure = Scenario::default().combined().run(seed).report.failure;
+        assert_eq!(failure.map(|failure| failure.what), None, "seed {seed}");
+    }
+}
