@@ -23,6 +23,13 @@ use crate::oracle::Broken;
 use crate::rng::Rng;
 use crate::snapshots::Shelf;
 
+/// The invariants of unequal and changing shard counts.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Core Change Keeps State: Every entry, hard state, catalogue record and snapshot survives a \
+     change of the core count, in its group's shard.",
+    "Idle Groups Quiesce: At the end, only coalesced heartbeats are sent.",
+];
+
 /// The highest shard count of a node.
 const SHARDS_MAX: usize = 4;
 /// Crashes are placed among this many steps, which is a few more than most changes have.

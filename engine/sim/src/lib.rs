@@ -87,6 +87,20 @@ pub type Nanos = u64;
 /// Nanoseconds per millisecond.
 pub const NANOS_PER_MS: Nanos = 1_000_000;
 
+/// The kinds of runs, each with the invariants that it adds, as `Invariant Name: meaning`.
+pub const INVARIANTS: &[(&str, &[&str])] = &[
+    ("In every run", oracle::INVARIANTS),
+    ("With --messaging", messaging::INVARIANTS),
+    ("With --reshard, --transactions or --autopilot", reshard::INVARIANTS),
+    ("With --cuts or --transactions", reshard::CUT_INVARIANTS),
+    ("With --transactions", reshard::TRANSACTION_INVARIANTS),
+    ("With --collections", reshard::COLLECTION_INVARIANTS),
+    ("With --autopilot", reshard::AUTOPILOT_INVARIANTS),
+    ("With --cores", cores::INVARIANTS),
+    ("With --repair", repair::INVARIANTS),
+    ("With --stalls", stalls::INVARIANTS),
+];
+
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {

@@ -35,7 +35,7 @@ use crate::cli::Bug;
   sim plants                             check that every planted bug is detected
 
 On an invariant violation, prints a BROKEN line and a replay command, and exits with code 1.
-See engine/docs/TESTING.md for the faults and invariants."
+`sim invariants` explains its name. See engine/docs/TESTING.md for the fault model."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -56,6 +56,8 @@ enum Command {
     Deaths(Sweep),
     /// Plant each known bug and check that it is detected within its seed budget.
     Plants(Hunt),
+    /// List the invariants and their meanings.
+    Invariants,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -273,5 +275,6 @@ fn main() -> ExitCode {
         Command::Deaths(sweep) => cli::swarm::deaths(&sweep),
         Command::Replay(again) => cli::replay::replay(&again),
         Command::Plants(hunt) => cli::plants::hunt(&hunt),
+        Command::Invariants => cli::list_invariants(),
     }
 }

@@ -31,6 +31,26 @@ use crate::faults::{Fault, Plan};
 use crate::oracle::Broken;
 use crate::rng::Rng;
 
+/// The invariants that `pipeline_check` and `mail_check` add.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Pipeline Fence: No write takes effect after an earlier request of its pipeline and group got \
+     a retryable refusal.",
+    "Pipeline Order: A request takes effect after the acknowledged ones before it, so a read sees \
+     those writes and no later one. Two forwarded reads have no order, because the first may be \
+     retried.",
+    "Write Once: No append is applied twice.",
+    "True Outcome: A reply belongs to its request, an acknowledged write was applied, a refused \
+     write never is, and no read is stale.",
+    "Mail Once: A group receives no message twice.",
+    "Mail Order: A group receives each sender's messages intact and in order.",
+    "Mail Address: Only the addressed generation of a group receives a message.",
+    "Mail Committed: A message is delivered only after its sending entry has committed.",
+    "Mail Closed: Nothing is sent or received on a closed channel.",
+    "Mail Drains: At the end, all mail between existing groups is delivered and every outbox is \
+     empty.",
+    "Recovery: Once the cluster has recovered, a forwarded pipeline is refused only as busy.",
+];
+
 /// The messaging settings of one seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessagingPlan {

@@ -11,6 +11,42 @@ use crate::snapshots::Shelf;
 
 mod members;
 
+/// The invariants of every run. `judge` checks those that apply at the end.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Election Safety: A group has at most one leader per term.",
+    "Leader Append-Only: A leader never overwrites its own entries.",
+    "Log Matching: Logs that share an entry's index and term are equal up to that entry.",
+    "Leader Completeness: A leader has every entry that was committed in an earlier term.",
+    "State Machine Safety: All replicas commit and apply the same entry at each index.",
+    "One Vote Per Term: A node votes for at most one candidate per term.",
+    "Persist Before Send: A node acknowledges only durable entries.",
+    "Elected By Quorum: A leader has a quorum of votes, in both halves of a joint configuration.",
+    "Committed Is Durable: A committed entry is durable on a quorum of the configuration that \
+     committed it.",
+    "Committed Is Final: A node never replaces an entry that it knew to be committed.",
+    "Apply Once: No replica applies an entry twice.",
+    "Equal States: Replicas have equal states at equal indexes. They are compared every few \
+     entries, and must converge at the end.",
+    "One Answer: Each request gets exactly one reply.",
+    "The Dead Stay Dead: Nothing revives a removed replica, and no replica of a destroyed or \
+     retired group remains at the end.",
+    "View Lists Replicas: A node's view lists the group of each running replica, with its voters.",
+    "Records And Logs Agree: Every group in the WAL is in the replica catalogue.",
+    "Recovery Forgets Nothing: A node that starts has all its durable state, even on a corrupt \
+     disk.",
+    "Sound Nodes Start: Only a node with a corrupt disk refuses to start.",
+    "Sound Nodes Serve: Only a node with a corrupt disk stops a replica.",
+    "Log Continuity: The WAL accepts every append and purge of its shard.",
+    "Whole Frames: Peer frames and control messages decode.",
+    "Recovery: After healing, all nodes run, and each group has one leader and serves requests.",
+    "Members As Wanted: At the end, each group has the members that were last requested.",
+    "Linearizability: The history of each object is linearizable. A write that is retried in a \
+     session takes effect once.",
+    "Progress: The run ends within its limit of events.",
+    "panic: Nothing panics.",
+    "Determinism: A rerun with other heap addresses and hash seeds has the same trace hash.",
+];
+
 /// Something a node did that laws speak about.
 #[derive(Clone, Debug)]
 pub(crate) enum Note {

@@ -1,4 +1,8 @@
 //! Planted bugs, which verify that the simulator's checks detect real defects.
+//!
+//! Two bugs are not planted. No run commits an earlier term's entry by counting replicas, because a
+//! new leader sends its own first entry together with its log; the tests of `raft-core` cover that
+//! case. A corrupt snapshot is caught by the state machine's own digest.
 
 use clap::ValueEnum;
 

@@ -23,6 +23,13 @@ use crate::rng::Rng;
 use crate::snapshots::Shelf;
 use crate::{NANOS_PER_MS, Scenario};
 
+/// The invariants that `checks` adds.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Lost Replicas Are Silent: A replica that has lost data grants no vote and acknowledges \
+     nothing.",
+    "Repaired: Every group that has kept a quorum ends with a leader and all its replicas.",
+];
+
 /// What happened in the repair scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

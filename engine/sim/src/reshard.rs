@@ -52,6 +52,11 @@ use self::operator::SlotOperator;
 use self::ownership::OwnershipCheck;
 pub use self::transactions::{TRANSACTION_PLANT_SEEDS, TransactionCounts, TransactionPlant};
 use self::transactions::{TransactionPlan, Transactions};
+pub(crate) use self::{
+    autopilot::INVARIANTS as AUTOPILOT_INVARIANTS,
+    collections::INVARIANTS as COLLECTION_INVARIANTS, cuts::INVARIANTS as CUT_INVARIANTS,
+    judge::INVARIANTS, transactions::INVARIANTS as TRANSACTION_INVARIANTS,
+};
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
 use crate::messaging::Submission;

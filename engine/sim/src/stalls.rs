@@ -15,6 +15,13 @@ use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Scenario};
 
+/// The invariants of stalls.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Stalls Keep Leaders: Stalls alone cause no election.",
+    "Lagging Replicas Decline: A replica with a backlog of entries to apply declines leadership.",
+    "Hung Shards Lose Leaders: A hung shard loses its leaders after the grace period.",
+];
+
 const SECOND: Nanos = 1000 * NANOS_PER_MS;
 /// The interval of the watchdog.
 const CHECK: Nanos = 100 * NANOS_PER_MS;

@@ -5,6 +5,7 @@ pub(crate) mod replay;
 pub(crate) mod swarm;
 mod total;
 
+use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::ValueEnum;
@@ -90,7 +91,7 @@ impl ValueEnum for Bug {
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        match self {
+        let value = match self {
             Self::Base(plant) => plant.to_possible_value(),
             Self::Cores(plant) => plant.to_possible_value(),
             Self::Collection(plant) => plant.to_possible_value(),
@@ -103,8 +104,19 @@ impl ValueEnum for Bug {
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Script(plant) => plant.to_possible_value(),
             Self::Reshard(plant) => plant.to_possible_value(),
-        }
+        }?;
+        let flags = replay::flags(planted(plants::scenario(*self), Some(*self)));
+        let with = if flags.is_empty() { "" } else { " with" };
+        let description = value.get_help().map(ToString::to_string).unwrap_or_default();
+        Some(value.help(format!("{description} [budget: {} seeds{with}{flags}]", self.seeds())))
     }
+}
+
+/// `sim invariants`.
+pub(crate) fn list_invariants() -> ExitCode {
+    let section = |(runs, list): &(&str, &[&str])| format!("{runs}:\n  {}", list.join("\n  "));
+    println!("{}", Vec::from_iter(sim::INVARIANTS.iter().map(section)).join("\n\n"));
+    ExitCode::SUCCESS
 }
 
 /// The name of a planted bug on the command line.

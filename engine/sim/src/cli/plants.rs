@@ -41,13 +41,13 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
     ExitCode::from(u8::from(missed > 0))
 }
 
-/// What a seed finds with a fault planted. One that fails anyway finds nothing.
-fn finds(plant: Bug, seed: u64) -> Option<Failure> {
+/// Returns the scenario in which a bug is searched for, without the bug.
+pub(super) fn scenario(plant: Bug) -> Scenario {
     let leases = matches!(plant, Bug::Base(Plant::LeaseOutlivesStall) | Bug::Stall(_));
     let mut sound = Scenario::from(Options { leases, ..Options::default() })
         .with_repair(matches!(plant, Bug::Repair(_)))
         .with_messaging(matches!(plant, Bug::Messaging(_)))
-        .with_reshard(matches!(plant, Bug::Reshard(_)))
+        .with_reshard(matches!(plant, Bug::Reshard(_) | Bug::Cut(_) | Bug::Collection(_)))
         .with_cores(matches!(plant, Bug::Cores(_)))
         .with_cuts(matches!(plant, Bug::Cut(_)))
         .with_transactions(plant.needs_transactions());
@@ -61,6 +61,12 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
         // It needs a group that the configuration does not list.
         sound = sound.combined();
     }
+    sound
+}
+
+/// What a seed finds with a fault planted. One that fails anyway finds nothing.
+fn finds(plant: Bug, seed: u64) -> Option<Failure> {
+    let sound = scenario(plant);
     let faulty = planted(sound, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {

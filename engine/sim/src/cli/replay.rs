@@ -33,14 +33,25 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let Some(failure) = &report.failure else { return ExitCode::SUCCESS };
     let ms = failure.at as f64 / NANOS_PER_MS as f64;
     println!("\nBROKEN by seed {} at {ms:.3} ms: {}", report.seed, failure.what);
-    let given = scenario.options;
-    let plant = given.plant.map(name).or(scenario.messaging_plant.map(name));
+    let plant = scenario.options.plant.map(name).or(scenario.messaging_plant.map(name));
     let plant = plant.or(scenario.reshard_plant.map(name)).or(scenario.cut_plant.map(name));
     let plant = plant.or(scenario.autopilot_plant.map(name));
     let plant = plant.or(scenario.collection_plant.map(name));
     let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
     let plant = plant.or(scenario.script_plant.map(name)).or(scenario.disk_plant.map(name));
-    let mut how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
+    let plant = plant.or(scenario.stall_plant.map(name)).or(scenario.cores_plant.map(name));
+    let how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default() + &flags(scenario);
+    let until = failure.at / NANOS_PER_MS + 1;
+    println!("  sim replay --seed {}{how} --until {until}ms --verbose", report.seed);
+    scenario.options.trace_from = failure.at.saturating_sub(TRACE_BEFORE);
+    let again = scenario.run(report.seed).report;
+    show(&again.trace, TRACE_LINES);
+    ExitCode::FAILURE
+}
+
+/// Returns the flags that select a scenario, except `--plant`, each after a space.
+pub(super) fn flags(scenario: Scenario) -> String {
+    let (given, mut how) = (scenario.options, String::new());
     how += if scenario.repair { " --repair" } else { "" };
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };
@@ -49,13 +60,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     how += if scenario.follower_reads { " --follower-reads" } else { "" };
     how += if scenario.on_disk { " --on-disk" } else { "" };
     how += if scenario.stalls { " --stalls" } else { "" };
-    if let Some(plant) = scenario.stall_plant {
-        how += &format!(" --plant {}", name(plant));
-    }
     how += if scenario.cores { " --cores" } else { "" };
-    if let Some(plant) = scenario.cores_plant {
-        how += &format!(" --plant {}", name(plant));
-    }
     how += if scenario.autopilot { " --autopilot" } else { "" };
     how += if scenario.cuts { " --cuts" } else { "" };
     how += if scenario.transactions { " --transactions" } else { "" };
@@ -64,12 +69,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     how += if given.beyond { " --beyond" } else { "" };
     how += if given.leases { " --leases" } else { "" };
     how += &given.dies_at.map(|at| format!(" --dies-at {at}")).unwrap_or_default();
-    let until = failure.at / NANOS_PER_MS + 1;
-    println!("  sim replay --seed {}{how} --until {until}ms --verbose", report.seed);
-    scenario.options.trace_from = failure.at.saturating_sub(TRACE_BEFORE);
-    let again = scenario.run(report.seed).report;
-    show(&again.trace, TRACE_LINES);
-    ExitCode::FAILURE
+    how
 }
 
 /// Where two runs of a seed begin to differ.

@@ -19,6 +19,20 @@ use crate::operator::Asked;
 use crate::oracle::Broken;
 use crate::{NANOS_PER_MS, Nanos};
 
+/// The invariants that `checks` adds.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Voters Kept: No group has fewer voters than at first, except by one while a replica is \
+     rebuilt.",
+    "Record Fenced: No write of the autopilot's record undoes an earlier one.",
+    "Numbers Unique: No two splits take the same group number.",
+    "Grace Period: A node is declared dead only after the grace period without a heartbeat.",
+    "Dead Node Replaced: After healing, the node that stays down is removed from every group.",
+    "Replicas Restored: At the end, every group has the configured number of replicas, all voters.",
+    "Zones Spread: At the end, the replicas of a group are in different zones.",
+    "Nodes Balanced: At the end, the nodes of a zone have about equally many replicas.",
+    "Autopilot Settles: After healing, the record stops changing within a bounded number of moves.",
+];
+
 /// A seed in `0..AUTOPILOT_PLANT_SEEDS` must detect each planted autopilot bug.
 pub const AUTOPILOT_PLANT_SEEDS: u64 = 40;
 

@@ -25,6 +25,16 @@ use crate::faults::Plan;
 use crate::oracle::Broken;
 use crate::rng::Rng;
 
+/// The invariants that `checks` adds.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "No Loss: An added element is missing only if a pop had an unknown outcome.",
+    "No Duplicates: An element is found only after it was added, and leaves each key once.",
+    "Queue Order: Elements leave a key in the order in which they entered it, except in sets.",
+    "Linearizability: A consumer overlooks no element that was present throughout its request.",
+    "Prompt Wake-up: Without faults or a recent handoff, a blocked consumer does not keep waiting \
+     while an element is available.",
+];
+
 /// A seed in `0..COLLECTION_PLANT_SEEDS` must detect each planted collection bug.
 pub const COLLECTION_PLANT_SEEDS: u64 = 100;
 

@@ -1,4 +1,8 @@
 //! Faults that hit the source or target of a handoff at a chosen protocol step.
+//!
+//! The summary counts each step and the crashes at it. `start`, `ack`, `throttle`, `release`,
+//! `sweep`, `cancel` and `retire` are the source's; `offer`, `batch`, `catch-up`, `owned` and
+//! `discard` are the target's. `catch-up` is a batch after the last existing key.
 
 use engine::GroupId;
 

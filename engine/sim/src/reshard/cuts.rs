@@ -16,6 +16,13 @@ use super::{Count, Reshard, ReshardEvent};
 use crate::Nanos;
 use crate::cluster::Cluster;
 
+/// The invariants of cuts.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Cut Instant: A cut is a prefix of the order in which commands were first applied, and \
+     includes all that leaders had applied when it was requested.",
+    "Cut Settled: A cut shows no slots in transit.",
+];
+
 /// The longest pause between two cuts.
 const INTERVAL_MS: u64 = 400;
 /// The longest delay of a coordinator's request.

@@ -10,6 +10,32 @@ use crate::oracle::Broken;
 use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos};
 
+/// The invariants of resharding. `history` and `clients` check replies, and `ownership` handoffs.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Linearizability: The history of each hash tag is linearizable. A FLARE.ONCE write takes \
+     effect once, a READONLY read is within its staleness bound, and FLUSHALL clears the slots \
+     that its node served.",
+    "Pipeline Order: Within a pipeline and hash tag, writes take effect in order, even if one \
+     waits for a lock, and a read sees the earlier writes and no later one. A request fails as \
+     overtaken only if its slot returned to an earlier owner meanwhile.",
+    "Pipeline Fence: No write takes effect after a refusal for its slot in the same pipeline.",
+    "Once Replays: A repeated FLARE.ONCE write gets its first reply.",
+    "Complete Scan: A scan returns every key that exists throughout in the slots that its node \
+     served when it began, and no key that is absent throughout.",
+    "Client Errors: Clients get only documented errors. Without faults, they get no refusal but \
+     MOVED, and no unknown outcome.",
+    "One Owner: No two groups serve a slot, and a group gains only slots that were released to it. \
+     At the end, every slot has an owner.",
+    "Equal Contents: The target takes ownership of the values, fields and deadlines that the \
+     source released. Not checked while the target coordinates an open transaction, which can \
+     commit in the entry that installs the slots.",
+    "Copy Verified: No handoff fails the target's verification.",
+    "Handoffs End: After healing, every job, hidden partition, sweep and outbox ends without \
+     client traffic.",
+    "Swept: At the end, no replica has a key of a slot that its group does not own.",
+    "Tables Agree: At the end, every node knows the true owner and epoch of every slot.",
+];
+
 /// How long the clients continue after healing.
 const TRAFFIC: Nanos = 500 * NANOS_PER_MS;
 /// How long the cluster may take to settle after healing.

@@ -34,6 +34,24 @@ use crate::faults::Plan;
 use crate::oracle::Broken;
 use crate::rng::Rng;
 
+/// The invariants that `checks`, `replies` and `locks` add.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Strict Serializability: The dependencies between list transactions, real-time order and send \
+     order form no cycle. Send order covers a whole pipeline on the standalone port; on the \
+     cluster port, one slot and the cross-slot commands.",
+    "Linearizability: Each multi-key request takes effect atomically, between its start and its \
+     reply.",
+    "Bank Total: Every read of all accounts sums to zero.",
+    "Watched Expiry: An EXEC that passes its WATCH does not see the watched key expired.",
+    "Complete Keyspace: KEYS and DBSIZE see the keys of every acknowledged write.",
+    "Cut Contents: The checks above also hold when each cut is read as a backup reads it.",
+    "Client Errors: Without faults, no request is uncertain, or refused except behind a MOVED, so \
+     no transaction deadlocks. The standalone port never redirects.",
+    "Transactions End: After healing, every lock and open transaction ends without client traffic.",
+    "Leader Stamp: No entry has a timestamp ahead of its leader's clock. One that only advances \
+     the group clock may have an earlier leader's.",
+];
+
 /// A seed in `0..TRANSACTION_PLANT_SEEDS` must detect each planted transaction bug.
 pub const TRANSACTION_PLANT_SEEDS: u64 = 200;
 
