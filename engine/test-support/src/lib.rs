@@ -1,10 +1,23 @@
-//! Code that the tests of several crates share.
+//! The harness that the tests of all crates share. Its functions panic to fail a test.
+//!
+//! It imports no workspace crate, so a change to a server never rebuilds it.
 
-#![forbid(unsafe_code)]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "test code")]
 
+pub mod allocations;
+pub mod certs;
+pub mod disks;
 pub mod hanging_disk;
+pub mod hosts;
+pub mod listing;
 pub mod modes;
+pub mod moving_hosts;
 pub mod ports;
+pub mod process;
+pub mod release;
+pub mod restrictions;
+pub mod settings;
+pub mod wait;
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -12,12 +25,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 use std::{env, fs, thread};
+
+use tempfile::TempDir;
 
 /// Set in a process that [`ran_in_own_process`] started.
 const OWN_PROCESS: &str = "FLAREDB_TEST_OWN_PROCESS";
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Reports that the calling test omits a check because a tool or privilege is missing.
 ///
@@ -49,6 +62,15 @@ pub fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }
 
+/// Creates a temporary directory on the disk that holds the build, since `/tmp` may be in memory.
+#[must_use]
+pub fn temp_dir() -> TempDir {
+    // A test binary is `<target>/<profile>/deps/<name>`.
+    let parent = env::current_exe().unwrap().ancestors().nth(3).unwrap().join("tmp");
+    fs::create_dir_all(&parent).unwrap();
+    TempDir::new_in(parent).unwrap()
+}
+
 /// Connects with a read timeout, so that a silent server fails the test instead of hanging it.
 ///
 /// # Panics
@@ -56,7 +78,7 @@ pub fn is_root() -> bool {
 #[must_use]
 #[track_caller]
 pub fn connect(address: SocketAddr) -> TcpStream {
-    let open = |stream: TcpStream| stream.set_read_timeout(Some(READ_TIMEOUT)).map(|()| stream);
+    let open = |stream: TcpStream| stream.set_read_timeout(Some(wait::TIMEOUT)).map(|()| stream);
     match TcpStream::connect(address).and_then(open) {
         Ok(stream) => stream,
         Err(error) => panic!("failed to connect to {address}: {error}"),

@@ -4,7 +4,6 @@
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
-mod conditions;
 mod layers;
 mod packaging;
 
@@ -46,7 +45,7 @@ const PURE: &[(&str, &[&str])] = &[("raft-core", &["bytes"]), ("multi-raft", &["
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("glommio", &["engine"]),
     ("io-uring", &["engine", "wal", "net"]),
-    ("tokio", &["chainfire", "flaredb", "server-common"]),
+    ("tokio", &["chainfire", "flaredb", "server-common", "test-support"]),
     ("memmap2", &["wal"]),
     ("rustls", &["net"]),
     ("raft", &["bench", "raft-differential"]),
@@ -310,15 +309,16 @@ fn only_test_support_skips_a_check() {
 #[test]
 fn the_quick_tier_skips_nothing() {
     // `skip`, and the helpers that call it.
-    let skipping =
-        ["test_support::skip", "test_support::find", "HangingDisk", "tools::", "Hosts::"];
+    let skipping = "test_support::skip test_support::find HangingDisk Disks:: Hosts:: Site:: \
+                    restrictions:: tools::";
+    let can_skip = |text: &str| skipping.split(' ').any(|it| text.contains(it));
     let is_exempt = |path: &str| {
         ["/tests/system/", "/tests/support/", "/tidy/", "/test-support/"]
             .iter()
             .any(|it| path.contains(it))
     };
     let mut tests = files(".rs");
-    tests.retain(|path, text| !is_exempt(path) && skipping.iter().any(|it| text.contains(it)));
+    tests.retain(|path, text| !is_exempt(path) && can_skip(text));
     let violation = |path| format!("{path}: move the test that can be skipped to tests/system");
     assert_none(&tests.keys().map(violation).collect::<Vec<_>>());
 }

@@ -4,13 +4,16 @@ use std::ops::Range;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
-pub(crate) struct Authority {
-    pub(crate) pem: String,
+/// A self-signed CA.
+pub struct Authority {
+    pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    pub(crate) fn new() -> Self {
+    /// Generates a CA with a new key.
+    #[expect(clippy::new_without_default, reason = "every CA is different")]
+    pub fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -18,13 +21,18 @@ impl Authority {
         Self { pem, issuer: Issuer::new(params, key) }
     }
 
-    /// A certificate for these names, and its key.
-    pub(crate) fn sign(&self, names: &[&str]) -> [String; 2] {
+    /// Returns the CA's certificate.
+    pub fn pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// Returns a certificate for these names, and its key.
+    pub fn sign(&self, names: &[&str]) -> [String; 2] {
         self.sign_for_years(names, 2000..4000)
     }
 
     /// Like `sign`, valid during these years.
-    pub(crate) fn sign_for_years(&self, names: &[&str], years: Range<i32>) -> [String; 2] {
+    pub fn sign_for_years(&self, names: &[&str], years: Range<i32>) -> [String; 2] {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();

@@ -1,59 +1,53 @@
 //! Checks shared by the `compat` tests of engine, flaredb, chainfire, bench and sim.
 //!
-//! Each crate keeps what `generate.py` recorded from a release in `tests/compat/<commit>/`.
-
-#![allow(dead_code, reason = "each crate uses a subset")]
+//! Each crate keeps what `engine/tests/release/generate.py` recorded from a release in
+//! `tests/compat/<commit>/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 use std::{env, fs, io};
 
-/// How long a test waits for a cluster on a busy machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::process::run;
+use crate::wait::TIMEOUT;
 
 /// A released commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Release(&'static str);
+pub struct Release(&'static str);
 
-pub(crate) const FIRST: Release = Release("3f9d942");
-pub(crate) const SECOND: Release = Release("d040c65");
-pub(crate) const THIRD: Release = Release("d43f2b59");
-pub(crate) const ALL: [Release; 3] = [FIRST, SECOND, THIRD];
+/// The first release, version 0.1.0.
+pub const FIRST: Release = Release("3f9d942");
+/// The second release, also version 0.1.0.
+pub const SECOND: Release = Release("d040c65");
+/// Version 0.1.1.
+pub const THIRD: Release = Release("d43f2b59");
+/// Every release, oldest first.
+pub const ALL: [Release; 3] = [FIRST, SECOND, THIRD];
 
 impl Release {
     /// Returns the path of a recorded file of the crate under test.
-    pub(crate) fn path(self, name: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(self.0).join(name)
+    pub fn path(self, name: &str) -> PathBuf {
+        // Cargo runs a test in the directory of its crate.
+        env::current_dir().unwrap().join("tests/compat").join(self.0).join(name)
     }
 
     /// Returns the lines of a recorded file.
-    pub(crate) fn lines(self, name: &str) -> Vec<String> {
+    pub fn lines(self, name: &str) -> Vec<String> {
         let text = fs::read_to_string(self.path(name)).unwrap();
         assert!(!text.is_empty(), "{name} of {self:?} is empty");
         text.lines().map(str::to_owned).collect()
     }
 
     /// Extracts the data directories `node-1` to `node-3` and a server's backup file.
-    pub(crate) fn unpack(self, directory: &Path) {
+    pub fn unpack(self, directory: &Path) {
         run(Command::new("tar").arg("-xzf").arg(self.path("data.tar.gz")).current_dir(directory));
     }
 }
 
-/// Runs a command that must succeed and returns its standard output.
-pub(crate) fn run(command: &mut Command) -> String {
-    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {}\n{stdout}{stderr}", output.status);
-    stdout
-}
-
 /// Returns the binary to upgrade from: the one in `OLD_BIN_DIR` if that is set, else `current`.
-pub(crate) fn old_program(current: &Path) -> PathBuf {
+pub fn old_program(current: &Path) -> PathBuf {
     match env::var_os("OLD_BIN_DIR") {
         Some(directory) => Path::new(&directory).join(current.file_name().unwrap()),
         None => current.to_owned(),
@@ -61,14 +55,14 @@ pub(crate) fn old_program(current: &Path) -> PathBuf {
 }
 
 /// Whether `program` is of the first or second release, which share a version number.
-pub(crate) fn is_before_third(program: &Path) -> bool {
+pub fn is_before_third(program: &Path) -> bool {
     run(Command::new(program).arg("--version")).split_whitespace().nth(1) == Some("0.1.0")
 }
 
 /// Asserts that every line of a list that any release recorded is still supported.
 ///
 /// `unknown` is a line that must be rejected, which proves that the check can fail.
-pub(crate) fn assert_supported(name: &str, unknown: &str, supported: impl Fn(&str) -> bool) {
+pub fn assert_supported(name: &str, unknown: &str, supported: impl Fn(&str) -> bool) {
     let mut missing = BTreeSet::from_iter(ALL.iter().flat_map(|release| release.lines(name)));
     missing.retain(|line| !supported(line));
     assert!(
@@ -84,7 +78,7 @@ pub(crate) fn assert_supported(name: &str, unknown: &str, supported: impl Fn(&st
 ///
 /// clap validates arguments and their values from left to right and exits at `--help`, so no
 /// command runs and hidden aliases count.
-pub(crate) fn assert_command_lines_parse(program: &str) {
+pub fn assert_command_lines_parse(program: &str) {
     assert_supported("cli.txt", "--no-such-flag", |line| {
         let output = Command::new(program).args(line.split(' ')).arg("--help").output().unwrap();
         output.status.success()
@@ -92,7 +86,7 @@ pub(crate) fn assert_command_lines_parse(program: &str) {
 }
 
 /// Asserts that `/metrics` has every line of `metrics.txt`: a name, its type and its label names.
-pub(crate) fn assert_metrics_are_served(address: SocketAddr) {
+pub fn assert_metrics_are_served(address: SocketAddr) {
     let page = http(address, "GET /metrics").unwrap().body();
     let mut types = BTreeMap::new();
     let mut labels: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -117,20 +111,31 @@ pub(crate) fn assert_metrics_are_served(address: SocketAddr) {
 }
 
 /// An HTTP response whose body has not been read, since a stream may never end.
-pub(crate) struct Response {
-    pub(crate) status: u16,
-    pub(crate) is_json: bool,
+pub struct Response {
+    status: u16,
+    is_json: bool,
     stream: BufReader<TcpStream>,
 }
 
 impl Response {
-    pub(crate) fn body(self) -> String {
+    /// Returns the status code.
+    pub fn status(&self) -> u16 {
+        self.status
+    }
+
+    /// Returns whether the content type is JSON.
+    pub fn is_json(&self) -> bool {
+        self.is_json
+    }
+
+    /// Reads the body to its end.
+    pub fn body(self) -> String {
         io::read_to_string(self.stream).unwrap()
     }
 }
 
 /// Requests a route such as `GET /health`. A POST request carries a minimal JSON body.
-pub(crate) fn http(address: SocketAddr, route: &str) -> io::Result<Response> {
+pub fn http(address: SocketAddr, route: &str) -> io::Result<Response> {
     let body = match route {
         // A watch stream sends nothing until a watch is created.
         _ if route.ends_with("/watch") => r#"{"create_request":{"key":"eA=="}}"#,

@@ -7,14 +7,14 @@ use std::path::Path;
 use std::process::Command;
 
 /// The io_uring system calls and their names.
-pub(crate) const IO_URING_CALLS: [(libc::c_long, &str); 3] = [
+pub const IO_URING_CALLS: [(libc::c_long, &str); 3] = [
     (libc::SYS_io_uring_setup, "io_uring_setup"),
     (libc::SYS_io_uring_enter, "io_uring_enter"),
     (libc::SYS_io_uring_register, "io_uring_register"),
 ];
 
 /// Makes one system call fail with `EPERM` in the child, as a container's seccomp profile does.
-pub(crate) fn deny(command: &mut Command, call: libc::c_long) {
+pub fn deny(command: &mut Command, call: libc::c_long) {
     let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
     let mut filter = [
         // The number of the call is at offset 0.
@@ -35,7 +35,7 @@ pub(crate) fn deny(command: &mut Command, call: libc::c_long) {
 }
 
 /// Returns a command that runs `program` with these soft and hard limits on open files.
-pub(crate) fn with_file_limit(program: &str, soft: usize, hard: usize) -> Command {
+pub fn with_file_limit(program: &str, soft: usize, hard: usize) -> Command {
     let mut command = Command::new("prlimit");
     command.arg(format!("--nofile={soft}:{hard}")).arg(program);
     command
@@ -44,7 +44,7 @@ pub(crate) fn with_file_limit(program: &str, soft: usize, hard: usize) -> Comman
 /// Returns a command that runs `program` in a mount namespace of its own. There, `dir/data` is a
 /// new ext4 with this feature option, and the kernel looks like Debian's with this package version.
 /// Returns `None` without the privilege to mount.
-pub(crate) fn on_ext4(program: &str, dir: &Path, feature: &str, debian: &str) -> Option<Command> {
+pub fn on_ext4(program: &str, dir: &Path, feature: &str, debian: &str) -> Option<Command> {
     let image = dir.join("image");
     File::create(&image).unwrap().set_len(512 << 20).unwrap();
     fs::create_dir(dir.join("data")).unwrap();
@@ -61,14 +61,14 @@ pub(crate) fn on_ext4(program: &str, dir: &Path, feature: &str, debian: &str) ->
     if !succeeds(format.args(["-q", "-F", "-O", feature]).arg(image))
         || !succeeds(&mut within("true"))
     {
-        test_support::skip("cannot make and mount an ext4 image");
+        crate::skip("cannot make and mount an ext4 image");
         return None;
     }
     Some(within(program))
 }
 
 /// Generates a unit for a copy of `program` under an awkward path, and has systemd verify it.
-pub(crate) fn check_unit(program: &str, dir: &Path) {
+pub fn check_unit(program: &str, dir: &Path) {
     let (binary, unit) = (dir.join("my 100% bin/server"), dir.join("server.service"));
     fs::create_dir(binary.parent().unwrap()).unwrap();
     fs::hard_link(program, &binary).unwrap();
@@ -87,6 +87,6 @@ pub(crate) fn check_unit(program: &str, dir: &Path) {
             let errors = String::from_utf8_lossy(&output.stderr);
             assert!(!errors.contains("server.service"), "{errors}");
         }
-        Err(_) => test_support::skip("systemd-analyze is not installed"),
+        Err(_) => crate::skip("systemd-analyze is not installed"),
     }
 }

@@ -10,10 +10,11 @@ const CONTENT_BYTES_MAX: u64 = 2 << 20;
 
 /// The length, modification time and content of every file and directory in a tree.
 #[derive(PartialEq)]
-pub(crate) struct Listing(BTreeMap<PathBuf, (u64, SystemTime, Vec<u8>)>);
+pub struct Listing(BTreeMap<PathBuf, (u64, SystemTime, Vec<u8>)>);
 
 impl Listing {
-    pub(crate) fn of(root: &Path) -> Self {
+    /// Reads the tree below `root`.
+    pub fn of(root: &Path) -> Self {
         let (mut found, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
         while let Some(path) = pending.pop() {
             let (metadata, mut content) = (path.metadata().unwrap(), Vec::new());

@@ -1,57 +1,57 @@
 //! Three servers in network namespaces whose IP addresses change. Each process has its own
 //! `/etc/hosts`, in which host `n` is `node-n.test`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
-use super::hosts::Hosts;
-
-const TIMEOUT: Duration = Duration::from_secs(90);
+use crate::hosts::{Hosts, INSIDE};
+use crate::process::{Process, try_run};
+use crate::wait::wait_for;
 
 /// The hosts, numbered from 1, and the servers on them. The servers are killed on drop.
-pub(crate) struct Site {
+pub struct Site {
+    // Dropped before the directory.
+    servers: [Option<Process>; 3],
     hosts: Hosts,
     dir: tempfile::TempDir,
     program: &'static str,
     ips: [String; 3],
-    servers: [Option<Child>; 3],
     has_ipv6: bool,
 }
 
 impl Site {
     /// Reruns the calling test inside new namespaces, where this call returns the site. The test
     /// is skipped without the program `client`.
-    pub(crate) fn enter(program: &'static str, client: &str) -> Option<Self> {
-        [client, "mount"].into_iter().try_for_each(|tool| test_support::find(tool).map(drop))?;
+    pub fn enter(program: &'static str, client: &str) -> Option<Self> {
+        [client, "mount"].into_iter().try_for_each(|tool| crate::find(tool).map(drop))?;
         if let Some(status) = Hosts::rerun() {
             assert!(status.success(), "{status}");
         }
         let hosts = Hosts::of_this_process()?;
         let has_ipv6 = hosts.add_address(0, "fd00::fe/64").is_ok();
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let dir = crate::temp_dir();
         fs::write(dir.path().join("hosts"), "").unwrap();
         let ips = [1, 2, 3].map(|host| format!("198.18.0.{host}"));
         Some(Self { hosts, dir, program, ips, servers: [None, None, None], has_ipv6 })
     }
 
     /// Returns the IP address of a host, in brackets if it is IPv6.
-    pub(crate) fn ip(&self, host: usize) -> String {
+    pub fn ip(&self, host: usize) -> String {
         let ip = &self.ips[host - 1];
         if ip.contains(':') { format!("[{ip}]") } else { ip.clone() }
     }
 
     /// Gives a host the IPv4 address of this round.
-    pub(crate) fn renumber(&mut self, host: usize, round: usize) {
+    pub fn renumber(&mut self, host: usize, round: usize) {
         self.ips[host - 1] = format!("198.18.0.{round}{host}");
         self.hosts.set_address(host, &format!("{}/24", self.ips[host - 1]));
     }
 
     /// Gives a host only an IPv6 address or, if the kernel has no IPv6, a new IPv4 address.
-    pub(crate) fn renumber_to_ipv6(&mut self, host: usize) {
+    pub fn renumber_to_ipv6(&mut self, host: usize) {
         if !self.has_ipv6 {
-            test_support::skip(format!("host {host} has no IPv6"));
+            crate::skip(format!("host {host} has no IPv6"));
             return self.renumber(host, 9);
         }
         self.ips[host - 1] = format!("fd00::{host}");
@@ -59,7 +59,7 @@ impl Site {
     }
 
     /// Makes the names resolve. Each also gets a first address at which no server listens.
-    pub(crate) fn publish_names(&self) {
+    pub fn publish_names(&self) {
         let lines = |host: usize| {
             format!("198.18.0.254 node-{host}.test\n{} node-{host}.test\n", self.ips[host - 1])
         };
@@ -67,52 +67,41 @@ impl Site {
     }
 
     /// Starts the server of a host with these settings and its data directory.
-    pub(crate) fn start(&mut self, host: usize, settings: &str) {
+    pub fn start(&mut self, host: usize, settings: &str) {
         let (config, data) = (self.path(&format!("{host}.toml")), self.path(&host.to_string()));
         fs::write(&config, format!("data = {data:?}\ncluster = 'moving'\n{settings}")).unwrap();
-        let log = self.path(&format!("{host}.log"));
-        let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = self.command(host, self.program);
         command.args(["start", "--config"]).arg(config);
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        self.servers[host - 1] = Some(command.spawn().unwrap());
+        self.servers[host - 1] = Some(Process::spawn_appending(command, &self.log_path(host)));
     }
 
-    pub(crate) fn kill(&mut self, host: usize) {
-        if let Some(mut server) = self.servers[host - 1].take() {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
+    /// Kills the server of a host, if it runs.
+    pub fn kill(&mut self, host: usize) {
+        self.servers[host - 1] = None;
     }
 
-    pub(crate) fn log(&self, host: usize) -> String {
-        fs::read_to_string(self.path(&format!("{host}.log"))).unwrap_or_default()
+    /// Returns the output of all servers that have run on a host.
+    pub fn log(&self, host: usize) -> String {
+        fs::read_to_string(self.log_path(host)).unwrap_or_default()
     }
 
     /// Waits until the server of a host has printed `text`.
-    pub(crate) fn wait_log(&mut self, host: usize, text: &str) {
-        let deadline = Instant::now() + TIMEOUT;
-        while !self.log(host).contains(text) {
-            let exit = self.servers[host - 1].as_mut().unwrap().try_wait().unwrap();
-            assert!(exit.is_none() && Instant::now() < deadline, "no `{text}`: {exit:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+    pub fn wait_log(&mut self, host: usize, text: &str) {
+        self.servers[host - 1].as_mut().unwrap().wait_for_output(text);
     }
 
     /// Runs a client until it succeeds with output that `accept` approves, and returns the output.
-    pub(crate) fn until(&self, program: &str, line: &str, accept: impl Fn(&str) -> bool) -> String {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+    pub fn until(&self, program: &str, line: &str, accept: impl Fn(&str) -> bool) -> String {
+        wait_for(&format!("`{program} {line}` succeeds"), || {
             let mut command = self.command(0, "timeout");
             command.args(["10", program]).args(line.split(' '));
-            let output = command.env("FLAREDB_PASSWORD", "secret").output().unwrap();
-            let text = String::from_utf8_lossy(&output.stdout);
-            if output.status.success() && accept(&text) {
-                return text.into_owned();
-            }
-            assert!(Instant::now() < deadline, "{program} {line}: {output:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            let output = try_run(command.env("FLAREDB_PASSWORD", "secret"))?;
+            if accept(&output) { Ok(output) } else { Err(output) }
+        })
+    }
+
+    fn log_path(&self, host: usize) -> PathBuf {
+        self.path(&format!("{host}.log"))
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -121,21 +110,10 @@ impl Site {
 
     /// Runs a program on a host, with the site's hosts file in a private mount namespace.
     fn command(&self, host: usize, program: &str) -> Command {
-        let mut command = self.hosts.at(host, Path::new("setpriv"));
+        let mut command = self.hosts.at(host, Path::new("unshare"));
         let script = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
-        command.args(["--pdeathsig", "KILL", "unshare", "--mount", "sh", "-c", script]);
-        command.arg(self.path("hosts")).arg(program).env_remove("FLAREDB_TEST_HOSTS");
+        command.args(["--mount", "sh", "-c", script]);
+        command.arg(self.path("hosts")).arg(program).env_remove(INSIDE);
         command
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        for host in 1..=3 {
-            self.kill(host);
-            if std::thread::panicking() {
-                eprintln!("--- host {host}\n{}", self.log(host));
-            }
-        }
     }
 }
