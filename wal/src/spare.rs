@@ -441,8 +441,7 @@ mod tests {
 
     #[test]
     fn both_direct_io_modes_fill_files_through_a_ring() {
-        let exe = std::env::current_exe().unwrap();
-        let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
+        let dir = test_support::temp_dir();
         let cases = [(Access::Direct, true), (Access::Flushed, true), (Access::Buffered, false)];
         for (number, (access, by_ring)) in (1..).zip(cases) {
             let (dir, segment) = (dir.path().to_owned(), SegmentId(number));
@@ -455,8 +454,7 @@ mod tests {
 
     #[test]
     fn a_segment_that_is_half_removed_keeps_its_length_and_its_header() {
-        let exe = std::env::current_exe().unwrap();
-        let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
+        let dir = test_support::temp_dir();
         let (segment, bytes) = (SegmentId(3), 3 * REMOVE_BYTES + 4096);
         let path = path_of(dir.path(), segment);
         std::fs::write(&path, vec![7; bytes as usize]).unwrap();

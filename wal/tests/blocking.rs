@@ -27,7 +27,7 @@ use raft_core::GroupId;
 use wal::inspect::{Files, Verdict, verify};
 use wal::{WalConfig, blocking, uring};
 
-use common::{Driver, check, config, entry, fill, test_dir, write_and_read};
+use common::{Driver, check, config, entry, fill, temp_dir, write_and_read};
 
 fn open_uring(config: WalConfig) -> Driver {
     Driver::Ring(uring::Driver::open(config).unwrap().0)
@@ -39,7 +39,7 @@ fn open_blocking(config: WalConfig) -> Driver {
 
 #[test]
 fn this_binary_uses_the_blocking_backend() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (log, _) = Driver::open(config(dir.path())).unwrap();
     assert!(matches!(log, Driver::Blocking(_)));
 }
@@ -47,7 +47,7 @@ fn this_binary_uses_the_blocking_backend() {
 #[test]
 fn a_wal_written_by_one_backend_opens_with_the_other() {
     for cut_short in [false, true] {
-        let dir = test_dir();
+        let dir = temp_dir();
         let mut next = 1;
         for open in
             [open_uring, open_blocking, open_blocking, open_uring, open_uring, open_blocking]
@@ -89,7 +89,7 @@ fn refuse_rings() {
 
 #[test]
 fn a_kernel_without_io_uring_is_supported() {
-    let dir = test_dir();
+    let dir = temp_dir();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             refuse_rings();
@@ -102,7 +102,7 @@ fn a_kernel_without_io_uring_is_supported() {
 
 #[test]
 fn an_idle_wal_writes_a_beacon_at_its_deadline() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = blocking::Driver::open(config(dir.path())).unwrap();
     assert_eq!((log.turn(), log.wal().next_deadline()), (Ok(0), None));
     let mark = log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 10)]).unwrap();

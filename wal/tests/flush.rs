@@ -19,11 +19,11 @@ mod common;
 
 use wal::SyncMethod;
 
-use common::{Driver, config, fill, test_dir};
+use common::{Driver, config, fill, temp_dir};
 
 #[test]
 fn this_binary_uses_the_flush_method() {
-    let dir = test_dir();
+    let dir = temp_dir();
     assert_eq!(config(dir.path()).sync, SyncMethod::Flush);
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     fill(&mut log, 1, 1, 1..11, 100);

@@ -3,45 +3,9 @@
 
 mod common;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use common::{Node, Store, config};
 use raft_core::{GroupId, NodeId};
-
-thread_local! {
-    static LIVE: Cell<i64> = const { Cell::new(0) };
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// A counting wrapper around the system allocator.
-struct Counting;
-
-fn count(allocated: usize, freed: usize) {
-    LIVE.with(|live| live.set(live.get() + allocated as i64 - freed as i64));
-    ALLOCATIONS.with(|n| n.set(n.get() + u64::from(allocated > 0)));
-}
-
-// SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size(), 0);
-        // SAFETY: the caller upholds the contract of `alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        count(0, layout.size());
-        // SAFETY: the caller upholds the contract of `dealloc`.
-        unsafe { System.dealloc(at, layout) }
-    }
-
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(size, layout.size());
-        // SAFETY: the caller upholds the contract of `realloc`.
-        unsafe { System.realloc(at, layout, size) }
-    }
-}
+use test_support::allocations::{self, Counting, live_bytes};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -98,14 +62,14 @@ fn an_idle_replica_is_small_and_costs_nothing() {
     // The stores belong to the test, so they are created before counting starts.
     let stores: Vec<Vec<Store>> =
         (0..3).map(|_| (0..GROUPS).map(|_| Store::new(&[1, 2, 3])).collect()).collect();
-    let before = LIVE.get();
+    let before = live_bytes();
     for group in 1..=GROUPS {
         for (node, stores) in nodes.iter_mut().zip(&stores) {
             let store = stores[group as usize - 1].clone();
             node.multi.create(GroupId(group), config(), store).unwrap();
         }
     }
-    let created = (LIVE.get() - before) / (3 * GROUPS as i64);
+    let created = (live_bytes() - before) / (3 * GROUPS as i64);
     for (node, stores) in nodes.iter_mut().zip(&stores) {
         node.stores = (1..).map(GroupId).zip(stores.iter().cloned()).collect();
     }
@@ -121,21 +85,21 @@ fn an_idle_replica_is_small_and_costs_nothing() {
     }
     assert_eq!(quiesced_replicas(&nodes) as u64, 3 * GROUPS);
     // Count only the shards: memory that remains after dropping them belongs to the test.
-    let with = LIVE.get();
+    let with = live_bytes();
     let touched: u64 = nodes.iter().map(|n| n.multi.touches()).sum();
-    let allocations_before = ALLOCATIONS.get();
+    let allocations_before = allocations::count();
     for _ in 0..60 {
         nodes.iter_mut().for_each(|n| n.multi.tick());
         run_until_idle(&mut nodes);
     }
-    let beats = ALLOCATIONS.get() - allocations_before;
+    let beats = allocations::count() - allocations_before;
     assert!(beats < 60 * 30, "{beats} allocations for the beats of three nodes");
     assert_eq!(nodes.iter().map(|n| n.multi.touches()).sum::<u64>(), touched);
-    let with = with.max(LIVE.get());
+    let with = with.max(live_bytes());
     for node in &mut nodes {
         node.multi = multi_raft::MultiRaft::new(node.id);
     }
-    let idle = (with - LIVE.get()) / (3 * GROUPS as i64);
+    let idle = (with - live_bytes()) / (3 * GROUPS as i64);
     println!("{created} bytes per replica created, {idle} idle");
     assert!(idle <= BYTES_MAX, "{idle} bytes per idle replica");
 }

@@ -1,41 +1,12 @@
 //! In steady state a leader allocates nothing per entry: it reuses its lists and chunks.
 #![expect(clippy::unwrap_used, reason = "test code")]
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use raft_core::{
     AppendEntriesReply, AppendOutcome, Applied, Bytes, ConfState, Config, Entry, Index,
     InitialState, Message, NodeId, RaftCore, Ready, RequestVoteReply, Role, SnapshotMeta, Storage,
     StorageError, Term,
 };
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The system allocator, with an allocation counter.
-struct Counting;
-
-// SAFETY: every call is forwarded unchanged to the system allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.with(|n| n.set(n.get() + 1));
-        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
-        unsafe { System.dealloc(at, layout) }
-    }
-
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        ALLOCATIONS.with(|n| n.set(n.get() + 1));
-        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
-        unsafe { System.realloc(at, layout, size) }
-    }
-}
+use test_support::allocations::{self, Counting};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -143,9 +114,9 @@ fn a_leader_allocates_nothing_per_entry() {
         let mut leader = Leader::elected();
         // Warm up until the cache is full and every list has reached its capacity.
         (0..40_960 / batch).for_each(|_| leader.propose(batch, &command));
-        let (allocations, committed) = (ALLOCATIONS.with(Cell::get), leader.committed);
+        let (allocations, committed) = (allocations::count(), leader.committed);
         (0..8_192 / batch).for_each(|_| leader.propose(batch, &command));
-        let allocations = ALLOCATIONS.with(Cell::get) - allocations;
+        let allocations = allocations::count() - allocations;
         assert_eq!(leader.committed - committed, 8_192, "they are committed");
         assert_eq!(allocations, 0, "with {batch} commands at a time");
     }
@@ -158,12 +129,12 @@ fn a_crowded_leader_reuses_memory_at_once_and_stores_few_hard_states() {
     let mut leader = Leader::elected();
     leader.core.set_crowded(true);
     let mut write = |count| {
-        let before = (ALLOCATIONS.with(Cell::get), leader.hard_states);
+        let before = (allocations::count(), leader.hard_states);
         for _ in 0..count {
             leader.propose(1, &command);
             leader.turn();
         }
-        (ALLOCATIONS.with(Cell::get) - before.0, leader.hard_states - before.1)
+        (allocations::count() - before.0, leader.hard_states - before.1)
     };
     write(8);
     assert_eq!(write(160), (0, 10));

@@ -8,16 +8,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use raft_core::{Entry, EntryKind, GroupId, Index, LogId, Term};
 use tempfile::TempDir;
+use test_support::temp_dir;
 
 use super::*;
 use crate::error::AppendError;
 use crate::spare::{Worker, worker};
 use crate::uring;
-
-fn test_dir() -> TempDir {
-    let exe = std::env::current_exe().unwrap();
-    TempDir::new_in(exe.parent().unwrap()).unwrap()
-}
 
 fn config(dir: &TempDir) -> WalConfig {
     WalConfig {
@@ -101,7 +97,7 @@ fn assert_stopped(mut log: Driver, script: &Rc<RefCell<Script>>, durable: Mark) 
 fn a_failed_write_is_final() {
     for error in [libc::EIO, libc::ENOSPC, libc::EDQUOT] {
         for failing in [3, 4] {
-            let dir = test_dir();
+            let dir = temp_dir();
             let (mut log, script, first) = scripted(&dir);
             script.borrow_mut().write_errors.insert(failing, error);
             (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
@@ -119,7 +115,7 @@ fn a_failed_write_is_final() {
 
 #[test]
 fn a_failed_flush_is_final() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, script, first) = scripted(&dir);
     script.borrow_mut().sync_errors.insert(2, libc::EIO);
     (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
@@ -131,7 +127,7 @@ fn a_failed_flush_is_final() {
 
 #[test]
 fn a_write_may_come_in_pieces_but_not_stop() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, script, _) = scripted(&dir);
     script.borrow_mut().piece = Some(1000);
     script.borrow_mut().write_errors.insert(4, libc::EINTR);
@@ -149,7 +145,7 @@ fn a_write_may_come_in_pieces_but_not_stop() {
 
 #[test]
 fn several_batches_share_a_flush() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = Driver::open(WalConfig { depth: 8, ..config(&dir) }).unwrap();
     let script = Rc::new(RefCell::new(Script::default()));
     log.device = Box::new(Faulty(Rc::clone(&script)));
@@ -162,7 +158,7 @@ fn several_batches_share_a_flush() {
 
 #[test]
 fn a_blocking_wal_submits_nothing_to_a_ring() {
-    let (dir, mut ring) = (test_dir(), io_uring::IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), io_uring::IoUring::new(8).unwrap());
     let (mut log, _) = Driver::open(config(&dir)).unwrap();
     let mark = append(&mut log, 1, 100);
     assert_eq!(log.wal_mut().submit(Instant::now(), &mut ring.submission()), 0);
@@ -182,7 +178,7 @@ fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Worker {
 
 #[test]
 fn a_full_disk_refuses_after_a_while_and_resumes() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let error = Arc::new(AtomicU32::new(libc::ENOSPC as u32));
     let opened = Wal::open_with(config(&dir), Access::Buffered, failing(&dir, &error));
     let (wal, _) = opened.unwrap();

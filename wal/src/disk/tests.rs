@@ -3,14 +3,9 @@
 use std::os::fd::AsRawFd;
 
 use io_uring::{IoUring, opcode, types};
-use tempfile::TempDir;
+use test_support::temp_dir;
 
 use super::*;
-
-fn test_dir() -> TempDir {
-    let exe = std::env::current_exe().unwrap();
-    TempDir::new_in(exe.parent().unwrap()).unwrap()
-}
 
 const PIECE: usize = 512 << 10;
 const PIECES: usize = 8;
@@ -62,7 +57,7 @@ fn writes_of_a_killed_process_end_before_anything_is_read() {
     if let Some(path) = std::env::var_os(FILE) {
         child(Path::new(&path));
     }
-    let dir = test_dir();
+    let dir = temp_dir();
     let path = path_of(dir.path(), SegmentId(1));
     fs::write(&path, vec![0; PIECE * PIECES]).unwrap();
     File::open(&path).unwrap().sync_all().unwrap();
@@ -94,7 +89,7 @@ fn writes_of_a_killed_process_end_before_anything_is_read() {
 
 #[test]
 fn a_directory_is_created_with_its_ancestors() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let deep = dir.path().join("data/core-000/wal");
     drop(lock(&deep).unwrap());
     drop(lock(&deep).unwrap());

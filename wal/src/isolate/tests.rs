@@ -4,15 +4,11 @@ use std::os::unix::fs::FileExt;
 
 use raft_core::{Entry, EntryKind, HardState, LogId, NodeId, StorageError, Term};
 use tempfile::TempDir;
+use test_support::temp_dir;
 
 use super::*;
 use crate::uring::{Driver, DriverError};
 use crate::{Mark, WalConfig};
-
-fn test_dir() -> TempDir {
-    let exe = std::env::current_exe().unwrap();
-    TempDir::new_in(exe.parent().unwrap()).unwrap()
-}
 
 fn config(dir: &TempDir) -> WalConfig {
     let on_damage = OnDamage::Isolate;
@@ -73,7 +69,7 @@ fn four_bytes_make_any_checksum() {
 
 #[test]
 fn a_corrupt_entry_affects_only_its_group() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(&dir);
     let (first, second) = (place(&dir, 2, 4), place(&dir, 2, 9));
     for (place, at) in [(first, 700), (second, 40)] {
@@ -118,7 +114,7 @@ fn a_corrupt_entry_affects_only_its_group() {
 #[test]
 fn a_corrupt_entry_shorter_than_its_checksum_is_isolated() {
     for len in 1..=3 {
-        let dir = test_dir();
+        let dir = temp_dir();
         let (mut log, _) = Driver::open(config(&dir)).unwrap();
         let id = LogId::new(Term(1), Index(1));
         let entry = Entry { id, kind: EntryKind::Normal, data: vec![7; len].into() };
@@ -135,12 +131,12 @@ fn a_corrupt_entry_shorter_than_its_checksum_is_isolated() {
 fn corruption_outside_a_payload_fails_recovery() {
     // Corruption of a record header or a group state cannot be attributed to one entry.
     for at in [0, 9, 31] {
-        let dir = test_dir();
+        let dir = temp_dir();
         written(&dir);
         damage(&dir, place(&dir, 2, 4), at);
         assert!(matches!(open_error(config(&dir)), OpenError::Corrupt(_)), "byte {at}");
     }
-    let dir = test_dir();
+    let dir = temp_dir();
     written(&dir);
     // The 3004-byte entry is followed by the group state of the same append.
     damage(&dir, place(&dir, 2, 4), 40 + 3008 + 40 + 8);
@@ -149,7 +145,7 @@ fn corruption_outside_a_payload_fails_recovery() {
 
 #[test]
 fn a_purged_corrupt_entry_is_not_reported_as_lost() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(&dir);
     let old = place(&dir, 2, 4);
     let (mut log, _) = Driver::open(config(&dir)).unwrap();

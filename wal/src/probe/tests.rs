@@ -1,13 +1,8 @@
 //! Choosing and saving the sync method, without leaving other files behind.
 
-use tempfile::TempDir;
+use test_support::temp_dir;
 
 use super::*;
-
-fn test_dir() -> TempDir {
-    let exe = std::env::current_exe().unwrap();
-    TempDir::new_in(exe.parent().unwrap()).unwrap()
-}
 
 fn speed_of(micros: u64, per_second: u64) -> SyncSpeed {
     SyncSpeed { lone: Duration::from_micros(micros), per_second }
@@ -25,7 +20,7 @@ fn flush_is_chosen_for_more_throughput_at_similar_latency() {
 
 #[test]
 fn the_choice_is_measured_once_and_remembered() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let first = choose_sync(dir.path()).unwrap();
     let (dsync, flush) = first.measured.unwrap();
     println!("dsync {dsync:?}, flush {flush:?}: {}", first.method);

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft_core::EntryKind;
-use tempfile::TempDir;
 
 use super::*;
 use crate::uring::Driver;
@@ -31,8 +30,7 @@ fn entry(index: u64) -> Entry {
 
 #[test]
 fn the_map_of_the_segment_in_use_is_never_stale() {
-    let exe = std::env::current_exe().unwrap();
-    let dir = TempDir::new_in(exe.parent().unwrap()).unwrap();
+    let dir = test_support::temp_dir();
     let config = WalConfig {
         segment_bytes: 1 << 20,
         batch_bytes_max: 4096,
@@ -74,8 +72,7 @@ fn the_map_of_the_segment_in_use_is_never_stale() {
 /// Each segment is read often and then freed, and its file is recycled while others are read.
 #[test]
 fn huge_page_mappings_are_not_stale_after_recycling() {
-    let exe = std::env::current_exe().unwrap();
-    let dir = TempDir::new_in(exe.parent().unwrap()).unwrap();
+    let dir = test_support::temp_dir();
     let config = WalConfig {
         segment_bytes: 256 << 10,
         tail_cache_bytes_max: 0,
@@ -102,8 +99,7 @@ fn huge_page_mappings_are_not_stale_after_recycling() {
 
 #[test]
 fn rest_counts_the_payload_bytes_after_any_index() {
-    let exe = std::env::current_exe().unwrap();
-    let dir = TempDir::new_in(exe.parent().unwrap()).unwrap();
+    let dir = test_support::temp_dir();
     let (mut log, _) = Driver::open(WalConfig::new(dir.path())).unwrap();
     let (group, reader) = (GroupId(1), log.wal().reader());
     assert_eq!(reader.rest(group, Index(0)), (LogId::default(), 0));

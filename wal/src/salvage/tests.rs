@@ -2,17 +2,13 @@
 
 use raft_core::{Entry, EntryKind, GroupId, Index, LogId, Term};
 use tempfile::TempDir;
+use test_support::temp_dir;
 
 use super::*;
 use crate::WalConfig;
 use crate::disk::{Access, SegmentDir};
 use crate::recover::recover;
 use crate::uring::Driver;
-
-fn test_dir() -> TempDir {
-    let exe = std::env::current_exe().unwrap();
-    TempDir::new_in(exe.parent().unwrap()).unwrap()
-}
 
 /// A medium on which every read that touches a bad block fails as a whole.
 struct Broken {
@@ -71,7 +67,7 @@ fn recovered(dir: &TempDir, broken: &[u64], closed: bool) -> (Result<Survey, Ope
 
 #[test]
 fn one_bad_block_hides_no_other() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (found, medium) = recovered(&dir, &[5], true);
     let Err(OpenError::Unreadable { offset, lost: Some(lost), .. }) = found else {
         panic!("{found:?}")
@@ -86,7 +82,7 @@ fn one_bad_block_hides_no_other() {
 
 #[test]
 fn a_log_whose_bad_blocks_were_never_written_opens() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (found, medium) = recovered(&dir, &[40, 63], true);
     assert_eq!(found.unwrap().tail.batch_seq, 11);
     assert!(!medium.bad.is_empty());
@@ -94,7 +90,7 @@ fn a_log_whose_bad_blocks_were_never_written_opens() {
 
 #[test]
 fn a_tail_that_cannot_be_read_is_not_taken_for_a_torn_one() {
-    let dir = test_dir();
+    let dir = temp_dir();
     // The last entry, whose durability no later batch proves.
     let (found, _) = recovered(&dir, &[10], false);
     let Err(OpenError::Unreadable { offset, .. }) = found else { panic!("{found:?}") };
@@ -104,7 +100,7 @@ fn a_tail_that_cannot_be_read_is_not_taken_for_a_torn_one() {
 /// Fills the first segment, adds one batch in the second if `filled`, and recovers with the
 /// `broken` blocks of the second segment unreadable.
 fn second_segment(broken: &[u64], filled: bool) -> Result<Survey, OpenError> {
-    let dir = test_dir();
+    let dir = temp_dir();
     let config = WalConfig { segment_bytes: 64 << 10, ..WalConfig::new(dir.path()) };
     let (mut log, _) = Driver::open(config).unwrap();
     // A segment has thirteen blocks for normal batches.

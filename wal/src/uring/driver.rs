@@ -184,8 +184,7 @@ mod tests {
 
     #[test]
     fn the_eventfd_signals_completions() {
-        let exe = std::env::current_exe().unwrap();
-        let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
+        let dir = test_support::temp_dir();
         let (mut log, _) = Driver::open(WalConfig::new(dir.path())).unwrap();
         let alarm = log.alarm().unwrap();
         for index in 1..=3 {
@@ -209,8 +208,7 @@ mod tests {
 
     #[test]
     fn a_turn_wakes_to_poll_for_a_spare_segment() {
-        let exe = std::env::current_exe().unwrap();
-        let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
+        let dir = test_support::temp_dir();
         let config = WalConfig { segment_bytes: 64 << 10, ..WalConfig::new(dir.path()) };
         let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Direct);
         let slow = Box::new(move |job, signals: &crate::spare::Signals| {

@@ -124,8 +124,7 @@ mod tests {
 
     #[test]
     fn throttled_and_urgent_fills_write_the_whole_range() {
-        let exe = std::env::current_exe().unwrap();
-        let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
+        let dir = test_support::temp_dir();
         let path = dir.path().join("file");
         let mut filler = Filler::new().unwrap();
         for (bytes, is_urgent) in [(4096, false), (3 << 20, true), ((1 << 20) + 4096, false)] {
@@ -142,8 +141,7 @@ mod tests {
 
     #[test]
     fn a_stopped_fill_ends_early_and_errors_are_reported() {
-        let exe = std::env::current_exe().unwrap();
-        let dir = tempfile::TempDir::new_in(exe.parent().unwrap()).unwrap();
+        let dir = test_support::temp_dir();
         let path = dir.path().join("file");
         let file = File::create(&path).unwrap();
         let mut filler = Filler::new().unwrap();

@@ -6,15 +6,11 @@ use std::sync::{Arc, Mutex};
 use io_uring::IoUring;
 use raft_core::{EntryKind, Index, LogId, Term};
 use tempfile::TempDir;
+use test_support::temp_dir;
 
 use super::*;
 use crate::config::WalConfig;
 use crate::spare::{Job, Signals, Worker, worker};
-
-fn test_dir() -> TempDir {
-    let exe = std::env::current_exe().unwrap();
-    TempDir::new_in(exe.parent().unwrap()).unwrap()
-}
 
 fn config(dir: &TempDir) -> WalConfig {
     WalConfig { segment_bytes: 64 << 10, tag: 9, ..WalConfig::new(dir.path()) }
@@ -75,7 +71,7 @@ fn two_in_flight(dir: &TempDir, ring: &mut IoUring) -> (Wal, Mark) {
 
 #[test]
 fn memory_is_ready_before_it_is_needed() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     let wants = |wal: &Wal| wal.shared.log.borrow().writer().arena().wanted_slab_bytes();
     assert_eq!((submit(&mut wal, &mut ring), wants(&wal)), (0, None), "nothing was written");
@@ -94,7 +90,7 @@ fn memory_is_ready_before_it_is_needed() {
 
 #[test]
 fn an_idle_wal_releases_its_cache() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(WalConfig { segment_bytes: 16 << 20, ..config(&dir) }).unwrap();
     for index in 1..=12 {
         append(&mut wal, index, 400 << 10);
@@ -127,7 +123,7 @@ fn an_idle_wal_releases_its_cache() {
 #[test]
 fn a_failed_write_is_final() {
     for result in [-libc::EIO, -libc::ECANCELED, -libc::ENOSPC, 512, 0] {
-        let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+        let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
         let (mut wal, first) = two_in_flight(&dir, &mut ring);
         reap(&mut wal, &mut ring, |_| result);
         let error = *wal.poisoned().unwrap();
@@ -151,7 +147,7 @@ fn a_failed_write_is_final() {
 
 #[test]
 fn only_the_contiguous_prefix_is_acknowledged() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (mut wal, first) = two_in_flight(&dir, &mut ring);
     ring.submit_and_wait(2).unwrap();
     let mut done: Vec<_> = ring.completion().map(|c| (c.user_data(), c.result())).collect();
@@ -166,7 +162,7 @@ fn only_the_contiguous_prefix_is_acknowledged() {
 
 #[test]
 fn memory_of_writes_in_flight_outlives_the_log() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (wal, _) = two_in_flight(&dir, &mut ring);
     let reader = wal.reader();
     drop(wal);
@@ -176,7 +172,7 @@ fn memory_of_writes_in_flight_outlives_the_log() {
 
 #[test]
 fn a_full_queue_only_delays() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(1).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(1).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     let mark = append(&mut wal, 1, 100);
     assert_eq!(submit(&mut wal, &mut ring), 1);
@@ -189,7 +185,7 @@ fn a_full_queue_only_delays() {
 
 #[test]
 fn an_idle_log_writes_one_beacon_and_then_nothing() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     assert_eq!((submit(&mut wal, &mut ring), wal.next_deadline()), (0, None));
     append(&mut wal, 1, 100);
@@ -209,7 +205,7 @@ fn an_idle_log_writes_one_beacon_and_then_nothing() {
 
 #[test]
 fn pending_work_always_has_a_completion_or_a_deadline() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(128).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(128).unwrap());
     let config = WalConfig { batch_bytes_max: 16 << 10, depth: 3, ..config(&dir) };
     let (mut wal, _) = Wal::open(config).unwrap();
     let (mut random, mut index, mut last) = (7_u64, 0, Mark(0));
@@ -248,7 +244,7 @@ fn failing(dir: &TempDir, error: &Arc<AtomicU32>) -> Worker {
 #[test]
 fn a_full_disk_refuses_after_a_while_and_resumes() {
     for (number, full) in [(libc::ENOSPC, true), (libc::EIO, false)] {
-        let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+        let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
         let error = Arc::new(AtomicU32::new(if full { number as u32 } else { 0 }));
         let (mut wal, _) =
             Wal::open_with(config(&dir), Access::Direct, failing(&dir, &error)).unwrap();
@@ -285,7 +281,7 @@ fn a_full_disk_refuses_after_a_while_and_resumes() {
 
 #[test]
 fn memory_is_bounded_while_segment_creation_is_slow() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let go = Arc::new(AtomicU32::new(1));
     let (gate, mut real) =
         (Arc::clone(&go), worker(dir.path().to_owned(), 64 << 10, Access::Direct));
@@ -318,7 +314,7 @@ fn memory_is_bounded_while_segment_creation_is_slow() {
 
 #[test]
 fn segment_creation_is_urgent_only_when_a_spare_is_needed_soon() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (urgent, urgencies) = std::sync::mpsc::channel();
     let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Direct);
     let mut opened = false;
@@ -350,7 +346,7 @@ fn segment_creation_is_urgent_only_when_a_spare_is_needed_soon() {
 
 #[test]
 fn a_full_disk_is_reported_once_and_the_thread_sleeps() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let error = Arc::new(AtomicU32::new(libc::ENOSPC as u32));
     let mut spares =
         Spares::start(failing(&dir, &error), Vec::new(), VecDeque::new(), SegmentId(1)).unwrap();
@@ -360,14 +356,16 @@ fn a_full_disk_is_reported_once_and_the_thread_sleeps() {
     assert!(spares.poll().is_none(), "the same reason again");
     error.store(0, Ordering::Relaxed);
     assert!(spares.wait().unwrap().is_ok());
-    let start = Instant::now();
+    // Dropping joins the thread, so this hangs unless it stops retrying.
+    error.store(libc::ENOSPC as u32, Ordering::Relaxed);
+    spares.request(Instant::now());
+    assert!(spares.wait().unwrap().is_err());
     drop(spares);
-    assert!(start.elapsed() < Duration::from_millis(50), "the end waits for a sleeping thread");
 }
 
 #[test]
 fn unused_files_are_adopted_and_others_removed() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let jobs = Arc::new(Mutex::new(Vec::new()));
     drop(Wal::open(config(&dir)).unwrap());
     std::fs::write(dir.path().join(SegmentId(5).to_string()), b"half").unwrap();
@@ -398,7 +396,7 @@ fn churn(wal: &mut Wal, ring: &mut IoUring, from: u64) -> u64 {
 
 #[test]
 fn freed_files_serve_again_unless_another_process_wrote_them() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let jobs = Arc::new(Mutex::new(Vec::new()));
     let open = || {
         let (seen, mut real) =
@@ -427,11 +425,10 @@ fn freed_files_serve_again_unless_another_process_wrote_them() {
     let boundary = wal.shared.log.borrow().writer().tail().segment;
     let end = churn(&mut wal, &mut ring, next);
     submit(&mut wal, &mut ring);
-    let start = Instant::now();
-    while !jobs.lock().unwrap().contains(&Job::Remove(boundary)) {
-        assert!(start.elapsed() < Duration::from_secs(20), "{:?}", jobs.lock().unwrap());
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    test_support::wait::wait_for("the boundary segment is removed", || {
+        let jobs = jobs.lock().unwrap();
+        jobs.contains(&Job::Remove(boundary)).then_some(()).ok_or_else(|| jobs.clone())
+    });
     drop(wal);
     let second = std::mem::take(&mut *jobs.lock().unwrap());
     assert!(recycled(&second).iter().all(|(old, _)| *old > boundary), "{second:?}");
@@ -441,7 +438,7 @@ fn freed_files_serve_again_unless_another_process_wrote_them() {
 /// A segment is freed in steps from its end, so a crash leaves its header followed by holes.
 #[test]
 fn a_partly_removed_freed_segment_is_harmless() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(8).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
     let (mut wal, _) = Wal::open(config(&dir)).unwrap();
     append(&mut wal, 1, 40_000);
     let mark = append(&mut wal, 2, 40_000);
@@ -464,7 +461,7 @@ fn a_partly_removed_freed_segment_is_harmless() {
 
 #[test]
 fn a_file_that_cannot_be_recycled_is_replaced() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (old, new) = (SegmentId(3), SegmentId(9));
     std::fs::write(dir.path().join(old.to_string()), vec![7; 5000]).unwrap();
     let mut real = worker(dir.path().to_owned(), 64 << 10, Access::Direct);
@@ -477,7 +474,7 @@ fn a_file_that_cannot_be_recycled_is_replaced() {
 
 #[test]
 fn the_probe_measures_something() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let median = crate::probe_fsync(dir.path()).unwrap();
     assert!(median > Duration::ZERO && median < Duration::from_secs(5), "{median:?}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

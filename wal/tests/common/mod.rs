@@ -5,21 +5,16 @@
 use std::path::{Path, PathBuf};
 
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
-use tempfile::TempDir;
 use wal::inspect::{Files, Verdict, verify};
 use wal::{LogReader, Recovered, SyncMethod, WalConfig, blocking};
 
 mod driver;
 
 pub use driver::Driver;
+pub use test_support::temp_dir;
 
 pub const STORE: u128 = 0x1234_5678_9ABC_DEF0_0FED_CBA9_8765_4321;
 pub const BLOCK: u64 = 4096;
-
-/// Creates a directory on a real file system, since the system's temporary one may be a tmpfs.
-pub fn test_dir() -> TempDir {
-    TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
-}
 
 /// Returns settings with small segments, so that tests switch segments quickly. The test binary
 /// `flush` repeats the WAL tests with `SyncMethod::Flush`.
@@ -37,13 +32,15 @@ pub fn open(dir: &Path) -> (Driver, Recovered) {
 /// Returns a payload unique to this group, term and index.
 pub fn payload(group: u64, term: u64, index: u64, len: usize) -> Vec<u8> {
     let mut state = group << 40 ^ term << 20 ^ index ^ 0x9E37_79B9_7F4A_7C15;
-    let byte = |_| {
+    let mut bytes = Vec::with_capacity(len + 8);
+    while bytes.len() < len {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state as u8
-    };
-    (0..len).map(byte).collect()
+        bytes.extend_from_slice(&state.to_le_bytes());
+    }
+    bytes.truncate(len);
+    bytes
 }
 
 pub fn entry(group: u64, term: u64, index: u64, len: usize) -> Entry {
@@ -95,7 +92,10 @@ pub fn segments(dir: &Path) -> Vec<PathBuf> {
 /// The segment files that are in use.
 pub fn used(dir: &Path) -> Vec<PathBuf> {
     let mut found = segments(dir);
-    found.retain(|path| std::fs::read(path).unwrap().iter().any(|&byte| byte != 0));
+    found.retain(|path| {
+        let bytes = std::fs::read(path).unwrap();
+        bytes != vec![0; bytes.len()]
+    });
     found
 }
 

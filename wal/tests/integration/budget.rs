@@ -4,7 +4,7 @@ use raft_core::{Entry, GroupId, Index};
 use wal::WalConfig;
 
 use crate::common;
-use crate::common::{Driver, check, config, entry, test_dir};
+use crate::common::{Driver, check, config, entry, temp_dir};
 
 /// Writes data of which half stays live: group 1 keeps everything, group 2 nothing.
 fn half_alive(log: &mut Driver, rounds: u64) {
@@ -23,7 +23,7 @@ fn above_the_budget_half_dead_segments_are_compacted() {
     let live = ROUNDS * 1940;
     let mut takes = Vec::new();
     for budget in [u64::MAX, live + 6 * (256 << 10)] {
-        let dir = test_dir();
+        let dir = temp_dir();
         let settings = WalConfig { space_bytes_max: budget, ..config(dir.path()) };
         let (mut log, _) = Driver::open(settings).unwrap();
         half_alive(&mut log, ROUNDS);
@@ -43,7 +43,7 @@ fn above_the_budget_half_dead_segments_are_compacted() {
 #[test]
 fn one_live_entry_per_segment_pins_no_segments() {
     const IDLE: u64 = 100;
-    let dir = test_dir();
+    let dir = temp_dir();
     let settings = config(dir.path());
     let segment = settings.segment_bytes;
     let (mut log, _) = Driver::open(settings).unwrap();
@@ -69,7 +69,7 @@ fn one_live_entry_per_segment_pins_no_segments() {
 
 #[test]
 fn a_large_group_is_asked_to_purge_before_it_is_copied() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let settings = WalConfig { segment_bytes: 1 << 20, ..config(dir.path()) };
     let (mut log, _) = Driver::open(settings).unwrap();
     let small: Vec<Entry> = (1..=1200).map(|index| entry(5, 1, index, 64)).collect();

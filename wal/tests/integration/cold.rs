@@ -7,7 +7,7 @@ use raft_core::{Entry, GroupId, Index, StorageError};
 use wal::{Wal, WalConfig};
 
 use crate::common;
-use crate::common::{Driver, config, entry, fill, open, test_dir, used};
+use crate::common::{Driver, config, entry, fill, open, temp_dir, used};
 
 const TURN: Duration = Duration::from_millis(5);
 
@@ -47,7 +47,7 @@ fn reopened(dir: &std::path::Path, groups: u64, entries: u64, len: usize) -> Dri
 
 #[test]
 fn cold_entries_are_pending_until_they_were_fetched() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut log = reopened(dir.path(), 3, 700, 1500);
     let (mut next, mut rounds) = (1, 0);
     while next <= 700 {
@@ -79,7 +79,7 @@ fn cold_entries_are_pending_until_they_were_fetched() {
 
 #[test]
 fn a_fetch_respects_its_limit_but_reads_at_least_one_entry() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut log = reopened(dir.path(), 1, 100, 4000);
     for (bytes_max, read) in [(1, 1..=2), (100_000, 20..=30)] {
         log.wal_mut().fetch(GroupId(1), Index(1), Index(100), bytes_max);
@@ -91,7 +91,7 @@ fn a_fetch_respects_its_limit_but_reads_at_least_one_entry() {
 
 #[test]
 fn fetches_that_exceed_the_cache_are_served_in_turn() {
-    let dir = test_dir();
+    let dir = temp_dir();
     // Sixty requests of 320 kB each exceed the 8 MiB fetch cache.
     let mut log = reopened(dir.path(), 60, 80, 4000);
     assert!((1..=60).all(|group| try_read(&log, group, 1) == Err(StorageError::Pending)));
@@ -111,7 +111,7 @@ fn fetches_that_exceed_the_cache_are_served_in_turn() {
 
 #[test]
 fn a_file_that_was_cut_short_is_a_damaged_entry_and_no_signal() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut log = reopened(dir.path(), 1, 40, 2000);
     let file = std::fs::OpenOptions::new().write(true).open(&used(dir.path())[0]).unwrap();
     file.set_len(16 << 10).unwrap();
@@ -132,7 +132,7 @@ fn a_file_that_was_cut_short_is_a_damaged_entry_and_no_signal() {
 
 #[test]
 fn corruption_in_fetched_entries_is_detected() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut log = reopened(dir.path(), 1, 5, 3900);
     common::flip(&used(dir.path())[0], 3 * common::BLOCK + 100);
     log.wal_mut().fetch(GroupId(1), Index(1), Index(5), u64::MAX);
@@ -149,7 +149,7 @@ fn corruption_in_fetched_entries_is_detected() {
 
 #[test]
 fn dropping_a_wal_leaks_the_buffers_of_reads_in_flight() {
-    let dir = test_dir();
+    let dir = temp_dir();
     drop(reopened(dir.path(), 1, 100, 3000));
     for _ in 0..20 {
         let mut ring = io_uring::IoUring::new(64).unwrap();
@@ -166,12 +166,16 @@ fn dropping_a_wal_leaks_the_buffers_of_reads_in_flight() {
 
 #[test]
 fn freeing_a_segment_during_a_fetch_returns_no_wrong_data() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let uncached = WalConfig { tail_cache_bytes_max: 0, ..config(dir.path()) };
     let (mut log, _) = Driver::open(uncached).unwrap();
     for round in 0..40 {
         let next = log.wal().reader().last_index(GroupId(1)).next().0;
-        fill(&mut log, 1, 1, next..next + 120, 2000);
+        for first in (next..next + 120).step_by(10) {
+            let entries = Vec::from_iter((first..first + 10).map(|index| entry(1, 1, index, 4000)));
+            let mark = log.wal_mut().append(GroupId(1), None, &entries).unwrap();
+            log.run_until(mark).unwrap();
+        }
         // Purge the entries before their fetch completes.
         log.wal_mut().fetch(GroupId(1), Index(next), Index(next + 119), u64::MAX);
         let mark = log.wal_mut().purge(GroupId(1), Index(next + 100 - round)).unwrap();
@@ -180,7 +184,7 @@ fn freeing_a_segment_during_a_fetch_returns_no_wrong_data() {
         fetched(&mut log);
         let first = log.wal().reader().first_index(GroupId(1)).0;
         match try_read(&log, 1, first) {
-            Ok(found) => assert_eq!(found[0], entry(1, 1, first, 2000)),
+            Ok(found) => assert_eq!(found[0], entry(1, 1, first, 4000)),
             Err(error) => assert_eq!(error, StorageError::Pending),
         }
     }

@@ -12,11 +12,8 @@ use wal::record::BatchHeader;
 use disk::{Disk, Rng};
 use world::{Issued, SEGMENT_BYTES, Tally, World};
 
-/// Returns the seeds to run. `WAL_CRASH_FIRST` and `WAL_CRASH_SEEDS` override the defaults.
 fn seeds() -> std::ops::Range<u64> {
-    let number = |name, usual| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
-    let first: u64 = number("WAL_CRASH_FIRST", 0);
-    first..first + number("WAL_CRASH_SEEDS", 400)
+    test_support::settings::seeds(400)
 }
 
 /// Runs a few cycles of writes and crashes, and returns the state after the last recovery.

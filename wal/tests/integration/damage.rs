@@ -8,7 +8,7 @@ use wal::uring::DriverError;
 use wal::{OpenError, WalConfig};
 
 use crate::common::{
-    BLOCK, Driver, STORE, check, config, entry, fill, flip, open, patch, segments, test_dir, used,
+    BLOCK, Driver, STORE, check, config, entry, fill, flip, open, patch, segments, temp_dir, used,
 };
 
 fn open_error(config: WalConfig) -> OpenError {
@@ -28,7 +28,7 @@ fn written(dir: &Path, n: u64) {
 
 #[test]
 fn a_flipped_bit_in_the_newest_segment_is_found_and_named() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 10);
     let file = &used(dir.path())[0];
     flip(file, 5 * BLOCK + 64 + 40 + 1000);
@@ -47,7 +47,7 @@ fn a_flipped_bit_in_the_newest_segment_is_found_and_named() {
 
 #[test]
 fn the_last_acknowledged_batch_is_protected_by_beacon_and_close() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..4, 2000);
     log.run_until_idle().unwrap();
@@ -61,7 +61,7 @@ fn the_last_acknowledged_batch_is_protected_by_beacon_and_close() {
 /// durable.
 #[test]
 fn a_misdirected_header_of_a_long_batch_is_not_a_torn_tail() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..2, 10_000);
     fill(&mut log, 7, 1, 2..4, 2000);
@@ -77,7 +77,7 @@ fn a_misdirected_header_of_a_long_batch_is_not_a_torn_tail() {
 
 #[test]
 fn a_damaged_payload_of_zeros_is_no_torn_tail() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     for index in 1..=3 {
         let zeros = Entry { data: vec![0; 3000].into(), ..entry(7, 1, index, 1) };
@@ -93,7 +93,7 @@ fn a_damaged_payload_of_zeros_is_no_torn_tail() {
 
 #[test]
 fn damage_of_an_older_segment_is_found() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 150);
     let files = used(dir.path());
     assert!(files.len() >= 3);
@@ -109,7 +109,7 @@ fn damage_of_an_older_segment_is_found() {
 
 #[test]
 fn a_torn_tail_is_cut_and_the_log_goes_on() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..6, 2000);
     drop(log);
@@ -128,7 +128,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on() {
 #[test]
 fn garbage_lengths_are_bounded() {
     for garbage in [u32::MAX, 0, 4095, 0x8000_0000] {
-        let dir = test_dir();
+        let dir = temp_dir();
         let (mut log, _) = open(dir.path());
         fill(&mut log, 7, 1, 1..3, 100);
         drop(log);
@@ -147,7 +147,7 @@ fn garbage_lengths_are_bounded() {
 
 #[test]
 fn files_that_were_never_in_use_are_no_part_of_the_log() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 5);
     for (name, bytes) in [(0x50, vec![]), (0x51, vec![0; 70_000]), (0x52, vec![0xEE; 8192])] {
         std::fs::write(dir.path().join(format!("{name:016x}.seg")), bytes).unwrap();
@@ -167,7 +167,7 @@ fn files_that_were_never_in_use_are_no_part_of_the_log() {
 
 #[test]
 fn a_shortened_file_is_refused() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 5);
     let file = std::fs::OpenOptions::new().write(true).open(&used(dir.path())[0]).unwrap();
     file.set_len(100 << 10).unwrap();
@@ -177,7 +177,7 @@ fn a_shortened_file_is_refused() {
 
 #[test]
 fn another_store_or_core_is_refused() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 1);
     let other = WalConfig { store: STORE + 1, ..config(dir.path()) };
     assert!(
@@ -200,7 +200,7 @@ fn rewrite_header(file: &Path, at: usize, bytes: &[u8]) {
 
 #[test]
 fn a_newer_format_is_refused_and_a_compatible_one_opens() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 3);
     let file = &used(dir.path())[0];
     rewrite_header(file, 24, &[0xFF; 8]);
@@ -215,7 +215,7 @@ fn a_newer_format_is_refused_and_a_compatible_one_opens() {
 
 #[test]
 fn out_of_range_numbers_are_rejected_without_a_panic() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 3);
     for name in [0, u64::MAX, 1 << 62] {
         std::fs::write(dir.path().join(format!("{name:016x}.seg")), [0; 8192]).unwrap();
@@ -270,7 +270,7 @@ fn an_unknown_entry_kind_is_rejected() {
 
 #[test]
 fn a_second_opener_is_refused() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let first = open(dir.path());
     let error = open_error(config(dir.path()));
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
@@ -280,7 +280,7 @@ fn a_second_opener_is_refused() {
 
 #[test]
 fn settings_out_of_range_are_refused() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let base = || config(dir.path());
     for bad in [
         WalConfig { segment_bytes: 100_000, ..base() },
@@ -297,7 +297,7 @@ fn settings_out_of_range_are_refused() {
 
 #[test]
 fn a_corrupt_entry_is_never_returned() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 5);
     let (log, _) = open(dir.path());
     let reader = log.wal().reader();

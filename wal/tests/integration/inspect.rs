@@ -12,7 +12,7 @@ use wal::inspect::{
 use wal::{OpenError, SegmentId};
 
 use crate::common::{
-    BLOCK, Driver, STORE, check, config, entry, fill, flip, hard, open, patch, segments, test_dir,
+    BLOCK, Driver, STORE, check, config, entry, fill, flip, hard, open, patch, segments, temp_dir,
     used,
 };
 
@@ -45,7 +45,7 @@ fn damage(dir: &Path) -> OpenError {
 
 #[test]
 fn inspecting_an_intact_wal_changes_nothing() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..101, 2000);
     let state = Some(hard(3, 2, 1));
@@ -94,7 +94,7 @@ fn inspecting_an_intact_wal_changes_nothing() {
 
 #[test]
 fn the_last_batches_are_found_over_many_segments() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 500);
     let mut files = Files::open(dir.path()).unwrap();
     assert!(stat(&mut files).unwrap().segments.len() > 6);
@@ -110,7 +110,7 @@ fn the_last_batches_are_found_over_many_segments() {
 
 #[test]
 fn a_checkpoint_id_is_not_counted_as_a_group() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     for first in (1..400).step_by(10) {
         fill(&mut log, 7000, 1, first..first + 10, 2000);
@@ -126,7 +126,7 @@ fn a_checkpoint_id_is_not_counted_as_a_group() {
 
 #[test]
 fn new_batches_are_followed_across_segments() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..6, 2000);
     let mut files = Files::live(dir.path()).unwrap();
@@ -153,7 +153,7 @@ fn new_batches_are_followed_across_segments() {
 
 #[test]
 fn corruption_is_distinguished_from_a_torn_tail() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 10);
     let file = used(dir.path())[0].clone();
     flip(&file, 5 * BLOCK + 64 + 40 + 1000);
@@ -172,7 +172,7 @@ fn corruption_is_distinguished_from_a_torn_tail() {
     let (last, gaps) = tail(&mut Files::open(dir.path()).unwrap(), 4).unwrap();
     assert!(last.iter().all(|batch| batch.behind_gap) && gaps == [second]);
 
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..6, 2000);
     drop(log);
@@ -186,7 +186,7 @@ fn corruption_is_distinguished_from_a_torn_tail() {
 
 #[test]
 fn a_log_in_use_is_refused_or_read_as_it_is() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..20, 2000);
     let refused = Files::open(dir.path()).unwrap_err();
@@ -209,7 +209,7 @@ fn a_log_in_use_is_refused_or_read_as_it_is() {
 
 #[test]
 fn a_directory_without_a_wal_is_reported() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let refused = Files::open(dir.path()).unwrap_err();
     assert!(matches!(refused, InspectError::NoLog { .. }), "{refused}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "not even a lock is made");
@@ -220,7 +220,7 @@ fn a_directory_without_a_wal_is_reported() {
 
 #[test]
 fn a_group_is_exported_as_a_node_would_find_it() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..150, 2000);
     fill(&mut log, 7, 2, 140..145, 2000);
@@ -286,7 +286,7 @@ fn quarantined(dir: &Path) -> u64 {
 
 #[test]
 fn a_corrupt_batch_and_all_later_ones_are_quarantined() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 10);
     flip(&used(dir.path())[0], 5 * BLOCK + 64 + 40 + 1000);
     // Without spares, the corrupt file is the last one read before it is replaced.
@@ -324,7 +324,7 @@ fn corruption_in_any_segment_is_quarantined() {
         (|files| flip(&files[2], 7 * BLOCK + 4000), 100..150),
     ];
     for (i, (plant, left)) in plants.into_iter().enumerate() {
-        let dir = test_dir();
+        let dir = temp_dir();
         written(dir.path(), 180);
         let files = used(dir.path());
         assert!(files.len() >= 3);
@@ -336,7 +336,7 @@ fn corruption_in_any_segment_is_quarantined() {
 
 #[test]
 fn what_is_in_the_quarantine_is_never_overwritten() {
-    let dir = test_dir();
+    let dir = temp_dir();
     for round in 0..3 {
         append_more(dir.path(), 10);
         let newest = used(dir.path()).pop().unwrap();
@@ -361,7 +361,7 @@ fn append_more(dir: &Path, n: u64) {
 
 #[test]
 fn files_of_two_stores_are_left_to_people() {
-    let (dir, other) = (test_dir(), test_dir());
+    let (dir, other) = (temp_dir(), temp_dir());
     written(dir.path(), 10);
     let settings = wal::WalConfig { store: STORE + 1, ..config(other.path()) };
     let (mut log, _) = Driver::open(settings).unwrap();

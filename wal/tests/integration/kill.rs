@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_core::{GroupId, Index};
 use wal::WalConfig;
 
-use crate::common::{Driver, check, config, entry, hard, open, test_dir};
+use crate::common::{Driver, check, config, entry, hard, open, temp_dir};
 
 const DIR: &str = "WAL_KILL_DIR";
 const GROUPS: u64 = 3;
@@ -39,7 +39,7 @@ fn what_a_killed_process_acknowledged_is_there() {
     if let Some(dir) = std::env::var_os(DIR) {
         child(Path::new(&dir));
     }
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut before = 0;
     for round in 0..6 {
         let mut process = Command::new(std::env::current_exe().unwrap())

@@ -7,7 +7,7 @@ use raft_core::{Entry, GroupId, Index};
 use wal::uring::DriverError;
 use wal::{OpenError, WalConfig};
 
-use crate::common::{Driver, config, entry, flip, patch, segments, test_dir, used};
+use crate::common::{Driver, config, entry, flip, patch, segments, temp_dir, used};
 
 const SEGMENT: u64 = 16 << 20;
 
@@ -54,7 +54,7 @@ fn open_error(dir: &Path) -> OpenError {
 
 #[test]
 fn every_chunk_of_a_large_segment_is_verified() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 260);
     let files = used(dir.path());
     assert!(files.len() >= 3, "{files:?}");
@@ -79,7 +79,7 @@ fn every_chunk_of_a_large_segment_is_verified() {
 
 #[test]
 fn a_segment_that_lost_its_header_is_no_spare() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 260);
     let files = used(dir.path());
     let last = files.last().unwrap();
@@ -94,7 +94,7 @@ fn a_segment_that_lost_its_header_is_no_spare() {
 
 #[test]
 fn spares_are_not_read_to_their_end() {
-    let dir = test_dir();
+    let dir = temp_dir();
     written(dir.path(), 3);
     segments(dir.path()).iter().skip(1).for_each(|spare| std::fs::remove_file(spare).unwrap());
     let spare = dir.path().join("0000000000000002.seg");

@@ -5,12 +5,12 @@ use raft_core::{Entry, EntryKind, GroupId, Index, LogId, StorageError, Term};
 use wal::{AppendError, Mark, WalConfig};
 
 use crate::common::{
-    BLOCK, Driver, check, config, entry, fill, flip, hard, open, segments, test_dir, used,
+    BLOCK, Driver, check, config, entry, fill, flip, hard, open, segments, temp_dir, used,
 };
 
 #[test]
 fn appended_entries_are_recovered() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, found) = open(dir.path());
     assert_eq!(found, wal::Recovered::default());
     let first =
@@ -35,7 +35,7 @@ fn appended_entries_are_recovered() {
 
 #[test]
 fn a_log_over_many_segments_is_read_from_memory_and_from_files() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let small = || WalConfig { tail_cache_bytes_max: 64 << 10, ..config(dir.path()) };
     let (mut log, _) = Driver::open(small()).unwrap();
     for round in 0..40 {
@@ -62,7 +62,7 @@ fn a_log_over_many_segments_is_read_from_memory_and_from_files() {
 
 #[test]
 fn an_entry_replaces_the_suffix_from_its_index() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..11, 50);
     fill(&mut log, 1, 2, 6..9, 50);
@@ -103,7 +103,7 @@ fn changes(log: &Driver, from: u64) -> Result<Vec<(u64, u64)>, StorageError> {
 
 #[test]
 fn changes_of_the_configuration_are_found_without_reading_the_rest() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     assert_eq!(changes(&log, 1), Ok(vec![]), "nothing was ever written");
     fill_with_changes(&mut log, 1, 1..206);
@@ -139,7 +139,7 @@ fn changes_of_the_configuration_are_found_without_reading_the_rest() {
 
 #[test]
 fn a_corrupt_configuration_change_is_never_returned() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill_with_changes(&mut log, 1, 1..12);
     log.close().unwrap();
@@ -150,7 +150,7 @@ fn a_corrupt_configuration_change_is_never_returned() {
 
 #[test]
 fn reads_respect_the_byte_limit() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..11, 100);
     let reader = log.wal().reader().clone();
@@ -174,7 +174,7 @@ fn reads_respect_the_byte_limit() {
 
 #[test]
 fn rejected_appends_change_nothing() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..4, 10);
     let mut refused = |entries: &[_]| log.wal_mut().append(GroupId(1), None, entries).unwrap_err();
@@ -187,7 +187,7 @@ fn rejected_appends_change_nothing() {
 
 #[test]
 fn empty_and_largest_units_and_many_groups_are_fine() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) =
         Driver::open(WalConfig { batch_bytes_max: 4096, ..config(dir.path()) }).unwrap();
     assert_eq!(log.wal_mut().append(GroupId(1), None, &[]).unwrap(), Mark(0));
@@ -214,7 +214,7 @@ fn empty_and_largest_units_and_many_groups_are_fine() {
 
 #[test]
 fn a_log_opens_with_other_limits_than_it_was_written_with() {
-    let dir = test_dir();
+    let dir = temp_dir();
     for (turn, segment_bytes) in [256, 64, 1024, 128].into_iter().enumerate() {
         let (depth, batch_bytes_max) = (1 + 3 * turn, 4096 << turn);
         let segment_bytes = segment_bytes << 10;
@@ -230,7 +230,7 @@ fn a_log_opens_with_other_limits_than_it_was_written_with() {
 
 #[test]
 fn opens_without_appends_do_not_accumulate_segments() {
-    let dir = test_dir();
+    let dir = temp_dir();
     for _ in 0..5 {
         open(dir.path()).0.close().unwrap();
     }

@@ -9,7 +9,7 @@ use wal::uring::DriverError;
 use wal::{OnDamage, OpenError, WalConfig, require_existing};
 
 use crate::common;
-use crate::common::{Driver, check, config, fill, flip, open, segments, test_dir, used};
+use crate::common::{Driver, check, config, fill, flip, open, segments, temp_dir, used};
 
 /// Appends entries of 60 kB, four to a segment, and stops without a CLOSE batch.
 fn append(dir: &Path, entries: std::ops::Range<u64>) {
@@ -48,7 +48,7 @@ fn lost_newest_segments_are_corruption_until_they_are_quarantined() {
         (|dir| fs::write(&used(dir)[2], vec![0; 256 << 10]).unwrap(), HEADER, 8),
     ];
     for (lose, expected, left) in losses {
-        let dir = test_dir();
+        let dir = temp_dir();
         // The last entry is the only batch of its segment.
         append(dir.path(), 1..10);
         lose(dir.path());
@@ -63,7 +63,7 @@ fn lost_newest_segments_are_corruption_until_they_are_quarantined() {
 
 #[test]
 fn the_blocking_backend_records_its_segments_too() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = wal::blocking::Driver::open(config(dir.path())).unwrap();
     let mark = log.wal_mut().append(GroupId(7), None, &[common::entry(7, 1, 1, 10)]).unwrap();
     log.run_until(mark).unwrap();
@@ -74,7 +74,7 @@ fn the_blocking_backend_records_its_segments_too() {
 
 #[test]
 fn unused_files_may_be_deleted() {
-    let dir = test_dir();
+    let dir = temp_dir();
     append(dir.path(), 1..6);
     remove(&segments(dir.path())[2..]);
     check(&open(dir.path()).0.wal().reader(), 7, &[1; 5], 60_000);
@@ -89,7 +89,7 @@ fn a_missing_stale_or_torn_record_is_replaced_on_open() {
         |file, _| flip(file, 9),
     ];
     for change in changes {
-        let dir = test_dir();
+        let dir = temp_dir();
         let file = dir.path().join("NEWEST");
         append(dir.path(), 1..2);
         let stale = fs::read(&file).unwrap();
@@ -107,7 +107,7 @@ fn a_missing_stale_or_torn_record_is_replaced_on_open() {
 
 #[test]
 fn a_deleted_or_emptied_directory_is_reported_on_request() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let wal = dir.path().join("wal");
     let is_missing = || matches!(require_existing(&wal), Err(OpenError::MissingSegment { .. }));
     assert!(is_missing());

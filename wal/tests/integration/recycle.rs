@@ -8,7 +8,7 @@ use wal::uring::DriverError;
 use wal::{LogReader, OpenError, WalConfig};
 
 use crate::common;
-use crate::common::{Driver, check, config, entry, fill, hard, segments, test_dir};
+use crate::common::{Driver, check, config, entry, fill, hard, segments, temp_dir};
 
 const HOT: u64 = 77;
 
@@ -21,13 +21,15 @@ fn open(dir: &Path) -> (Driver, wal::Recovered) {
     Driver::open(uncached(dir)).unwrap()
 }
 
-/// Appends `n` entries of 3000 bytes to the hot group and keeps the last ten.
+/// Appends `n` entries of 4000 bytes to the hot group, five per sync, and keeps the last ten.
 fn churn(log: &mut Driver, n: u64) {
-    for _ in 0..n {
-        let next = log.wal().reader().last_index(GroupId(HOT)).next().0;
-        log.wal_mut().append(GroupId(HOT), None, &[entry(HOT, 1, next, 3000)]).unwrap();
+    let last = log.wal().reader().last_index(GroupId(HOT)).0 + n;
+    for next in last + 1 - n..=last {
+        log.wal_mut().append(GroupId(HOT), None, &[entry(HOT, 1, next, 4000)]).unwrap();
         let mark = log.wal_mut().purge(GroupId(HOT), Index(next.saturating_sub(10))).unwrap();
-        log.run_until(mark).unwrap();
+        if (last - next) % 5 == 0 {
+            log.run_until(mark).unwrap();
+        }
     }
 }
 
@@ -37,13 +39,13 @@ fn check_hot(reader: &LogReader, n: u64) {
     assert_eq!((reader.first_index(id), reader.last_index(id)), (Index(first), Index(n)));
     let mut out = Vec::new();
     reader.entries(id, Index(first), Index(n + 1), usize::MAX, &mut out).unwrap();
-    let expected: Vec<Entry> = (first..=n).map(|index| entry(HOT, 1, index, 3000)).collect();
+    let expected: Vec<Entry> = (first..=n).map(|index| entry(HOT, 1, index, 4000)).collect();
     assert_eq!(out, expected);
 }
 
 #[test]
 fn a_log_that_is_purged_takes_bounded_space_and_time() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     churn(&mut log, 3000);
     log.run_until_idle().unwrap();
@@ -68,7 +70,7 @@ fn a_log_that_is_purged_takes_bounded_space_and_time() {
 
 #[test]
 fn a_reader_never_sees_a_byte_of_another_segment() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let reader = log.wal().reader();
     // About every fifth segment gets a long-lived entry, which compaction then moves.
@@ -98,7 +100,7 @@ fn open_error(dir: &Path) -> OpenError {
 
 #[test]
 fn a_needed_segment_is_missed_and_a_freed_one_is_not() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 5, 1, 1..50, 3900);
     churn(&mut log, 600);
@@ -126,7 +128,7 @@ fn a_needed_segment_is_missed_and_a_freed_one_is_not() {
 
 #[test]
 fn what_was_deleted_stays_away_when_nobody_remembers_the_deletion() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let id = GroupId(5);
     // One segment holds both long-lived entries and entries of the group to be deleted.
@@ -152,7 +154,7 @@ fn what_was_deleted_stays_away_when_nobody_remembers_the_deletion() {
 
 #[test]
 fn a_wal_with_many_idle_groups_stops_checkpointing() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let small = WalConfig { segment_bytes: 64 << 10, ..config(dir.path()) };
     let (mut log, _) = Driver::open(small.clone()).unwrap();
     for round in 1..4 {
@@ -175,7 +177,7 @@ fn a_wal_with_many_idle_groups_stops_checkpointing() {
 /// An idle group next to a continuously busy one.
 #[test]
 fn an_idle_entry_pins_no_space_and_stays_readable() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 5, 1, 1..2, 2000);
     for round in 1..40 {
@@ -197,7 +199,7 @@ fn an_idle_entry_pins_no_space_and_stays_readable() {
 
 #[test]
 fn restarts_with_few_writes_do_not_pin_a_segment_each() {
-    let dir = test_dir();
+    let dir = temp_dir();
     for round in 1..=40 {
         let (mut log, _) = Driver::open(config(dir.path())).unwrap();
         fill(&mut log, 5, 1, round..round + 1, 20);
@@ -209,7 +211,7 @@ fn restarts_with_few_writes_do_not_pin_a_segment_each() {
 
 #[test]
 fn a_deletion_frees_space_without_many_more_writes() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     fill(&mut log, 5, 1, 1..500, 10_000);
     let before = segments(dir.path()).len();
@@ -229,7 +231,7 @@ fn a_deletion_frees_space_without_many_more_writes() {
 /// segments written after that.
 #[test]
 fn a_file_with_a_stray_number_hides_nothing() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     fill(&mut log, 5, 1, 1..20, 10_000);
     log.close().unwrap();

@@ -11,7 +11,7 @@ use wal::scrub::{ScrubConfig, ScrubEvent, Scrubber};
 use wal::snapshot::FileWriter;
 
 use crate::common;
-use crate::common::{BLOCK, Driver, check, fill, flip, open, segments, test_dir};
+use crate::common::{BLOCK, Driver, check, fill, flip, open, segments, temp_dir};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -67,7 +67,7 @@ fn settle(log: &mut Driver) {
 
 #[test]
 fn each_corrupt_file_is_found_at_the_configured_rate() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (dir, snapshot) = (dir.path(), dir.path().join("1.snap"));
     let (mut log, _) = open(dir);
     fill(&mut log, 7, 1, 1..7, 60_000);
@@ -92,7 +92,7 @@ fn each_corrupt_file_is_found_at_the_configured_rate() {
 
 #[test]
 fn recycled_segments_and_replaced_snapshots_are_not_reported() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let (snapshot, gone) = (dir.path().join("1.snap"), dir.path().join("1.gone"));
     let (_scrubber, events) = start(&log, dir.path(), 8 << 20);
@@ -118,7 +118,7 @@ fn recycled_segments_and_replaced_snapshots_are_not_reported() {
 fn a_retired_segment_is_not_needed_by_the_next_open() {
     // The active segment, a sealed one, and the last one of a WAL not written since it was opened.
     for (entries, reopen) in [(5, false), (70, false), (5, true)] {
-        let dir = test_dir();
+        let dir = temp_dir();
         let (mut log, _) = open(dir.path());
         fill(&mut log, 8, 1, 1..3, 2000);
         fill(&mut log, 7, 1, 1..entries, 2000);
@@ -150,7 +150,7 @@ fn a_retired_segment_is_not_needed_by_the_next_open() {
 
 #[test]
 fn segments_grow_on_demand_and_open_with_the_smaller_size() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut expected = Vec::new();
     for round in 0..2 {
         let (mut log, _) = open(dir.path());

@@ -6,7 +6,7 @@ use raft_core::{Entry, GroupId, Index, LogId, StorageError, Term};
 use wal::record::record_bytes;
 use wal::{AppendError, LogReader, Mark};
 
-use crate::common::{Driver, entry, fill, hard, open, test_dir};
+use crate::common::{Driver, entry, fill, hard, open, temp_dir};
 
 const G: GroupId = GroupId(1);
 
@@ -48,7 +48,7 @@ fn check_from(
 
 #[test]
 fn a_purge_raises_the_first_index() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..301, 40);
     fill(&mut log, 1, 2, 301..601, 40);
@@ -79,7 +79,7 @@ fn a_purge_raises_the_first_index() {
 
 #[test]
 fn a_purge_beyond_the_last_empties_the_log_where_it_ends() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 4, 1..6, 40);
     let mark = log.wal_mut().purge(G, Index(1000));
@@ -106,7 +106,7 @@ fn a_purge_beyond_the_last_empties_the_log_where_it_ends() {
 
 #[test]
 fn a_purge_of_what_is_not_durable_yet_follows_it() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..11, 40);
     let entries = [entry(1, 2, 5, 40), entry(1, 2, 6, 40), entry(1, 2, 7, 40)];
@@ -120,7 +120,7 @@ fn a_purge_of_what_is_not_durable_yet_follows_it() {
 
 #[test]
 fn a_snapshot_replaces_the_log_and_its_stale_tail() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..121, 40);
     let mark = log.wal_mut().purge(G, Index(89));
@@ -151,7 +151,7 @@ fn a_snapshot_replaces_the_log_and_its_stale_tail() {
 
 #[test]
 fn a_deleted_group_is_gone_and_may_begin_again_below() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let state = Some(hard(5, 2, 9));
     let mark = log.wal_mut().append(G, state, &[entry(1, 5, 1, 40), entry(1, 5, 2, 40)]);
@@ -178,7 +178,7 @@ fn a_deleted_group_is_gone_and_may_begin_again_below() {
 
 #[test]
 fn a_closed_wal_rejects_purge_delete_and_restart() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..3, 40);
     log.wal_mut().close();
@@ -190,7 +190,7 @@ fn a_closed_wal_rejects_purge_delete_and_restart() {
 
 #[test]
 fn an_entry_below_what_was_purged_has_its_term() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..5, 40);
     fill(&mut log, 1, 3, 5..11, 40);
@@ -206,7 +206,7 @@ fn an_entry_below_what_was_purged_has_its_term() {
 
 #[test]
 fn the_index_takes_about_eight_bytes_an_entry() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let mut mark = Mark(0);
     for start in (1..100_000).step_by(1000) {

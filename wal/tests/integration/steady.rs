@@ -1,35 +1,12 @@
 //! Steady-state costs: no allocation per append, and no CPU time when idle.
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::time::Duration;
 
 use raft_core::{GroupId, Index, LogId, Term};
+use test_support::allocations::{self, Counting};
 use wal::WalConfig;
 
-use crate::common::{Driver, config, entry, hard, test_dir};
-
-thread_local! {
-    static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
-    static BYTES: Cell<u64> = const { Cell::new(0) };
-}
-
-struct Counting;
-
-// SAFETY: every call is forwarded to the system allocator.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATIONS.with(|count| count.set(count.get() + 1));
-        BYTES.with(|bytes| bytes.set(bytes.get() + layout.size() as u64));
-        // SAFETY: as promised by the caller.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: as promised by the caller.
-        unsafe { System.dealloc(at, layout) }
-    }
-}
+use crate::common::{Driver, config, entry, hard, temp_dir};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -40,7 +17,7 @@ fn an_append_allocates_nothing_but_its_share_of_the_index() {
     if test_support::ran_in_own_process() {
         return;
     }
-    let dir = test_dir();
+    let dir = temp_dir();
     // The cache allocates until it is full, so make it fill before counting starts.
     let (segment_bytes, tail_cache_bytes_max) = (8 << 20, 4 << 20);
     let settings = WalConfig { segment_bytes, tail_cache_bytes_max, ..config(dir.path()) };
@@ -58,11 +35,11 @@ fn an_append_allocates_nothing_but_its_share_of_the_index() {
         }
     };
     run(1, 300);
-    let before = (ALLOCATIONS.get(), BYTES.get());
+    let before = (allocations::count(), allocations::allocated_bytes());
     run(300, 900);
     let appends = (600 * GROUPS) as f64;
-    let calls = (ALLOCATIONS.get() - before.0) as f64 / appends;
-    let bytes = (BYTES.get() - before.1) as f64 / appends;
+    let calls = (allocations::count() - before.0) as f64 / appends;
+    let bytes = (allocations::allocated_bytes() - before.1) as f64 / appends;
     println!("{calls:.4} allocations and {bytes:.1} bytes an append, over {appends} appends");
     assert!(calls < 0.02, "{calls} allocations an append");
     assert!(bytes < 24.0, "{bytes} bytes an append");
@@ -81,7 +58,7 @@ fn an_idle_wal_uses_no_cpu_time() {
     if test_support::ran_in_own_process() {
         return;
     }
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
     let mark = log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 10)]).unwrap();
     log.run_until(mark).unwrap();

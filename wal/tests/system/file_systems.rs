@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 use wal::{OpenError, uring};
 
-use crate::common::{config, test_dir, write_and_read};
+use crate::common::{config, temp_dir, write_and_read};
 
 #[test]
 fn a_wal_on_tmpfs_is_written_and_read_back() {
@@ -38,7 +38,7 @@ impl Drop for Ramfs {
 
 #[test]
 fn a_file_system_without_direct_io_will_do() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let Some(ramfs) = Ramfs::mounted(dir.path()) else {
         test_support::skip("cannot mount a file system");
         return;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use raft_core::{GroupId, Index};
 use wal::{AppendError, Mark, Recovered, SyncMethod, WalConfig, blocking};
 
-use crate::common::{Driver, check, config, entry, test_dir};
+use crate::common::{Driver, check, config, entry, temp_dir};
 
 /// A mounted file system of 64 MiB, unmounted on drop.
 struct Small(PathBuf);
@@ -50,7 +50,7 @@ fn until_full(log: &mut Driver, mut next: u64) -> (u64, Mark) {
 }
 
 fn refuses_and_resumes(sync: SyncMethod, open: fn(WalConfig) -> (Driver, Recovered)) {
-    let dir = test_dir();
+    let dir = temp_dir();
     let Some(small) = Small::mounted(dir.path()) else {
         test_support::skip("cannot mount a file system");
         return;

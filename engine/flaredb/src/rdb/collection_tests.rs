@@ -222,8 +222,7 @@ fn check(payload: &[u8]) {
 }
 
 proptest! {
-    // `PROPTEST_CASES` makes a longer run.
-    #![proptest_config(ProptestConfig::with_cases(8 * ProptestConfig::default().cases))]
+    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(2048)))]
 
     #[test]
     fn arbitrary_bytes_are_rejected_or_valid(

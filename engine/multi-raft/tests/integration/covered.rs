@@ -326,14 +326,10 @@ impl Run {
     }
 }
 
-fn seeds() -> u64 {
-    std::env::var("RAFT_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(12)
-}
-
 #[test]
 fn quiescing_groups_are_safe_under_faults() {
     let (mut commits, mut reads) = (0, 0);
-    for seed in 0..seeds() {
+    for seed in test_support::settings::seeds(12) {
         let nodes = if seed % 3 == 2 { 5 } else { 3 };
         let mut run = Run::new(seed, nodes, 9, seed % 2 == 1);
         (0..8000).for_each(|_| run.step());
@@ -341,7 +337,7 @@ fn quiescing_groups_are_safe_under_faults() {
         commits += run.committed.values().map(Vec::len).sum::<usize>();
         reads += run.reads_ready;
     }
-    println!("{} seeds: {commits} committed, {reads} reads", seeds());
+    println!("{commits} committed, {reads} reads");
     assert!(commits > 0 && reads > 0);
 }
 

@@ -168,16 +168,15 @@ impl Run {
 
 #[test]
 fn groups_on_one_shard_are_independent_under_faults() {
-    let seeds = std::env::var("RAFT_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(15);
     let (mut commits, mut reads) = (0, 0);
-    for seed in 0..seeds {
+    for seed in test_support::settings::seeds(15) {
         let mut run = Run::new(seed);
         (0..4000).for_each(|_| run.step());
         run.recover();
         commits += run.committed.values().map(Vec::len).sum::<usize>();
         reads += run.reads_ready;
     }
-    println!("{seeds} seeds, {} steps: {commits} committed, {reads} reads", seeds * 4000);
+    println!("{commits} committed, {reads} reads");
     assert!(commits > 0 && reads > 0);
 }
 

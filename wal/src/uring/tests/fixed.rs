@@ -26,7 +26,7 @@ fn through_segments(log: &mut Driver, rounds: u64) {
 #[test]
 fn registered_files_and_buffers_write_the_same_data() {
     for sync in [SyncMethod::Dsync, SyncMethod::Flush] {
-        let dir = test_dir();
+        let dir = temp_dir();
         let settings = WalConfig {
             batch_bytes_max: 16 << 10,
             tail_cache_bytes_max: 64 << 10,
@@ -50,7 +50,7 @@ fn registered_files_and_buffers_write_the_same_data() {
 
 #[test]
 fn writes_continue_after_a_failed_file_table_update() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let (mut log, _) = Driver::open(config(&dir)).unwrap();
     assert!(log.register(usize::MAX).files);
     let mark = append(log.wal_mut(), 1, 100);
@@ -91,7 +91,7 @@ fn writes_work_when_buffers_exceed_the_memlock_limit() {
     unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &mut limit) };
     let slab = (limit.rlim_cur.min(64 << 20) as usize / 2).next_multiple_of(4096);
     let ran = without_ipc_lock(|| {
-        let dir = test_dir();
+        let dir = temp_dir();
         let settings = WalConfig {
             segment_bytes: 128 << 20,
             batch_bytes_max: slab,

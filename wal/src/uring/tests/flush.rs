@@ -29,7 +29,7 @@ fn settle(wal: &mut Wal, ring: &mut IoUring) {
 
 #[test]
 fn a_write_is_acknowledged_by_the_following_flush() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(16).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(16).unwrap());
     let mut wal = flushed(&dir);
     let first = append(&mut wal, 1, 3000);
     assert_eq!(submit(&mut wal, &mut ring), 2, "the header and the batch, no flush");
@@ -53,7 +53,7 @@ fn a_write_is_acknowledged_by_the_following_flush() {
 
 #[test]
 fn one_flush_covers_many_batches_and_only_the_prefix_is_acknowledged() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(32).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(32).unwrap());
     let mut wal = flushed(&dir);
     let first = append(&mut wal, 1, 3000);
     settle(&mut wal, &mut ring);
@@ -80,7 +80,7 @@ fn one_flush_covers_many_batches_and_only_the_prefix_is_acknowledged() {
 #[test]
 fn a_failed_flush_is_final() {
     for result in [-libc::EIO, -libc::ECANCELED, -libc::ENOSPC, 1] {
-        let (dir, mut ring) = (test_dir(), IoUring::new(16).unwrap());
+        let (dir, mut ring) = (temp_dir(), IoUring::new(16).unwrap());
         let mut wal = flushed(&dir);
         let first = append(&mut wal, 1, 3000);
         settle(&mut wal, &mut ring);
@@ -106,7 +106,7 @@ fn a_failed_flush_is_final() {
 
 #[test]
 fn a_failed_write_voids_the_concurrent_flush() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(16).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(16).unwrap());
     let mut wal = flushed(&dir);
     append(&mut wal, 1, 3000);
     submit(&mut wal, &mut ring);
@@ -124,7 +124,7 @@ fn a_failed_write_voids_the_concurrent_flush() {
 
 #[test]
 fn a_log_of_either_method_opens_with_the_other() {
-    let (dir, mut ring) = (test_dir(), IoUring::new(64).unwrap());
+    let (dir, mut ring) = (temp_dir(), IoUring::new(64).unwrap());
     let mut index = 0;
     for sync in [SyncMethod::Flush, SyncMethod::Dsync, SyncMethod::Flush, SyncMethod::Flush] {
         let settings = WalConfig { batch_bytes_max: 8192, ..config(&dir) }.synced_by(sync);
@@ -147,7 +147,7 @@ fn a_log_of_either_method_opens_with_the_other() {
 #[test]
 fn a_failure_behind_a_finished_write_leaves_nothing_in_flight() {
     for sync in [SyncMethod::Dsync, SyncMethod::Flush] {
-        let (dir, mut ring) = (test_dir(), IoUring::new(16).unwrap());
+        let (dir, mut ring) = (temp_dir(), IoUring::new(16).unwrap());
         let settings = WalConfig { batch_bytes_max: 4096, ..config(&dir) }.synced_by(sync);
         let (mut wal, _) = Wal::open(WalConfig { depth: 4, ..settings }).unwrap();
         append(&mut wal, 1, 3000);

@@ -79,7 +79,7 @@ impl Full {
 
 #[test]
 fn a_full_disk_can_be_purged_out_of() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut full = Full::open(&dir, 6, 1);
     for _ in 0..6 {
         full.fill();
@@ -100,7 +100,7 @@ fn a_full_disk_can_be_purged_out_of() {
 #[test]
 fn a_torn_header_on_a_full_disk_opens() {
     use std::os::unix::fs::FileExt;
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut full = Full::open(&dir, 6, 1);
     full.fill();
     let newest = full.wal.shared.log.borrow().writer().tail().segment;
@@ -122,7 +122,7 @@ fn a_torn_header_on_a_full_disk_opens() {
 
 #[test]
 fn a_vote_a_note_and_a_deletion_fit_into_a_full_disk() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut full = Full::open(&dir, 5, 1);
     full.fill();
     let hard = HardState { term: Term(7), vote: Some(NodeId(2)), commit: Index(1) };
@@ -146,7 +146,7 @@ fn a_vote_a_note_and_a_deletion_fit_into_a_full_disk() {
 
 #[test]
 fn a_log_that_opens_on_a_full_disk_can_be_purged() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut full = Full::open(&dir, 6, 1);
     full.fill();
     let next = full.next.get();
@@ -160,7 +160,7 @@ fn a_log_that_opens_on_a_full_disk_can_be_purged() {
 
 #[test]
 fn a_full_disk_is_emptied_of_what_is_mostly_dead() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let mut full = Full::open(&dir, 7, 1);
     // Every segment keeps some live entries.
     let mut kept = 0;
@@ -189,7 +189,7 @@ fn a_full_disk_is_emptied_of_what_is_mostly_dead() {
 /// no group reads.
 #[test]
 fn entries_fetched_for_compaction_are_evicted() {
-    let dir = test_dir();
+    let dir = temp_dir();
     let little = WalConfig { batch_bytes_max: 4096, tail_cache_bytes_max: 4096, ..config(&dir) };
     let (mut wal, _) = Wal::open(little).unwrap();
     let mut ring = IoUring::new(64).unwrap();

@@ -1,22 +1,22 @@
 //! Scripts near the memory limit, where full collections are frequent, return what Redis returns.
 //!
-//! `LUA_FUZZ_SEEDS=FIRST..END` selects the generated scripts. `.ci/lua-memcheck` runs them under
-//! Valgrind.
+//! `.ci/lua-memcheck` runs them under Valgrind.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod generator;
 
 use std::io::{BufRead, BufReader, Write};
-use std::ops::Range;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use flaredb_lua::{Host, Limits, Outcome, Script, run};
-use tempfile::TempDir;
+use test_support::process::Process;
+use test_support::settings::seeds;
+use test_support::wait::wait_for;
 
 use self::generator::Generator;
 
@@ -34,45 +34,13 @@ impl Host for Echo {
     }
 }
 
-/// A Redis process that listens only on a socket in its directory.
-struct Redis {
-    process: Child,
-    directory: TempDir,
-}
-
-impl Redis {
-    fn start() -> Option<Self> {
-        let directory = tempfile::tempdir().unwrap();
-        let mut command = Command::new("redis-server");
-        command.args(["--port", "0", "--unixsocket", "socket", "--save", ""]);
-        command.current_dir(&directory).stdout(Stdio::null());
-        // SAFETY: `prctl` is allowed after a fork. It ends Redis if the test crashes.
-        unsafe {
-            command.pre_exec(|| {
-                libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-                Ok(())
-            })
-        };
-        Some(Self { process: command.spawn().ok()?, directory })
-    }
-
-    fn connect(&self) -> BufReader<UnixStream> {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            match UnixStream::connect(self.directory.path().join("socket")) {
-                Ok(stream) => return BufReader::new(stream),
-                Err(error) => assert!(Instant::now() < deadline, "Redis did not start: {error}"),
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+/// Starts a Redis that listens only on a socket in `directory`, and connects to it.
+fn start_redis(directory: &Path) -> Option<(Process, BufReader<UnixStream>)> {
+    let mut command = Command::new(test_support::find("redis-server")?);
+    command.args(["--port", "0", "--unixsocket", "socket", "--save", ""]).current_dir(directory);
+    let process = Process::spawn(command, &directory.join("log"));
+    let stream = wait_for("Redis listens", || UnixStream::connect(directory.join("socket")));
+    Some((process, BufReader::new(stream)))
 }
 
 /// Returns the reply of Redis to a script that returns one line of text.
@@ -86,19 +54,12 @@ fn expected_reply(redis: &mut BufReader<UnixStream>, source: &str) -> String {
     reply
 }
 
-fn seeds() -> Range<u64> {
-    let text = env::var("LUA_FUZZ_SEEDS").unwrap_or("0..100".into());
-    let (first, end) = text.split_once("..").expect("LUA_FUZZ_SEEDS must be FIRST..END");
-    first.parse().unwrap()..end.parse().unwrap()
-}
-
 #[test]
 fn generated_scripts_return_what_redis_returns() {
-    let Some(redis) = Redis::start() else {
-        return test_support::skip("redis-server is not installed");
-    };
-    let (mut redis, mut compared, mut aborted) = (redis.connect(), 0, 0);
-    for seed in seeds() {
+    let directory = tempfile::tempdir().unwrap();
+    let Some((_process, mut redis)) = start_redis(directory.path()) else { return };
+    let (mut compared, mut aborted) = (0, 0);
+    for seed in seeds(100) {
         let mut generator = Generator::new(seed);
         let (memory, time) = ((1 + generator.below(2)) << 20, Duration::from_secs(60));
         let limits = Limits { memory, time, ..Limits::default() };

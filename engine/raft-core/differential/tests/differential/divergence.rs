@@ -294,15 +294,15 @@ impl Tally {
         self.compared.get(what).copied().unwrap_or_default()
     }
 
-    /// Prints everything; with `all`, each of the declared differences must have occurred.
-    pub(crate) fn report(&self, declared: &[Divergence], all: bool) {
+    /// Prints the counts, and asserts that every declared difference occurred.
+    pub(crate) fn report(&self, declared: &[Divergence]) {
         for (what, count) in &self.compared {
             println!("compared {count:>8} x {what}");
         }
         for divergence in declared {
             let count = self.divergences.get(divergence).copied().unwrap_or_default();
             println!("declared {count:>8} x {divergence:?}");
-            assert!(!all || count > 0, "{divergence:?} is declared and does not occur any more");
+            assert!(count > 0, "{divergence:?} is declared and does not occur any more");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A seeded simulation of pub/sub: real connections on three nodes, with delayed and lost node
 //! messages, restarts, and writes that are refused, uncertain or aborted.
 //!
-//! One state machine stands in for the Raft group. `PUBSUB_SEEDS` sets the number of runs.
+//! One state machine stands in for the Raft group.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -321,8 +321,7 @@ impl World {
 
 #[test]
 fn messages_arrive_once_in_order_and_after_their_commit() {
-    let seeds = std::env::var("PUBSUB_SEEDS").map_or(20, |seeds| seeds.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in test_support::settings::seeds(20) {
         assert_eq!(World::new(seed).run(), Ok(()), "seed {seed}");
     }
 }

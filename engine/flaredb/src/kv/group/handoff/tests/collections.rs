@@ -69,8 +69,7 @@ fn run(seed: u64) {
 
 #[test]
 fn handoffs_change_no_reply_and_no_collection() {
-    let seeds = std::env::var("HANDOFF_CASES").map_or(2, |cases| cases.parse().unwrap());
-    (0..seeds).for_each(run);
+    test_support::settings::seeds(2).for_each(run);
 }
 
 #[test]

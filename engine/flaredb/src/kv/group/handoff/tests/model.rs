@@ -169,9 +169,7 @@ fn contents(kv: &mut Kv, now: u64) -> BTreeMap<Vec<u8>, (Option<u64>, Vec<Field>
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(
-        std::env::var("HANDOFF_CASES").map_or(4, |cases| cases.parse().unwrap())
-    ))]
+    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(4)))]
 
     #[test]
     fn handoffs_change_no_reply_and_no_key(seed in any::<[u8; 32]>().no_shrink()) {

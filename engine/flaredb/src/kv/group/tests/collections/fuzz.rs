@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use test_support::settings::seeds;
+
 use super::*;
 use crate::kv::format::{codec, entry, query};
 use crate::kv::partition::types::{Command, CommandId, Family, Operation};
@@ -235,16 +237,14 @@ fn fuzz(initial: &[Vec<u8>], id: CommandId, seed: u64, count: u64) -> bool {
     succeeded
 }
 
-/// `COLLECTION_FUZZ_SEEDS` sets the number of runs of each command.
 #[test]
 fn no_arguments_cause_a_panic_a_malformed_reply_or_a_partial_change() {
-    let seeds = std::env::var("COLLECTION_FUZZ_SEEDS").map_or(1, |seeds| seeds.parse().unwrap());
     let initial = snapshot(&mut populated());
     let mut never_succeeded = BTreeSet::new();
     for family in Family::ALL {
         for id in (0..).map_while(|number| CommandId::new(family, number)) {
             let first = hash(0, id.command().name.as_bytes()) >> 40;
-            let runs = (first..first + seeds).filter(|seed| fuzz(&initial, id, *seed, 60));
+            let runs = seeds(1).filter(|seed| fuzz(&initial, id, first + seed, 60));
             never_succeeded.extend((runs.count() == 0).then_some(id.command().name));
         }
     }

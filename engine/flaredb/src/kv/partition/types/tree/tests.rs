@@ -222,14 +222,8 @@ fn run(ops: Vec<Op>, sorted: bool) {
     }
 }
 
-/// Few cases by default; `PROPTEST_CASES` sets another number.
-fn config() -> ProptestConfig {
-    let cases = std::env::var("PROPTEST_CASES").ok().and_then(|cases| cases.parse().ok());
-    ProptestConfig::with_cases(cases.unwrap_or(16))
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(16)))]
 
     #[test]
     fn a_positional_tree_matches_a_vector(ops in prop::collection::vec(op(), 1..40)) {
