@@ -49,13 +49,13 @@ impl Node {
         let access = Access::new(values.http_password.as_deref(), http_tls);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
-        server.set_segment_bytes(config.segment_bytes);
+        let mut engine_config = config.engine();
+        server.set_entry_bytes_max(engine_config.effective_entry_bytes_max());
         prepare(&server);
         let users = users::Replication::load(&server, config);
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
         let receiver = Arc::clone(&server);
-        let mut engine_config = config.engine();
         let addresses = Addresses::resolve(config, &mut engine_config.nodes)?;
         let (listen_peer, listen_client) = addresses.listen();
         let peer_port_warning = config.peer_port_warning(listen_peer);

@@ -200,8 +200,7 @@ impl Io {
         let is_outside = self.is_joining
             && !self.server.users().is_confirmed()
             && !view.groups().iter().any(|group| group.replicas.contains(&view.node()));
-        let sync = view.shards().first().map(|shard| LogSync::name_of(shard.wal_sync.read()));
-        let may_block = sync == Some(LogSync::Blocking.name());
+        let may_block = view.log_sync() == LogSync::Blocking;
         Cluster {
             peers,
             connected,

@@ -112,7 +112,7 @@ pub struct Server {
     settings: Settings,
     slots: SlotMap,
     limits: Limits,
-    /// Set if the size of the WAL's segments is known.
+    /// Set if the engine's limit is known.
     entry_bytes_max: OnceLock<usize>,
     doors: Vec<DoorCounters>,
     counters: Vec<metrics::Counters>,
@@ -207,9 +207,8 @@ impl Server {
         self.entry_bytes_max.get().copied().unwrap_or(crate::config::ENTRY_BYTES_MAX)
     }
 
-    /// The engine limits an entry to a quarter of a segment.
-    pub(crate) fn set_segment_bytes(&self, bytes: u64) {
-        self.entry_bytes_max.get_or_init(|| crate::config::ENTRY_BYTES_MAX.min(bytes as usize / 4));
+    pub(crate) fn set_entry_bytes_max(&self, bytes: usize) {
+        self.entry_bytes_max.get_or_init(|| bytes);
     }
 
     /// Returns the initial mapping of slots to groups. See [`Server::slot_table`] for the current
