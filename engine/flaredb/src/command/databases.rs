@@ -10,7 +10,7 @@ use super::{Call, CommandError, CommandResult, ENTRY_TOO_LARGE, Role, Spec};
 use crate::config::tuning::Tunable;
 use crate::config::{COMPUTED_BYTES_MAX, RESTORE_ROOM_BYTES};
 use crate::database::{Database, PREFIX_BYTES};
-use crate::kv::{DATABASES_VERSION, Write};
+use crate::kv::{RELEASE_0_1_1, Write};
 use crate::resp::number::parse_i64;
 use crate::resp::{KeptArgs, Limits};
 use crate::spec::{
@@ -23,11 +23,11 @@ pub(super) const CONNECTION_COMMANDS: &[Spec] = &[
         .import(ImportRule::Select)
         .run(select)
         .role(Role::Select)
-        .since(DATABASES_VERSION),
+        .since(RELEASE_0_1_1),
     Meta::new("flare.storedkeys", 1, Keys::None, LOADING | STALE | NO_SCRIPT | NO_QUEUE | ADMIN)
         .summary("Selects all databases, with keys in their stored form, and returns their number.")
         .run(select_all)
-        .since(DATABASES_VERSION),
+        .since(RELEASE_0_1_1),
 ];
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("move", 3, Keys::FIRST, WRITE | FAST)
@@ -102,7 +102,7 @@ impl Session {
     }
 
     fn check_database_support(&self, view: &NodeView) -> Result<(), CommandError> {
-        let outdated = self.server().node_without(DATABASES_VERSION, view);
+        let outdated = self.server().node_without(RELEASE_0_1_1, view);
         outdated.map_or(Ok(()), |it| Err(CommandError::unsupported_by(it, "numbered databases")))
     }
 }

@@ -8,7 +8,7 @@ use crate::kv::databases::in_database;
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
-use crate::kv::{DATABASES_VERSION, Query, Write, hash};
+use crate::kv::{Query, RELEASE_0_1_1, Write, hash};
 use crate::resp::number::parse_u64;
 use crate::spec::{DANGEROUS, DENY_OOM, FAST, ImportRule, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
@@ -232,7 +232,7 @@ fn flush(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     // Until the upgrade is finished, there is only database 0.
     let is_alone =
-        call.server().is_before(DATABASES_VERSION, call.view) && !call.server().has_databases();
+        call.server().is_before(RELEASE_0_1_1, call.view) && !call.server().has_databases();
     if call.spec.name == "flushdb" && !is_alone {
         let pattern = call.session.database().qualify_pattern(b"*").into();
         let scan = KeyScan { is_flush: true, ..KeyScan::matching(pattern, call.now) };

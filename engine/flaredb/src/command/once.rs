@@ -89,8 +89,7 @@ impl Once {
         let Self { session, write, first } = self.of_user(call.session)?;
         let wrap = |entry: &Bytes| {
             let once = Write::Once { session, write, first, entry }.encode(call.now);
-            let is_supported =
-                is_checked(entry) || call.server().supports_checked_entries(call.view);
+            let is_supported = is_checked(entry) || call.server().supports_0_1_1(call.view);
             Op::Write(if is_supported { checked(once) } else { once })
         };
         Ok(match action {

@@ -91,7 +91,7 @@ pub(crate) struct Spec {
     /// The category of its table, also assigned by [`SPECS`](super::SPECS).
     pub(crate) category: Category,
     pub(crate) role: Role,
-    /// The command version that it may need, if that is 12 or later. Otherwise 0.
+    /// The command version that it may need, if that is 13 or later. Otherwise 0.
     pub(crate) version: u8,
     /// Set for the commands that are logged as their arguments.
     pub(super) collection: Option<CommandId>,

@@ -79,9 +79,9 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
     let server = call.server();
-    if may_work_long(&entry) && server.supports_work_limits(call.view) {
+    if may_work_long(&entry) && server.supports_0_1_1(call.view) {
         entry = metered(&entry, TRANSACTION_WORK_MAX);
-    } else if may_reply_long(Step::Write(&entry)) && server.supports_checked_entries(call.view) {
+    } else if may_reply_long(Step::Write(&entry)) && server.supports_0_1_1(call.view) {
         entry = checked(entry);
     }
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))

@@ -76,17 +76,6 @@ impl Server {
     pub(crate) fn supports_0_1_1(&self, view: &NodeView) -> bool {
         self.command_version(view) >= RELEASE_0_1_1
     }
-
-    /// Whether every node is known to support [checked entries](crate::kv::checked).
-    #[inline]
-    pub(crate) fn supports_checked_entries(&self, view: &NodeView) -> bool {
-        self.supports_0_1_1(view)
-    }
-
-    /// Whether every node is known to support [metered transactions](crate::kv::work).
-    pub(crate) fn supports_work_limits(&self, view: &NodeView) -> bool {
-        self.supports_0_1_1(view)
-    }
 }
 
 /// A node whose command version is below `wanted`, and whether its version is known. A node that

@@ -48,7 +48,7 @@ pub(crate) const GROUPS_VERSION: u8 = 12;
 
 /// The command version that introduced numbered databases, and the commands for bits, HyperLogLog,
 /// geospatial indexes and sorting.
-pub(crate) const DATABASES_VERSION: u8 = 13;
+pub(in crate::kv) const DATABASES_VERSION: u8 = 13;
 
 /// The command version that introduced the registration of watched keys.
 pub(crate) const WATCH_VERSION: u8 = 14;
