@@ -63,7 +63,8 @@ fn transactions_and_backups_are_strictly_serializable_under_faults() {
         assert!(status.success(), "in network namespaces: {status}");
         return;
     }
-    let seed = seed(1);
+    // An even seed runs without read leases. The chaos test runs with them.
+    let seed = seed(2);
 
     let mut cluster = Cluster::prepare("transactions");
     cluster.hosts = Hosts::of_this_process();
