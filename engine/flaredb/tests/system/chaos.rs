@@ -3,7 +3,7 @@
 //!
 //! Run as root the nodes are on hosts and disks of their own: network namespaces and small mounted
 //! file systems. Where such cannot be made nodes are only killed and paused, and the test says so.
-//! `TEST_SCALE` multiplies the faults, and `TEST_SEED` selects them and the commands.
+//! `TEST_SCALE` adds random faults, and `TEST_SEED` selects them and the commands.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,6 +16,7 @@ use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::chaos::explain::assert_linearizable;
 use crate::support::chaos::history::{Action, Operation, Outcome};
+use crate::support::chaos::nemesis::Fault::{self, *};
 use crate::support::chaos::nemesis::Nemesis;
 use crate::support::chaos::probe::{Answer, Probe};
 use crate::support::chaos::worker::{self, Log, Shared};
@@ -24,25 +25,30 @@ use crate::support::node::ask;
 use crate::support::resp::Reply;
 
 const CLIENTS: usize = 10;
-const FAULTS: u32 = 4;
-/// Selects read leases, a pause that outlasts an election, a bridge, full disks and a kill.
-const SEED: u64 = 37;
 /// What a node of this size may have in memory at any time, in bytes: a quarter of it for what it
 /// holds, and the rest for whatever waits while a disk, a peer or a client does not go on.
 const RESIDENT_MAX: u64 = 128 << 20;
 
 #[test]
 fn no_answer_contradicts_another_whatever_fails() {
+    run(false, &[KillAll, Deafen, Fill, KillDuringIsolation, KillFull]);
+}
+
+#[test]
+fn no_answer_contradicts_another_with_read_leases() {
+    run(true, &[Pause, Isolate, FillTwo, Mute, FillAll]);
+}
+
+fn run(read_leases: bool, plan: &'static [Fault]) {
     if let Some(status) = Hosts::rerun() {
         assert!(status.success(), "among hosts of its own: {status}");
         return;
     }
-    let seed = seed(SEED);
+    let seed = seed(1);
     let mut cluster = Cluster::prepare_on_hosts("chaos");
     // So small that a full disk is felt soon.
     cluster.layout.segment_bytes = Some(1 << 20);
-    cluster.layout.read_leases = seed % 2 == 1;
-    println!("seed {seed}, reads on leases: {}", cluster.layout.read_leases);
+    cluster.layout.read_leases = read_leases;
     cluster.start_all();
     let shared = Arc::new(Shared {
         seed,
@@ -52,8 +58,8 @@ fn no_answer_contradicts_another_whatever_fails() {
         answered: (0..CLIENTS).map(|_| AtomicU64::new(0)).collect(),
     });
     let clients = worker::start(&shared);
-    let mut nemesis = Nemesis::new(seed, shared.began);
-    for _ in 0..scaled(FAULTS) {
+    let mut nemesis = Nemesis::new(seed, shared.began, plan);
+    for _ in 0..scaled(plan.len()) {
         nemesis.strike(&mut cluster);
         assert_nobody_gave_up(&clients);
     }

@@ -12,7 +12,7 @@ use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support;
 use crate::support::chaos::explain::explain;
-use crate::support::chaos::nemesis::Nemesis;
+use crate::support::chaos::nemesis::{Fault, Nemesis};
 use crate::support::chaos::worker::{self, Log, Shared};
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::{Cluster, admin};
@@ -172,8 +172,15 @@ fn three_nodes_become_four_and_three_again_under_load() {
 
 /// Runs a command by way of any of these nodes until it goes well: what was stopped goes on.
 fn insist(cluster: &Cluster, by: &[usize], words: &str) -> String {
-    let mut by = by.iter().cycle();
-    wait_for(&format!("`{words}` succeeds"), || cluster.admin(*by.next().unwrap(), words))
+    let mut errors = Vec::new();
+    for by in by.iter().cycle().take(20) {
+        match cluster.admin(*by, words) {
+            Ok(text) => return text,
+            Err(text) => errors.push(text),
+        }
+        thread::sleep(Duration::from_millis(200));
+    }
+    panic!("`{words}` keeps failing: {errors:#?}");
 }
 
 fn add_node(cluster: &Cluster, node: usize) {
@@ -399,7 +406,7 @@ fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
 
 #[test]
 fn members_change_while_nodes_are_killed_and_paused() {
-    let seed = seed(10);
+    let seed = seed(1);
     let mut cluster = Cluster::start_small("restless");
     cluster.start_joiner();
     add_node(&cluster, 4);
@@ -423,8 +430,9 @@ fn members_change_while_nodes_are_killed_and_paused() {
         }
         (well, badly)
     });
-    let mut nemesis = Nemesis::new(seed, load.shared.began);
-    for _ in 0..scaled(4_u32) {
+    let plan = &[Fault::Kill, Fault::PauseTwo, Fault::KillPaused, Fault::KillDuringPause];
+    let mut nemesis = Nemesis::new(seed, load.shared.began, plan);
+    for _ in 0..scaled(plan.len()) {
         nemesis.strike(&mut cluster);
     }
     end.store(true, Ordering::Relaxed);

@@ -22,7 +22,7 @@ use test_support::settings::{scaled, seed};
 
 use crate::support::chaos::explain::assert_linearizable;
 use crate::support::chaos::history::{Action, Operation, Outcome};
-use crate::support::chaos::nemesis::Nemesis;
+use crate::support::chaos::nemesis::{Fault, Nemesis};
 use crate::support::chaos::operator::{Operator, Progress, assert_groups};
 use crate::support::chaos::probe::Answer;
 use crate::support::chaos::worker::{self, Log, Shared};
@@ -38,6 +38,7 @@ const CLIENTS_PER_LIBRARY: usize = 2;
 /// Clients of the chaos test that join in under faults. They also ask nodes that do not lead, or
 /// no longer own a slot, which the libraries avoid.
 const RAW_CLIENTS: usize = 3;
+const FAULTS: &[Fault] = &[Fault::KillTwo, Fault::Pause, Fault::Bridge, Fault::Isolate];
 
 #[test]
 fn clients_see_no_error_while_groups_split_and_merge() {
@@ -83,8 +84,7 @@ struct Run {
 
 impl Run {
     fn start(mut cluster: Cluster, libraries: &Libraries, faults: bool) -> Self {
-        // Seed 14 selects two kills, a pause that outlasts an election, and a bridge.
-        let seed = seed(if faults { 14 } else { 1 });
+        let seed = seed(if faults { 2 } else { 1 });
         let (groups_max, mib) = (INITIAL_GROUPS + scaled(2_usize), scaled(2_u64));
         cluster.layout.groups = INITIAL_GROUPS;
         // Small enough that snapshots are taken and installed in the middle of handoffs.
@@ -102,7 +102,7 @@ impl Run {
             clients: libraries.start(CLIENTS_PER_LIBRARY, &nodes, faults),
             nodes,
             cluster,
-            nemesis: faults.then(|| Nemesis::new(seed, began)),
+            nemesis: faults.then(|| Nemesis::new(seed, began, FAULTS)),
             faults_in_handoffs: 0,
             progress: Progress::default(),
             log: Log::default(),

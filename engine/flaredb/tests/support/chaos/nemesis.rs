@@ -1,4 +1,4 @@
-//! Faults, one after another, as a seed says.
+//! Injects one fault after another: first those that a test plans, then random ones.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -11,7 +11,7 @@ use crate::support::cluster::Cluster;
 
 /// What is done to the nodes; a pause may be longer than an election takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Fault {
+pub(crate) enum Fault {
     Kill,
     Pause,
     KillTwo,
@@ -71,13 +71,16 @@ const PAUSES: [Fault; 5] =
 pub(crate) struct Nemesis {
     rng: Rng,
     began: Instant,
+    plan: &'static [Fault],
     done: BTreeMap<Fault, u64>,
     resident: u64,
 }
 
 impl Nemesis {
-    pub(crate) fn new(seed: u64, began: Instant) -> Self {
-        Self { rng: Rng::new(seed, 0), began, done: BTreeMap::new(), resident: 0 }
+    /// A planned fault hits the busiest leader, and a planned pause or partition outlasts an
+    /// election. If it needs hosts or disks that the cluster lacks, a random one replaces it.
+    pub(crate) fn new(seed: u64, began: Instant, plan: &'static [Fault]) -> Self {
+        Self { rng: Rng::new(seed, 0), began, plan, done: BTreeMap::new(), resident: 0 }
     }
 
     /// How often each fault was made.
@@ -113,7 +116,9 @@ impl Nemesis {
     /// The kinds rotate, so that even a short run has each of them.
     fn inject(&mut self, cluster: &mut Cluster, kinds: &[&[Fault]]) {
         let injected: u64 = self.done.values().sum();
-        let fault = *self.rng.pick(kinds[injected as usize % kinds.len()]);
+        let is_possible = |fault: &&Fault| kinds.iter().any(|kind| kind.contains(fault));
+        let random = *self.rng.pick(kinds[injected as usize % kinds.len()]);
+        let fault = self.plan.first().filter(is_possible).map_or(random, |planned| *planned);
         *self.done.entry(fault).or_default() += 1;
         let first = self.victim(cluster);
         let second = (first + self.rng.below(2) as usize) % 3 + 1;
@@ -132,6 +137,7 @@ impl Nemesis {
             Fault::KillFull => self.fill(cluster, &[first], &[first]),
             _ => self.part(cluster, fault, first, second),
         }
+        self.plan = self.plan.get(1..).unwrap_or_default();
         self.say("undone");
         self.weigh(cluster);
     }
@@ -151,12 +157,12 @@ impl Nemesis {
         for &node in nodes {
             cluster.process(node).pause();
         }
-        let longest = *self.rng.pick(&[900, 2000, 4000]);
-        self.wait(150, longest / 2);
+        let (from, to) = self.half_duration(150, [450, 1000, 2000]);
+        self.wait(from, to);
         for &node in killed {
             cluster.kill(node);
         }
-        self.wait(150, longest / 2);
+        self.wait(from, to);
         for &node in nodes.iter().filter(|node| !killed.contains(node)) {
             cluster.process(node).resume();
         }
@@ -178,12 +184,12 @@ impl Nemesis {
         for (from, to) in cuts {
             hosts.cut(from, to);
         }
-        let longest = *self.rng.pick(&[1500, 3000, 6000]);
-        self.wait(300, longest / 2);
+        let (from, to) = self.half_duration(300, [750, 1500, 3000]);
+        self.wait(from, to);
         if fault == Fault::KillDuringIsolation {
             self.kill(cluster, &[second]);
         }
-        self.wait(300, longest / 2);
+        self.wait(from, to);
         hosts.heal();
     }
 
@@ -208,12 +214,17 @@ impl Nemesis {
     /// The node that leads most, or any.
     fn victim(&mut self, cluster: &Cluster) -> usize {
         let any = 1 + self.rng.below(3) as usize;
-        if self.rng.below(2) == 0 {
+        if self.plan.is_empty() && self.rng.below(2) == 0 {
             return any;
         }
         let groups = (1..=3).find_map(|node| cluster.groups(node)).unwrap_or_default();
         let led = |node: usize| groups.values().filter(|g| g.leader == node as u64).count();
         (0..3).map(|n| (any + n) % 3 + 1).max_by_key(|&node| led(node)).unwrap_or(any)
+    }
+
+    /// Returns the bounds of each half of a pause or partition, in milliseconds.
+    fn half_duration(&mut self, from: u64, limits: [u64; 3]) -> (u64, u64) {
+        if self.plan.is_empty() { (from, *self.rng.pick(&limits)) } else { (1200, 1500) }
     }
 
     fn wait(&mut self, from: u64, to: u64) {

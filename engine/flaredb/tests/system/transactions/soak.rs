@@ -14,7 +14,7 @@ use super::backups::{Backups, read_all};
 use super::client::{Client, Counts, Request, ok};
 use super::lists::{Lists, Session};
 use super::{Snapshot, assert_no_locks, atomicity, bank, start};
-use crate::support::chaos::nemesis::Nemesis;
+use crate::support::chaos::nemesis::{Fault, Nemesis};
 use crate::support::chaos::operator::{Operator, Progress};
 use crate::support::chaos::{Rng, StopOnDrop};
 use crate::support::cluster::Cluster;
@@ -59,13 +59,20 @@ const REQUIRED: [&str; 11] = [
 
 #[test]
 fn transactions_and_backups_are_strictly_serializable_under_faults() {
+    soak(false, &[Fault::KillAll, Fault::KillDuringPause, Fault::Bridge]);
+}
+
+#[test]
+fn transactions_and_backups_are_strictly_serializable_with_read_leases() {
+    soak(true, &[Fault::Kill, Fault::Pause, Fault::Isolate]);
+}
+
+fn soak(read_leases: bool, plan: &'static [Fault]) {
     if let Some(status) = Hosts::rerun() {
         assert!(status.success(), "in network namespaces: {status}");
         return;
     }
-    // An even seed runs without read leases. The chaos test runs with them.
-    let seed = seed(2);
-
+    let seed = seed(1);
     let mut cluster = Cluster::prepare("transactions");
     cluster.hosts = Hosts::of_this_process();
     if cluster.hosts.is_some() {
@@ -73,14 +80,14 @@ fn transactions_and_backups_are_strictly_serializable_under_faults() {
     }
     cluster.layout.groups = GROUP_COUNTS[GROUP_COUNTS.len() - 1];
     cluster.layout.segment_bytes = Some(4 << 20);
-    cluster.layout.read_leases = seed % 2 == 1;
+    cluster.layout.read_leases = read_leases;
     let mut cluster = start(cluster);
     let mut client = Client::standalone(&cluster.layout.standalone, seed);
     bank::set_up(&mut client);
     atomicity::set_up(&mut client);
 
     let run = Run::new(&cluster, seed);
-    run.load(&mut cluster);
+    run.load(&mut cluster, plan);
     // Checked early too, because an anomaly explains more than a failure to recover.
     run.lists.check();
 
@@ -124,8 +131,8 @@ impl Run {
     }
 
     /// Runs clients, backups, resharding and faults, and prints their counts.
-    fn load(&self, cluster: &mut Cluster) {
-        let mut nemesis = Nemesis::new(self.seed, self.began);
+    fn load(&self, cluster: &mut Cluster, plan: &'static [Fault]) {
+        let mut nemesis = Nemesis::new(self.seed, self.began, plan);
         thread::scope(|scope| {
             let _stop = StopOnDrop(&self.stop);
             let mut seed = self.seed << 8;
