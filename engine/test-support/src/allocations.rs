@@ -18,13 +18,13 @@ pub struct Counting;
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         COUNT.set(COUNT.get() + 1);
-        ALLOCATED.set(ALLOCATED.get() + layout.size() as u64);
+        ALLOCATED.set(ALLOCATED.get().wrapping_add(layout.size() as u64));
         // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        FREED.set(FREED.get() + layout.size() as u64);
+        FREED.set(FREED.get().wrapping_add(layout.size() as u64));
         // SAFETY: the caller upholds the contract of `dealloc`.
         unsafe { System.dealloc(block, layout) }
     }
@@ -45,5 +45,5 @@ pub fn allocated_bytes() -> u64 {
 /// Returns the bytes that this thread has allocated, less those that it has freed.
 #[must_use]
 pub fn live_bytes() -> i64 {
-    ALLOCATED.get() as i64 - FREED.get() as i64
+    ALLOCATED.get().wrapping_sub(FREED.get()) as i64
 }

@@ -27,8 +27,9 @@ pub fn deny(command: &mut Command, call: libc::c_long) {
     unsafe {
         command.pre_exec(move || {
             let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };
-            let done = libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
-                && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) == 0;
+            let [on, unused, mode] = [1, 0, libc::SECCOMP_MODE_FILTER].map(libc::c_ulong::from);
+            let done = libc::prctl(libc::PR_SET_NO_NEW_PRIVS, on, unused, unused, unused) == 0
+                && libc::prctl(libc::PR_SET_SECCOMP, mode, &program) == 0;
             if done { Ok(()) } else { Err(io::Error::last_os_error()) }
         });
     }
