@@ -9,9 +9,9 @@ use engine::{
     RequestError, StateMachine,
 };
 use test_support::temp_dir;
-use test_support::wait::TIMEOUT;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::{self, member, nodes, single};
+use crate::support::{member, nodes, single};
 
 const GROUPS: u64 = 6;
 const SHARDS: usize = 2;
@@ -49,13 +49,17 @@ fn start(node: u64, nodes: &[NodeSpec], folder: &Path) -> Engine {
     Engine::builder(config).state_machine(|_| Box::<Journal>::default()).start().unwrap()
 }
 
-/// Asks the leader, wherever it is, and never repeats an uncertain write.
+/// Follows the hints to the leader, and never repeats an uncertain write.
 fn ask(clients: &[Client], request: impl Fn(&Client) -> Outcome) -> Vec<u8> {
-    let certain = |client: &Client| match request(client) {
-        Err(RequestError::Uncertain { id }) => panic!("the outcome of {id} is unknown"),
-        outcome => outcome,
-    };
-    support::ask(clients, certain).to_vec()
+    let mut at = 0;
+    let reply = wait_for("the leader replies", || {
+        request(&clients[at % clients.len()]).inspect_err(|error| match error {
+            RequestError::Uncertain { id } => panic!("the outcome of {id} is unknown"),
+            RequestError::NotLeader { leader } => at = leader.0 as usize - 1,
+            _ => at += 1,
+        })
+    });
+    reply.to_vec()
 }
 
 #[test]

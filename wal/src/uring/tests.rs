@@ -356,11 +356,12 @@ fn a_full_disk_is_reported_once_and_the_thread_sleeps() {
     assert!(spares.poll().is_none(), "the same reason again");
     error.store(0, Ordering::Relaxed);
     assert!(spares.wait().unwrap().is_ok());
-    // Dropping joins the thread, so this hangs unless it stops retrying.
+    // Dropping joins the thread, which must stop retrying.
     error.store(libc::ENOSPC as u32, Ordering::Relaxed);
     spares.request(Instant::now());
     assert!(spares.wait().unwrap().is_err());
-    drop(spares);
+    let dropping = std::thread::spawn(move || drop(spares));
+    test_support::wait::wait_for("the thread stops", || dropping.is_finished());
 }
 
 #[test]

@@ -109,9 +109,10 @@ async fn assert_members(nodes: &Cluster, learner_urls: &[&str]) {
     assert_eq!(urls, learner_urls);
 }
 
-/// Restores into one node, since every member of a new cluster starts from the same file.
+/// Every member of a new cluster starts from the same file, so only one release gets three.
 async fn assert_restores(release: Release, file: &Path) {
-    let mut nodes = Cluster::restored(file, 1, FREQUENT_SNAPSHOTS);
+    let mut nodes =
+        Cluster::restored(file, if release == THIRD { 3 } else { 1 }, FREQUENT_SNAPSHOTS);
     assert_usable(release, &mut nodes).await;
     assert_members(&nodes, &[]).await;
 }

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 use test_support::certs::Authority;
 use test_support::hanging_disk::HangingDisk;
-use test_support::wait::{TIMEOUT, wait_for, wait_for_async};
+use test_support::wait::{TIMEOUT, wait_for};
 
 use super::etcd::has_etcd;
 use crate::support::client::{Client, Failure};
@@ -148,8 +148,14 @@ async fn every_member_accepts_a_token_and_none_serves_without_one() {
         }
         let booted = Instant::now();
         cluster.boot(2);
-        let connect = async || Client::connect(cluster.clients[2]).await;
-        let client = wait_for_async("the member listens", connect).await;
+        // The requests must arrive before the member catches up, so `wait_for` polls too slowly.
+        let client = loop {
+            match Client::connect(cluster.clients[2]).await {
+                Ok(client) => break client,
+                Err(_) => assert!(cluster.process(2).is_running()),
+            }
+            sleep(Duration::from_millis(1));
+        };
         let watch = async {
             client.stream("Watch/Watch", &watch_key()).await?.next::<WatchResponse>().await
         };

@@ -128,8 +128,10 @@ fn watches_members_and_maintenance() {
     watch.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint, "watch", "w", "--rev", "2"]);
     let mut watch = Process::spawn(watch, &nodes.dir.path().join("watch.log"));
     watch.wait_for_output("DELETE\nw\n\n");
+    ctl.ok("put w last");
+    watch.wait_for_output("last\n");
+    assert_eq!(watch.output(), "PUT\nw\n1\nPUT\nw\n2\nDELETE\nw\n\nPUT\nw\nlast\n");
     watch.kill();
-    assert_eq!(watch.output(), "PUT\nw\n1\nPUT\nw\n2\nDELETE\nw\n\n");
 
     assert_eq!(ctl.ok("endpoint health").matches("is healthy").count(), 3);
     let status = ctl.ok("endpoint status");

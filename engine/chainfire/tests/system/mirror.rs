@@ -241,7 +241,8 @@ async fn copies_are_right_and_leases_last_whatever_becomes_of_members() {
         // One that is away for so long that only a snapshot helps.
         let [_, follower, _] = nodes.roles();
         nodes.kill(follower);
-        run.wait_for_revisions(600).await;
+        // The leader also needs time to make its snapshots durable.
+        tokio::join!(run.wait_for_revisions(600), sleep(Duration::from_secs(2)));
         nodes.boot(follower);
         run.wait_for_member(follower).await;
         run.wait_for_revisions(200).await;

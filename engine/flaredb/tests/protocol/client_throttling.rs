@@ -11,17 +11,16 @@ use test_support::wait::wait_for;
 
 use crate::common::one_node::{address, ask, start, wait_until_ready};
 
-const MIB: u64 = 1 << 20;
 /// A core saves up to four seconds of this rate.
-const RATE: u64 = 4 * MIB;
+const RATE: u64 = 1 << 20;
 
 /// Sends in one write what takes `seconds` at that rate, closes its half of the connection, and
 /// expects every reply in order. It is little work, or a slow disk or CPU would set the pace.
 fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
     let (mut commands, mut expected) = (Vec::new(), String::from("+OK\r\n"));
     put_command(&mut commands, &[b"SET", counter, b"0"]);
-    for count in 1..=seconds * RATE / MIB {
-        while (commands.len() as u64) < count * MIB {
+    for count in 1..=seconds {
+        while (commands.len() as u64) < count * RATE {
             put_command(&mut commands, &[b"HEXISTS", b"none", &[b'f'; 16_000]]);
             expected.push_str(":0\r\n");
         }

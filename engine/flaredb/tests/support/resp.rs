@@ -103,14 +103,14 @@ impl Connection {
         self.receive()
     }
 
-    /// Repeats a command while it is refused for the moment, and returns the first other reply,
+    /// Repeats a command while the cluster is down or loading, and returns the first other reply,
     /// which may be an error. After `UNCERTAIN` it repeats only idempotent commands.
     #[track_caller]
     pub(crate) fn retry(&mut self, words: &[&str]) -> Reply {
         let is_idempotent =
             matches!(words, ["ACL" | "FLARE.ONCE" | "FLUSHALL", ..] | ["SET", _, _]);
         let is_retriable = |error: &str| match error.split(' ').next() {
-            Some("CLUSTERDOWN" | "LOADING" | "OVERLOADED" | "TRYAGAIN") => true,
+            Some("CLUSTERDOWN" | "LOADING") => true,
             Some("UNCERTAIN") => is_idempotent,
             _ => false,
         };

@@ -121,7 +121,7 @@ fn many_commands_share_one_durable_write() {
 
 #[test]
 fn an_idle_cluster_costs_next_to_nothing() {
-    const LOOK: Duration = Duration::from_secs(3);
+    const LOOK: Duration = Duration::from_secs(10);
     let folder = temp_dir();
     let port = dev_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

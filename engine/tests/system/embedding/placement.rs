@@ -97,29 +97,17 @@ fn a_repeated_creation_adds_the_missing_voter() {
     }
 }
 
-/// Asserts that no leader leaves `node` once `place` has put all there. The balancer would act in
-/// every attempt, after four election timeouts. An election on a busy machine spoils only one.
-fn assert_leaders_stay(cluster: &Cluster, node: u64, place: impl Fn()) {
-    let term_as_leader = |group| {
-        let status = cluster.client(node).admin_step(GroupId(group), AdminStep::status()).wait();
-        status.ok().filter(|it| it.leads && it.established).map(|it| it.term)
-    };
-    wait_for("leaders that stay", || {
-        place();
-        let before = [1, 2, 3, 4].map(term_as_leader);
-        std::thread::sleep(Duration::from_secs(6));
-        let after = [1, 2, 3, 4].map(term_as_leader);
-        let have_stayed = before == after && !after.contains(&None);
-        if have_stayed { Ok(()) } else { Err(format!("terms {before:?}, then {after:?}")) }
-    });
+/// Asserts that no leader leaves `node`. The balancer would act after four election timeouts.
+fn assert_leaders_stay(cluster: &Cluster, node: u64) {
+    std::thread::sleep(Duration::from_secs(6));
+    assert!((1..=4).all(|group| cluster.leads(node, GroupId(group))));
 }
 
 #[test]
 fn leaders_stay_if_balancing_is_off() {
     let cluster = Cluster::new(in_memory);
-    assert_leaders_stay(&cluster, 2, || {
-        (1..=4).for_each(|group| cluster.make_leader(2, GroupId(group)));
-    });
+    (1..=4).for_each(|group| cluster.make_leader(2, GroupId(group)));
+    assert_leaders_stay(&cluster, 2);
 }
 
 #[test]
@@ -130,7 +118,6 @@ fn leaders_return_to_their_preferred_node() {
     cluster.stop(2);
     cluster.client(1).write(GROUP, "").wait().unwrap();
     cluster.start(2);
-    assert_leaders_stay(&cluster, 2, || {
-        wait_for("the transfers", || (1..=4).all(|group| cluster.leads(2, GroupId(group))));
-    });
+    wait_for("the transfers", || (1..=4).all(|group| cluster.leads(2, GroupId(group))));
+    assert_leaders_stay(&cluster, 2);
 }

@@ -1,7 +1,7 @@
 //! The example as real processes, through kills, splits, a wiped node and a replacement.
 //!
 //! `RANGE_STORE_MEGABYTES` sets the size of the state. The peak memory of each node must then stay
-//! below a tenth of that.
+//! below a tenth of that. A large state also needs `TEST_SCALE`, which extends the waits.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -182,14 +182,15 @@ impl Cluster {
         self.progress(50);
 
         // No quorum, for a time on either side of the forwarding timeouts.
-        let majority = [victim, paused[0]];
-        self.signal(&majority, libc::SIGSTOP);
-        sleep(Duration::from_millis(random(1000)));
-        self.kill(&[victim]);
-        sleep(Duration::from_millis(random(3000)));
-        self.signal(&paused, libc::SIGCONT);
-        self.start(&[victim]);
-        self.progress(50);
+        for least_ms in [0, 3000] {
+            self.signal(&[victim, paused[0]], libc::SIGSTOP);
+            sleep(Duration::from_millis(random(500)));
+            self.kill(&[victim]);
+            sleep(Duration::from_millis(least_ms + random(500)));
+            self.signal(&paused, libc::SIGCONT);
+            self.start(&[victim]);
+            self.progress(50);
+        }
 
         self.kill(&NODES);
         self.start(&NODES);

@@ -3,6 +3,9 @@
 use super::*;
 use crate::support::resp::{Connection, command};
 
+/// Longer than any deadline of a request.
+const REPLY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
 fn leader_of(nodes: &Monitored, group: u64) -> usize {
     nodes.cluster.groups(1).unwrap()[&group].leader.max(1) as usize
 }
@@ -34,7 +37,7 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
     let uncertain = wait_for("a write is stalled", || {
         let port = if is_standalone { Cluster::standalone_addr } else { Cluster::client };
         let addr = port(&nodes.cluster, leader_of(&nodes, 1));
-        let mut connection = Connection::open(addr, TIMEOUT).unwrap();
+        let mut connection = Connection::open(addr, REPLY_TIMEOUT).unwrap();
         connection.send(&pipeline).unwrap();
         let replies = [(); 3].map(|()| connection.receive().expect("a reply to each request"));
         if let Reply::Integer(length) = replies[0] {

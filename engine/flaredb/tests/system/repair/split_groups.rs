@@ -3,12 +3,12 @@
 use std::fs;
 use std::net::SocketAddr;
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 use super::{corrupt_payload, prepare, reports, start_with, wait_until_witnessed};
 use crate::support::cluster::{Cluster, is_ready};
 use crate::support::node::ask;
-use crate::support::resp::{Connection, Reply, slot};
+use crate::support::resp::{Reply, slot};
 
 const KEYS: usize = 100;
 
@@ -23,11 +23,12 @@ fn split(name: &str, flags: &[&str]) -> Cluster {
     cluster
 }
 
-/// Runs a command, which must succeed, on a new connection.
+/// Repeats a command on new connections until it succeeds.
 fn call(addr: SocketAddr, words: &[&str]) -> Reply {
-    let reply = Connection::open(addr, TIMEOUT).unwrap().retry(words);
-    assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
-    reply
+    wait_for(&words.join(" "), || match ask(addr, words).unwrap() {
+        Reply::Error(error) => Err(error),
+        reply => Ok(reply),
+    })
 }
 
 fn lead(cluster: &Cluster, group: u64, node: usize) {

@@ -18,7 +18,7 @@ use crate::support::resp::Reply;
 const CLIENTS: u64 = 8;
 const DATABASES: u64 = 3;
 /// The items of one pipeline.
-const BATCH: u64 = 10;
+const BATCH: u64 = 20;
 
 /// Adds some items to all keys of a database. It can be repeated.
 fn writes(database: u64, first: u64) -> Vec<String> {
