@@ -3,7 +3,6 @@
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use raft_core::{GroupId, Index};
 use wal::WalConfig;
@@ -49,15 +48,16 @@ fn what_a_killed_process_acknowledged_is_there() {
             .spawn()
             .unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let (begun, begins) = std::sync::mpsc::channel();
+        let (ack, acks) = std::sync::mpsc::channel();
         let reader = std::thread::spawn(move || {
             let acked = lines.map_while(Result::ok);
             let acked = acked.filter_map(|line| line.strip_prefix("acked ")?.parse::<u64>().ok());
-            acked.inspect(|_| begun.send(()).unwrap_or(())).last().unwrap_or(0)
+            acked.inspect(|_| ack.send(()).unwrap_or(())).last().unwrap_or(0)
         });
-        // Wait for the first acknowledgement, because a busy machine may start the child slowly.
-        begins.recv_timeout(Duration::from_secs(60)).unwrap();
-        std::thread::sleep(Duration::from_millis(250 + 60 * round));
+        // Each round fills several segments, and ends at another place in one.
+        for _ in 0..60 + 17 * round {
+            acks.recv_timeout(test_support::wait::TIMEOUT).unwrap();
+        }
         process.kill().unwrap();
         process.wait().unwrap();
         let acked = reader.join().unwrap();

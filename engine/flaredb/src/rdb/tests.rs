@@ -276,9 +276,4 @@ fn a_value_does_not_expand_without_end() {
     let mut input = Input::new(&string[..]);
     input.surplus = 1 << 30;
     assert!(matches!(input.string(), Err(RdbError::Damaged { at: 0, .. })));
-    // What is held no more does not count.
-    let key = [&[0, 1, b'k'], &string[..]].concat();
-    let all = file(b"REDIS0009", &key.repeat(1200));
-    let mut reader = Reader::new(&all[..]).unwrap();
-    assert!(reader.all(|entry| entry.is_ok()));
 }

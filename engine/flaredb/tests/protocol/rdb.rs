@@ -91,3 +91,13 @@ fn restore_refuses_what_a_backup_could_not_bring_back() {
         assert!(String::from_utf8_lossy(&reply).contains(error), "{}", reply.escape_ascii());
     }
 }
+
+/// Together, these strings of 1 MiB expand by more than the limit for one value.
+#[test]
+fn the_limit_on_decompression_applies_to_each_value() {
+    let parts = [&[0, b'a'][..], &[0xe0, 255, 0].repeat(3971), &[0xe0, 222, 0]].concat();
+    let [packed, length] = [parts.len() as u32, 1 << 20].map(u32::to_be_bytes);
+    let key = [&[0, 1, b'k', 0xc3, 0x80][..], &packed, &[0x80], &length, &parts].concat();
+    let file = [&b"REDIS0009"[..], &key.repeat(1200), &[255], &[0; 8]].concat();
+    assert_eq!(Reader::new(&file[..]).unwrap().map(Result::unwrap).count(), 1200);
+}
