@@ -57,7 +57,7 @@ async fn wait_for_refusal(client: &Client, message: &str) {
 
 /// Checks the passwords and permissions, then disables authentication for the other checks.
 async fn assert_users_and_disable_authentication(nodes: &Cluster) {
-    for (&node, user) in nodes.clients.iter().cycle().zip(["snapshot", "tail", "root"]) {
+    for (&node, user) in nodes.clients.iter().zip(["snapshot", "tail", "root"]) {
         let client = log_in(node, user).await;
         wait_for_refusal(&Client::connect(node).await.unwrap(), "user name is empty").await;
         if user == "root" {
@@ -98,21 +98,19 @@ async fn assert_usable(release: Release, nodes: &mut Cluster) {
     assert_eq!(client.get("tail/leased").await.unwrap().unwrap().lease, 20);
 }
 
-/// Asserts that the configured nodes are the voters, and the learners have these peer URLs.
+/// Asserts that nodes 1 to 3 are the voters, and the learners have these peer URLs.
 async fn assert_members(nodes: &Cluster, learner_urls: &[&str]) {
     let client = nodes.client(0).await;
     let list: MemberListResponse = client.call("Cluster/MemberList", &()).await.unwrap();
     let (learners, voters): (Vec<_>, Vec<_>) = list.members.iter().partition(|m| m.is_learner);
     let ids: Vec<_> = voters.iter().map(|voter| voter.id).collect();
-    assert_eq!(ids, Vec::from_iter(1..=nodes.clients.len() as u64));
+    assert_eq!(ids, [1, 2, 3]);
     let urls: Vec<_> = learners.iter().map(|learner| learner.peer_urls.join(",")).collect();
     assert_eq!(urls, learner_urls);
 }
 
-/// Every member of a new cluster starts from the same file, so only one release gets three.
 async fn assert_restores(release: Release, file: &Path) {
-    let mut nodes =
-        Cluster::restored(file, if release == THIRD { 3 } else { 1 }, FREQUENT_SNAPSHOTS);
+    let mut nodes = Cluster::restored(file, 3, FREQUENT_SNAPSHOTS);
     assert_usable(release, &mut nodes).await;
     assert_members(&nodes, &[]).await;
 }

@@ -300,7 +300,7 @@ impl Cluster {
     }
 
     /// Forgets a process that has ended.
-    pub(crate) fn bury(&mut self, node: usize) {
+    pub(crate) fn forget_process(&mut self, node: usize) {
         drop(self.nodes[node - 1].take());
     }
 

@@ -13,9 +13,6 @@ use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
 use crate::support::tools;
 
-/// The random operations of a library that checks its replies against a model.
-const OPERATIONS: u32 = 1500;
-
 fn total(cluster: &Cluster, field: &str) -> u64 {
     (1..=3).map(|n| info_number(cluster.client(n), field)).sum()
 }
@@ -27,7 +24,7 @@ fn redis_py(address: SocketAddr) {
     };
     let mut command = Command::new(python);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/mixed_operations.py");
-    command.arg(script).arg(address.port().to_string()).arg(scaled(OPERATIONS).to_string());
+    command.arg(script).arg(address.port().to_string()).arg(scaled(4000_u32).to_string());
     let output = tools::run(&mut command, "", TIMEOUT);
     let text = tools::text(&output);
     assert!(output.status.success(), "redis-py: {text}");
@@ -122,7 +119,7 @@ fn ioredis_sees_what_its_model_says() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/mixed_operations.js");
     command
         .arg(script)
-        .args([&cluster.client(1).port().to_string(), &scaled(OPERATIONS).to_string()]);
+        .args([&cluster.client(1).port().to_string(), &scaled(2000_u32).to_string()]);
     let output = tools::run(command.env("NODE_PATH", modules), "", TIMEOUT);
     let text = tools::text(&output);
     assert!(output.status.success(), "ioredis: {text}");

@@ -389,7 +389,7 @@ fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
     let load = Load::start(&cluster, 5, 2);
     cluster.process(1).terminate();
     assert_eq!(led(&cluster, &[2, 3]).iter().sum::<usize>(), 6, "all is led when it has ended");
-    cluster.bury(1);
+    cluster.forget_process(1);
     cluster.start_node(1);
     cluster.wait_until_ready();
     load.end();

@@ -78,5 +78,8 @@ fn a_load_ends_with_a_table_and_an_interrupt_ends_it_at_once() {
     let mut process = Process::spawn(dev(&["--load", "1h"]), &directory.path().join("dev.log"));
     process.wait_for_output("ops/s");
     process.signal(libc::SIGINT);
+    let intervals = |process: &Process| process.output().matches(" wal writes/s").count();
+    let before = intervals(&process);
     assert!(process.wait().success() && process.output().contains("shutting down"));
+    assert!(intervals(&process) <= before + 2, "the load went on: {}", process.output());
 }

@@ -2,9 +2,6 @@
 
 use super::*;
 
-/// Several times the rounds of mail that the jobs need if they end.
-const ROUNDS: usize = 100;
-
 /// Groups 1 and 2 own three partitions each, and then start to give each other everything.
 fn opposite_jobs(command_version: u8) -> Cluster {
     let mut cluster = Cluster::new();
@@ -29,7 +26,7 @@ fn opposite_jobs(command_version: u8) -> Cluster {
 fn opposite_jobs_swap_their_slots_and_end() {
     let mut cluster = opposite_jobs(6);
     let before = cluster.slots();
-    let ends = (0..ROUNDS).any(|_| {
+    let ends = (0..1000).any(|_| {
         for group in [1, 2] {
             cluster.group(group).begin_snapshot();
             let copy = restore(group, &chunks(cluster.group(group)));
@@ -46,7 +43,7 @@ fn opposite_jobs_swap_their_slots_and_end() {
 #[test]
 fn jobs_of_command_version_2_take_slots_that_arrive_later() {
     let mut cluster = opposite_jobs(5);
-    assert!((0..ROUNDS).all(|_| cluster.round()));
+    assert!((0..1000).all(|_| cluster.round()));
 }
 
 #[test]
