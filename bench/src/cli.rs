@@ -10,6 +10,7 @@ use crate::suites::catchup::CatchupArgs;
 use crate::suites::cluster::ClusterArgs;
 use crate::suites::core::{BareArgs, CoreArgs};
 use crate::suites::cost::CostArgs;
+use crate::suites::deployed::DeployedArgs;
 use crate::suites::faults::FaultsArgs;
 use crate::suites::reshard::ReshardArgs;
 use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs, ScaleArgs};
@@ -49,6 +50,8 @@ pub(crate) enum Suite {
     Limits(LimitsArgs),
     /// Measure client throughput and latency of FlareDB, ChainFire, Redis, Valkey, NATS and etcd.
     Cluster(ClusterArgs),
+    /// Measure rates and round trips with a delay between nodes and clients on every node.
+    Deployed(DeployedArgs),
     /// Measure the rate and cost of writes by active groups, data size and value size.
     Scale(ScaleArgs),
     /// Count instructions and cache misses per write and per read, with valgrind.

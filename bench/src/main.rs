@@ -14,6 +14,7 @@ mod load;
 mod logs;
 mod machine;
 mod meter;
+mod network;
 mod nodes;
 mod peers;
 mod probe;
@@ -46,6 +47,11 @@ fn run(cli: Cli) -> Result<bool, BenchError> {
             let json = args.json.take();
             let found = suites::cluster::run(&args.plan()?)?;
             write_json(json, &found)?;
+            found.is_valid()
+        }
+        Suite::Deployed(args) => {
+            let found = suites::deployed::run(&args)?;
+            write_json(args.json, &found)?;
             found.is_valid()
         }
         Suite::Scale(args) => {

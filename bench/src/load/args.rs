@@ -37,6 +37,7 @@ impl LoadArgs {
     pub(crate) fn plan(&self, shape: Shape, warmup: Duration, measured: Duration) -> Plan {
         Plan {
             workload: shape.workload,
+            prepared: None,
             access: shape.workload.access(),
             rate: shape.rate,
             clients: shape.clients,

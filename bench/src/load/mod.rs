@@ -13,7 +13,9 @@ mod elements;
 mod grpc;
 mod keys;
 mod nats;
+mod prepared;
 mod resp;
+mod serial;
 mod slots;
 mod waitaof;
 mod wire;
@@ -26,7 +28,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{BenchError, Tried};
 use crate::machine;
@@ -36,7 +38,9 @@ pub(crate) use bulk::{bulk_slot, bulk_write};
 pub(crate) use elements::Elements;
 pub(crate) use keys::{Keys, key};
 pub(crate) use nats::{STREAMS, request as nats_request};
+pub(crate) use prepared::Prepared;
 pub(crate) use resp::{Conversation, Reply, ask, command};
+pub(crate) use serial::run_serial;
 pub(crate) use slots::{SLOTS, slot};
 pub(crate) use wire::Dialect;
 pub(crate) use workload::{Access, Shape, Workload, sample_keys};
@@ -81,7 +85,7 @@ pub(crate) enum OnError {
 }
 
 /// Operations that got an error reply or a wrong reply.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Errors {
     pub(crate) count: u64,
     /// The description of the first one.
@@ -106,6 +110,8 @@ impl Errors {
 pub(crate) struct Plan {
     /// The operations.
     pub(crate) workload: Workload,
+    /// RESP pipelines to send in place of the workload's operations.
+    pub(crate) prepared: Option<Arc<Prepared>>,
     /// Which keys are popular.
     pub(crate) access: Access,
     /// Operations per second of all clients together; none: as many as are answered.
@@ -338,6 +344,7 @@ mod tests {
     fn plan(rate: Option<f64>) -> Plan {
         Plan {
             workload: Workload::Set,
+            prepared: None,
             access: Access::Uniform,
             rate,
             clients: 1,

@@ -5,6 +5,7 @@ use crate::error::BenchError;
 use super::checked::Resp;
 use super::grpc::Grpc;
 use super::nats::Publisher;
+use super::prepared::PreparedWire;
 use super::waitaof::WaitAof;
 use super::{Plan, Workload};
 
@@ -82,6 +83,9 @@ pub(crate) trait Wire {
 
 /// Returns the protocol of a new connection of the client with this number.
 pub(crate) fn wire(dialect: Dialect, plan: &Plan, client: usize) -> Box<dyn Wire> {
+    if let Some(prepared) = &plan.prepared {
+        return Box::new(PreparedWire::new(prepared.clone(), client, plan.clients));
+    }
     let value = vec![b'x'; plan.value_bytes];
     // YCSB D may read a key before its insert has been applied.
     let resp = || Resp::new(&value, plan.workload == Workload::YcsbD, client);

@@ -1,6 +1,5 @@
-//! Three ChainFire processes on loopback, driven through the etcd API.
+//! ChainFire processes on loopback, driven through the etcd API.
 
-use std::fmt::Write;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,9 +10,9 @@ use std::time::Duration;
 use super::Running;
 use crate::error::{BenchError, Tried};
 use crate::load::{Dialect, Routing, Target};
-use crate::process::{Server, answers, free_ports, local, on_path};
+use crate::network::Network;
+use crate::process::{Server, answers, on_path};
 
-const NODES: usize = 3;
 /// Until a leader is elected at the first start, and somewhat longer.
 const ELECTION: Duration = Duration::from_secs(4);
 
@@ -30,35 +29,32 @@ fn find() -> Result<PathBuf, BenchError> {
     })
 }
 
-pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
-    let program = find()?;
-    let ports = free_ports(2 * NODES)?;
-    let (clients, peers) = ports.split_at(NODES);
-    let mut nodes = String::new();
-    for n in 0..NODES {
-        let (id, client, peer) = (n + 1, clients[n], peers[n]);
-        // Writing to a text cannot fail.
-        let _ = write!(
-            nodes,
-            "\n[[nodes]]\nid = {id}\npeer = \"127.0.0.1:{peer}\"\nclient = \"127.0.0.1:{client}\"\n"
-        );
-    }
-    let config = folder.join("chainfire.toml");
-    let text = format!(
-        "node = 1\ncluster = \"bench\"\ndata = {:?}\nlog = \"warn\"\n\
-         quota_bytes = 8589934592\n{nodes}",
-        folder.join("chainfire")
-    );
-    fs::write(&config, text).tried("writing chainfire.toml")?;
+/// Starts one process per node of `network`.
+pub(crate) fn start(
+    folder: &Path,
+    network: &Network,
+    binary: Option<PathBuf>,
+) -> Result<Running, BenchError> {
+    let program = binary.map_or_else(find, Ok)?;
     let mut servers = Vec::new();
-    for id in 1..=NODES {
+    for (id, node) in (1..).zip(network.nodes()) {
+        let data = folder.join(format!("chainfire-{id}"));
+        let mut text = format!(
+            "node = {id}\ncluster = \"bench\"\ndata = {data:?}\nlog = \"warn\"\n\
+             quota_bytes = 8589934592\n"
+        );
+        // Older releases lack this key.
+        if node.listen_peer != node.peer {
+            text += &format!("listen_peer = \"{}\"\n", node.listen_peer);
+        }
+        let config = data.with_extension("toml");
+        fs::write(&config, text + &network.members_toml()).tried("writing a config file")?;
         let mut command = Command::new(&program);
-        command.arg("start").arg("--config").arg(&config).args(["--node", &id.to_string()]);
-        command.arg("--data").arg(folder.join(format!("chainfire-{id}")));
+        command.arg("start").arg("--config").arg(&config);
         let log = folder.join(format!("chainfire-{id}.log"));
         servers.push(Server::start("chainfire", &mut command, log)?);
     }
-    let endpoints: Vec<SocketAddr> = clients.iter().map(|&port| local(port)).collect();
+    let endpoints: Vec<SocketAddr> = network.nodes().iter().map(|node| node.client).collect();
     for (server, &address) in servers.iter_mut().zip(&endpoints) {
         server.wait_until(|| answers(address))?;
     }

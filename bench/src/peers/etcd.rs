@@ -1,4 +1,4 @@
-//! Three etcd processes on loopback.
+//! etcd processes on loopback.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,30 +9,30 @@ use std::time::Duration;
 use super::Running;
 use crate::error::BenchError;
 use crate::load::{Dialect, Routing, Target};
-use crate::process::{Server, answers, free_ports, local, on_path};
+use crate::network::Network;
+use crate::process::{Server, answers, on_path};
 
-const NODES: usize = 3;
 /// More than any round writes; the default of 2 GiB would stop a long one.
 const BACKEND_BYTES: &str = "8589934592";
 
-pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
+/// Starts one member per node of `network`.
+pub(crate) fn start(folder: &Path, network: &Network) -> Result<Running, BenchError> {
     let program = on_path("etcd")
         .ok_or(BenchError::Missing { program: "etcd", install: "apt-get install etcd-server" })?;
-    let ports = free_ports(2 * NODES)?;
-    let (clients, peers) = ports.split_at(NODES);
+    let nodes = || network.nodes().iter().enumerate();
     let cluster: Vec<String> =
-        (0..NODES).map(|n| format!("n{n}=http://127.0.0.1:{}", peers[n])).collect();
+        nodes().map(|(n, node)| format!("n{n}=http://{}", node.peer)).collect();
     let cluster = cluster.join(",");
     let mut servers = Vec::new();
-    for n in 0..NODES {
-        let client = format!("http://127.0.0.1:{}", clients[n]);
-        let peer = format!("http://127.0.0.1:{}", peers[n]);
+    for (n, node) in nodes() {
+        let [client, peer, listen_peer] =
+            [node.client, node.peer, node.listen_peer].map(|address| format!("http://{address}"));
         let mut command = Command::new(&program);
         command
             .args(["--name", &format!("n{n}"), "--log-level", "warn"])
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer])
+            .args(["--listen-peer-urls", &listen_peer])
             .args(["--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &cluster])
             .args(["--initial-cluster-state", "new"])
@@ -42,7 +42,7 @@ pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
         let log = folder.join(format!("etcd-{n}.log"));
         servers.push(Server::start("etcd", &mut command, log)?);
     }
-    let endpoints: Vec<SocketAddr> = clients.iter().map(|&port| local(port)).collect();
+    let endpoints: Vec<SocketAddr> = network.nodes().iter().map(|node| node.client).collect();
     for (server, &address) in servers.iter_mut().zip(&endpoints) {
         // The client port is opened once the member has joined and knows a leader.
         server.wait_until(|| answers(address))?;

@@ -1,4 +1,4 @@
-//! FlareDB: three nodes in one process, as `flaredb dev` runs them.
+//! FlareDB: three nodes in one process, as `flaredb dev` runs them, or one process per node.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::{FlaredbOptions, Running};
 use crate::error::{BenchError, Tried};
 use crate::load::{Dialect, Reply, Routing, SLOTS, Target, ask};
+use crate::network::{Addresses, Network};
 use crate::process::{Server, answers, local, on_path};
 
 const NODES: u16 = 3;
@@ -42,9 +43,43 @@ pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, 
     Ok(Running { servers: vec![server], target: target(first)? })
 }
 
+/// Starts one process per node of `network`, with `settings` added to each config file. The target
+/// is their standalone ports.
+pub(crate) fn start_nodes(
+    folder: &Path,
+    network: &Network,
+    binary: Option<PathBuf>,
+    settings: &str,
+) -> Result<Running, BenchError> {
+    let program = find(&FlaredbOptions { binary, ..FlaredbOptions::default() })?;
+    let mut servers = Vec::new();
+    for (id, Addresses { listen_peer, standalone, http, .. }) in (1..).zip(network.nodes()) {
+        let data = folder.join(format!("node-{id}"));
+        let text = format!(
+            "node = {id}\ncluster = \"bench\"\ndata = {data:?}\npin = false\nhttp = \"{http}\"\n\
+             listen_peer = \"{listen_peer}\"\nstandalone = \"{standalone}\"\n{settings}\n"
+        );
+        let config = data.with_extension("toml");
+        std::fs::write(&config, text + &network.members_toml()).tried("writing a config file")?;
+        let mut command = Command::new(&program);
+        command.arg("start").arg("--config").arg(&config);
+        servers.push(Server::start("flaredb", &mut command, data.with_extension("log"))?);
+    }
+    for (server, node) in servers.iter_mut().zip(network.nodes()) {
+        server.wait_until(|| is_ready(node.client))?;
+    }
+    let endpoints = network.nodes().iter().map(|node| node.standalone).collect();
+    let target = Target { endpoints, routing: Routing::PerClient, dialect: Dialect::Resp };
+    Ok(Running { servers, target })
+}
+
 /// Returns the Prometheus metrics of the `flaredb dev` node with this client address.
 pub(crate) fn metrics(client: SocketAddr) -> Result<String, BenchError> {
-    let address = local(client.port() + HTTP_PORT_OFFSET);
+    metrics_at(local(client.port() + HTTP_PORT_OFFSET))
+}
+
+/// Returns the Prometheus metrics of the node with this HTTP address.
+pub(crate) fn metrics_at(address: SocketAddr) -> Result<String, BenchError> {
     let fetch = || {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;

@@ -1,10 +1,10 @@
 //! The servers under test, each started with empty data for every round.
 
-mod chainfire;
-mod etcd;
-mod flaredb;
+pub(crate) mod chainfire;
+pub(crate) mod etcd;
+pub(crate) mod flaredb;
 mod nats;
-mod redis;
+pub(crate) mod redis;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::error::BenchError;
 use crate::load::Target;
+use crate::network::Network;
 use crate::process::Server;
 use crate::report::Role;
 
@@ -141,6 +142,7 @@ impl Peer {
         folder: &Path,
         options: &FlaredbOptions,
     ) -> Result<Running, BenchError> {
+        let direct = || Network::new(3, Duration::ZERO);
         match self {
             Self::Flaredb => flaredb::start(folder, options),
             Self::FlaredbSingle => {
@@ -149,11 +151,11 @@ impl Peer {
             Self::Redis => redis::start(folder, "always"),
             Self::RedisEverysec => redis::start(folder, "everysec"),
             Self::RedisCluster => redis::start_cluster(folder),
-            Self::RedisWaitaof => redis::start_replicated(redis::REDIS, folder),
-            Self::ValkeyWaitaof => redis::start_replicated(redis::VALKEY, folder),
+            Self::RedisWaitaof => redis::start_replicated(redis::REDIS, folder, &direct()?),
+            Self::ValkeyWaitaof => redis::start_replicated(redis::VALKEY, folder, &direct()?),
             Self::Nats => nats::start(folder),
-            Self::Etcd => etcd::start(folder),
-            Self::Chainfire => chainfire::start(folder),
+            Self::Etcd => etcd::start(folder, &direct()?),
+            Self::Chainfire => chainfire::start(folder, &direct()?, None),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Redis or Valkey with an append-only file: one server, a primary with two replicas, or a
+//! Redis or Valkey with an append-only file: one server, a primary with replicas, or a
 //! three-primary cluster.
 
 use std::net::SocketAddr;
@@ -9,13 +9,14 @@ use std::time::Duration;
 use super::{Running, flaredb};
 use crate::error::{BenchError, Tried};
 use crate::load::{Conversation, Dialect, Reply, Routing, SLOTS, Target, ask};
+use crate::network::Network;
 use crate::process::{Server, free_ports, local, on_path};
 
 const NODES: usize = 3;
 
 /// The name of a server program, and how to install it.
-pub(super) type Program = (&'static str, &'static str);
-pub(super) const REDIS: Program = ("redis-server", "apt-get install redis-server");
+pub(crate) type Program = (&'static str, &'static str);
+pub(crate) const REDIS: Program = ("redis-server", "apt-get install redis-server");
 pub(super) const VALKEY: Program = ("valkey-server", "conda install -c conda-forge valkey-server");
 
 /// One server; `appendfsync` says when it flushes its log.
@@ -31,12 +32,18 @@ pub(super) fn start(folder: &Path, appendfsync: &str) -> Result<Running, BenchEr
     })
 }
 
-/// A primary with two replicas. All three flush their log before they acknowledge a write.
-pub(super) fn start_replicated(program: Program, folder: &Path) -> Result<Running, BenchError> {
-    let ports = free_ports(NODES)?;
-    let (primary, primary_port) = (local(ports[0]), ports[0].to_string());
+/// A primary on the first node of `network`, and replicas on the others. All flush their log before
+/// they acknowledge a write.
+pub(crate) fn start_replicated(
+    program: Program,
+    folder: &Path,
+    network: &Network,
+) -> Result<Running, BenchError> {
+    // Redis has one port for clients and replicas. Only the replicas connect through the relay.
+    let nodes = network.nodes();
+    let (primary, primary_port) = (nodes[0].listen_peer, nodes[0].peer.port().to_string());
     let mut servers = Vec::new();
-    for (place, &port) in ports.iter().enumerate() {
+    for (place, port) in nodes.iter().map(|node| node.listen_peer.port()).enumerate() {
         let folder = folder.join(format!("redis-{place}"));
         std::fs::create_dir(&folder).tried(format!("creating {}", folder.display()))?;
         let mut more = vec!["--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
@@ -49,17 +56,17 @@ pub(super) fn start_replicated(program: Program, folder: &Path) -> Result<Runnin
         let name = program.0;
         return Err(BenchError::Usage(format!("{name} must be 7.2 or later for WAITAOF: {error}")));
     }
-    servers[0].wait_until(|| is_durable_everywhere(primary).unwrap_or(false))?;
+    servers[0].wait_until(|| is_durable_everywhere(primary, nodes.len() - 1).unwrap_or(false))?;
     let (routing, dialect) = (Routing::PerClient, Dialect::RespWaitAof);
     Ok(Running { servers, target: Target { endpoints: vec![primary], routing, dialect } })
 }
 
-/// Writes a key, and returns whether the primary and both replicas have flushed it.
-fn is_durable_everywhere(primary: SocketAddr) -> Result<bool, BenchError> {
+/// Writes a key, and returns whether the primary and all replicas have flushed it.
+fn is_durable_everywhere(primary: SocketAddr, replicas: usize) -> Result<bool, BenchError> {
     let mut connection = Conversation::open(primary, Duration::from_secs(5))?;
     connection.ask(&[b"SET", b"probe", b"1"])?;
-    let flushed = connection.ask(&[b"WAITAOF", b"1", b"2", b"1500"])?;
-    Ok(flushed == Reply::List(vec![Reply::Integer(1), Reply::Integer(2)]))
+    let flushed = connection.ask(&[b"WAITAOF", b"1", replicas.to_string().as_bytes(), b"1500"])?;
+    Ok(flushed == Reply::List(vec![Reply::Integer(1), Reply::Integer(replicas as i64)]))
 }
 
 /// Three servers with a third of the slots each.

@@ -5,6 +5,7 @@ pub(crate) mod catchup;
 pub(crate) mod cluster;
 pub(crate) mod core;
 pub(crate) mod cost;
+pub(crate) mod deployed;
 pub(crate) mod faults;
 pub(crate) mod limits;
 pub(crate) mod reshard;

@@ -1,0 +1,106 @@
+//! The loopback addresses of a cluster, with an optional delay between its nodes.
+
+mod relay;
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use self::relay::Relay;
+use crate::error::{BenchError, Tried};
+use crate::process::{free_ports, local};
+
+/// The addresses of one node. A server uses those that it needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Addresses {
+    /// Other nodes connect here. With a delay, it is the relay.
+    pub(crate) peer: SocketAddr,
+    /// The node accepts those connections here.
+    pub(crate) listen_peer: SocketAddr,
+    pub(crate) client: SocketAddr,
+    pub(crate) standalone: SocketAddr,
+    pub(crate) http: SocketAddr,
+}
+
+/// The addresses of all nodes. Dropping it closes the delayed connections.
+#[derive(Debug)]
+pub(crate) struct Network {
+    nodes: Vec<Addresses>,
+    _relay: Option<Relay>,
+}
+
+impl Network {
+    /// Chooses free ports. If the round-trip time `rtt` is zero, the nodes connect directly.
+    pub(crate) fn new(nodes: usize, rtt: Duration) -> Result<Self, BenchError> {
+        let addresses = |ports: &[u16]| Addresses {
+            peer: local(if rtt.is_zero() { ports[1] } else { ports[0] }),
+            listen_peer: local(ports[1]),
+            client: local(ports[2]),
+            standalone: local(ports[3]),
+            http: local(ports[4]),
+        };
+        let nodes: Vec<_> = free_ports(5 * nodes)?.chunks(5).map(addresses).collect();
+        let routes = nodes.iter().map(|node| (node.peer, node.listen_peer));
+        let relay = (!rtt.is_zero()).then(|| Relay::start(routes, rtt / 2));
+        Ok(Self { _relay: relay.transpose().tried("starting the relay")?, nodes })
+    }
+
+    pub(crate) fn nodes(&self) -> &[Addresses] {
+        &self.nodes
+    }
+
+    /// Returns the `[[nodes]]` tables of a FlareDB or ChainFire config file.
+    pub(crate) fn members_toml(&self) -> String {
+        let table = |(id, Addresses { peer, client, .. }): (usize, &Addresses)| {
+            format!("\n[[nodes]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\n")
+        };
+        (1..).zip(&self.nodes).map(table).collect()
+    }
+
+    /// Returns the median round-trip time of an idle network that is configured with `rtt`.
+    pub(crate) fn measure_rtt(rtt: Duration) -> Result<Duration, BenchError> {
+        let network = Self::new(1, rtt)?;
+        let measure = || -> io::Result<Duration> {
+            let (near, far) = network.connect()?;
+            let mut times = [Duration::ZERO; 15];
+            for time in &mut times {
+                let start = Instant::now();
+                for (mut from, mut to) in [(&near, &far), (&far, &near)] {
+                    from.write_all(&[0])?;
+                    to.read_exact(&mut [0])?;
+                }
+                *time = start.elapsed();
+            }
+            times.sort_unstable();
+            Ok(times[times.len() / 2])
+        };
+        measure().tried("measuring the relay")
+    }
+
+    /// Listens as the first node, and returns both ends of a peer connection to it.
+    fn connect(&self) -> io::Result<(TcpStream, TcpStream)> {
+        let listener = TcpListener::bind(self.nodes[0].listen_peer)?;
+        Ok((TcpStream::connect(self.nodes[0].peer)?, listener.accept()?.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::incompressible;
+
+    #[test]
+    fn the_relay_delivers_all_bytes_in_order_before_it_closes() {
+        let network = Network::new(1, Duration::from_millis(2)).unwrap();
+        let (mut near, mut far) = network.connect().unwrap();
+        far.write_all(b"x").unwrap();
+        near.read_exact(&mut [0]).unwrap();
+        // More than the socket buffers hold.
+        let sent = incompressible(100_003).repeat(100);
+        near.write_all(&sent).unwrap();
+        drop(near);
+        let mut received = Vec::new();
+        far.read_to_end(&mut received).unwrap();
+        assert!(received == sent);
+    }
+}

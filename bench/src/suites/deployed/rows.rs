@@ -1,0 +1,102 @@
+//! The rows of both tables, and their commands.
+
+use super::Table::{self, Latency, Rates};
+use crate::load::{Access, Prepared, Workload, command, sample_keys};
+
+const PIPELINES: usize = 1000;
+const INCREMENT: &str = "local n = 0 for _, k in ipairs(KEYS) do n = n + redis.call('INCR', k) end";
+const DERIVE: &str = "for i = 1, 2 do redis.call('INCR', KEYS[i] .. ':' .. n) end";
+
+/// One workload.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Row {
+    pub(super) table: Table,
+    pub(super) name: &'static str,
+    /// Commands, separated by `;`. `$key` is one of 100,000 keys, `$hot` one of 1,000, and `$own`
+    /// a key that no other client uses. `$script` and `$derive` are scripts.
+    template: &'static str,
+    /// How often a pipeline repeats the template.
+    pub(super) depth: usize,
+}
+
+const fn row(table: Table, name: &'static str, depth: usize, template: &'static str) -> Row {
+    Row { table, name, template, depth }
+}
+
+pub(super) const BULLMQ: &str = "bullmq";
+
+pub(super) const ROWS: [Row; 20] = [
+    row(Rates, "set", 1, "SET $key 1"),
+    row(Rates, "get", 1, "GET $key"),
+    row(Rates, "set-p16", 16, "SET $key 1"),
+    row(Rates, "exists-p16", 16, "EXISTS $key"),
+    row(Rates, "incr-p16", 16, "INCR $hot"),
+    row(Rates, "mset-hot", 1, "MSET a 1 b 2"),
+    row(Rates, "script-hot", 1, "EVAL $script 2 a b"),
+    row(Rates, "mset-own", 1, "MSET $own 1 $own 2"),
+    row(Rates, BULLMQ, 1, ""),
+    row(Latency, "get", 1, "GET $key"),
+    row(Latency, "set", 1, "SET $key 1"),
+    row(Latency, "script-1", 1, "EVAL $script 1 $key"),
+    row(Latency, "mget-8", 1, "MGET $key $key $key $key $key $key $key $key"),
+    row(Latency, "get-p8", 8, "GET $key"),
+    row(Latency, "mset-8", 1, "MSET $key 1 $key 1 $key 1 $key 1 $key 1 $key 1 $key 1 $key 1"),
+    row(Latency, "set-p8", 8, "SET $key 1"),
+    row(Latency, "multi-4", 1, "MULTI;INCR $key;INCR $key;INCR $key;INCR $key;EXEC"),
+    row(Latency, "incr-p8", 8, "INCR $key"),
+    row(Latency, "script-4", 1, "EVAL $script 4 $key $key $key $key"),
+    row(Latency, "script-derived", 1, "EVAL $derive 4 $key $key $key $key"),
+];
+
+impl Row {
+    /// Returns the equivalent in etcd's API, if there is one.
+    pub(super) fn etcd_workload(&self) -> Option<Workload> {
+        match self.name {
+            "set" => Some(Workload::Set),
+            "get" => Some(Workload::Get),
+            _ => None,
+        }
+    }
+
+    /// Encodes the pipelines. One that writes ends with a `WAIT` for `replicas`, unless that is 0.
+    pub(super) fn prepare(&self, clients: usize, replicas: usize, order_by_key: bool) -> Prepared {
+        let (mut random, mut unique) = (sample_keys(Access::Uniform, 100_000), 0..);
+        let mut expand = |word: &str| match word {
+            "$key" => format!("key:{}", random.next().unwrap_or(0)),
+            "$hot" => format!("hot:{}", random.next().unwrap_or(0) % 1000),
+            "$own" => format!("own:{}:{}", unique.next().unwrap_or(0), random.next().unwrap_or(0)),
+            "$script" => format!("{INCREMENT} return n"),
+            "$derive" => format!("{INCREMENT} {DERIVE} return n"),
+            word => word.to_owned(),
+        };
+        let reads = ["GET", "MGET", "EXISTS"].iter().any(|name| self.template.starts_with(name));
+        let wait = (replicas > 0 && !reads).then(|| format!("WAIT {replicas} 0"));
+        let mut lines = Vec::from_iter(self.template.split(';')).repeat(self.depth);
+        lines.extend(wait.as_deref());
+        let mut pipelines = vec![Vec::new(); PIPELINES.max(clients)];
+        for pipeline in &mut pipelines {
+            for line in &lines {
+                let words: Vec<String> = line.split(' ').map(&mut expand).collect();
+                command(&Vec::from_iter(words.iter().map(String::as_bytes)), pipeline);
+            }
+        }
+        let private = self.template.contains("$own");
+        Prepared { pipelines, replies: lines.len(), private, order_by_key }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pipelines_that_write_wait_for_replicas() {
+        for (name, replicas, replies) in [("multi-4", 0, 6), ("set-p8", 1, 9), ("get-p8", 1, 8)] {
+            let row = ROWS.iter().find(|row| row.name == name).unwrap();
+            let prepared = row.prepare(1, replicas, false);
+            let commands = prepared.pipelines[0].iter().filter(|byte| **byte == b'*').count();
+            assert_eq!((prepared.replies, commands), (replies, replies), "{name}");
+            assert_ne!(prepared.pipelines[0], prepared.pipelines[1]);
+        }
+    }
+}
