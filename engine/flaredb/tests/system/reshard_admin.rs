@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, TryRecvError};
 
 use serde_json::Value;
 use test_support::wait::{TIMEOUT, wait_for};
@@ -194,7 +195,7 @@ fn dry_runs_and_refusals_change_nothing() {
     assert_eq!(before, "0-5461:1 5462-10922:2 10923-16382:3 16383:4");
     let repeated = admin(&cluster, "group split 3 --slot 16383");
     assert_eq!(repeated, "group 3 split: slots 16383 moved to group 4");
-    let changes = ["group split 1", "group merge 1 2", "slots move 2000-9000 3"];
+    let changes = ["group split 1", "group merge 1 2", "slots move 2000-9000 3", "group resize 1"];
     for command in changes {
         let last = admin(&cluster, &format!("{command} --dry-run"));
         assert_eq!(last, "dry run: nothing was changed");
@@ -207,6 +208,9 @@ fn dry_runs_and_refusals_change_nothing() {
         ("group merge 1 1", "into itself"),
         ("group merge 9 1", "group 9 not found"),
         ("group merge 1 9", "group 9 not found"),
+        ("group resize 0", "expected a number of groups from 1 to 16384"),
+        ("group resize -1", "expected a number of groups"),
+        ("group resize 16385", "expected a number of groups"),
         ("slots move 0-9 9", "group 9 not found"),
         ("slots move 9-0 2", "expected a slot range"),
         ("slots move 0-16384 2", "expected a slot range"),
@@ -374,4 +378,51 @@ fn a_merge_after_many_moves_takes_one_handoff() {
     cluster.restart_all();
     assert_eq!(ownership(&cluster, 2)["partitions"].as_array().unwrap().len(), 22);
     assert_keys(&cluster);
+}
+
+/// Kills an admin command once it has started a handoff.
+fn interrupt(cluster: &Cluster, words: &str) {
+    let mut command = spawn_admin(cluster, words);
+    let mut lines = BufReader::new(command.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("handoff running")));
+    command.kill().unwrap();
+    command.wait().unwrap();
+}
+
+#[test]
+fn an_interrupted_resize_under_load_keeps_keys_users_and_settings() {
+    let cluster = start("resize");
+    admin(&cluster, "autopilot on --tolerance 900");
+    assert_eq!(ask(cluster.client(1), &["ACL", "SETUSER", "alice"]).unwrap().text(), "OK");
+    let (stop, stopped) = mpsc::channel::<()>();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    let writer = std::thread::spawn(move || {
+        let running = (0..).take_while(|_| stopped.try_recv() == Err(TryRecvError::Empty));
+        let keys = running.map(|n| format!("load-{n}"));
+        keys.inspect(|key| write(&mut client, &["SET", key, key])).collect::<Vec<_>>()
+    });
+    for count in [1, 5, 2, 3] {
+        let command = format!("group resize {count}");
+        if count == 5 {
+            // An interrupted resize may have created a group on only one node.
+            request(&cluster, "CREATE 9 1 2 3");
+        }
+        interrupt(&cluster, &command);
+        admin(&cluster, &command);
+        wait_for_replicas(&cluster, count);
+        let status = cluster.admin(2, "status").unwrap();
+        for index in 0..count {
+            let [first, end] = [index, index + 1].map(|index| (index * 16384).div_ceil(count));
+            assert!(status.contains(&format!("  {first}-{}\n", end - 1)), "{status}");
+        }
+        assert!(admin(&cluster, &command).starts_with("nothing to do"));
+        assert_keys(&cluster);
+    }
+    drop(stop);
+    let (written, mut client) =
+        (writer.join().unwrap(), ClusterClient::new(&cluster.layout.clients));
+    assert!(!written.is_empty());
+    written.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), *key));
+    assert!(cluster.admin(3, "autopilot status").unwrap().contains("--tolerance 900"));
+    assert_eq!(ask(cluster.client(2), &["ACL", "DELUSER", "alice"]).unwrap(), Reply::Integer(1));
 }

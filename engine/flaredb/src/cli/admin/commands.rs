@@ -122,6 +122,15 @@ impl AdminSession {
             GroupCommand::Merge { from, into, dry_run } => {
                 Ok(self.resharder().merge(*from, *into, *dry_run)?)
             }
+            GroupCommand::Resize { count, dry_run } => {
+                if self.autopilot_session().is_on() {
+                    println!(
+                        "note: the autopilot may split or merge groups afterwards; to make {count} \
+                         its minimum, run `flaredb admin autopilot on --min-groups {count}`"
+                    );
+                }
+                Ok(self.resharder().resize(*count, *dry_run)?)
+            }
             GroupCommand::AddReplica { group, node } => {
                 let node = self.known(*node)?;
                 let (seen, groups) = self.named(group)?;

@@ -56,6 +56,7 @@ enum AdminCommand {
         after_help = "Examples:
   flaredb admin group split 7 --dry-run
   flaredb admin group merge 13 7
+  flaredb admin group resize 6
   flaredb admin group add-replica all 4
   flaredb admin group remove-replica 7 3
   flaredb admin group transfer 7 2
@@ -161,6 +162,15 @@ enum GroupCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Change the number of groups, and divide the slots evenly among them
+    Resize {
+        /// Number of groups that own slots afterwards, from 1 to 16384
+        #[arg(value_parser = reshard::parse_count, allow_negative_numbers = true)]
+        count: u16,
+        /// Print the plan, without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Add a replica as a learner, and promote it to voter once it has caught up
     AddReplica {
         /// Group ID, or `all`
@@ -261,6 +271,7 @@ impl AdminCommand {
         use {GroupCommand as Group, NodeCommand as Node, SlotsCommand as Slots};
         match self {
             Self::Group(Group::Split { dry_run, .. } | Group::Merge { dry_run, .. })
+            | Self::Group(Group::Resize { dry_run, .. })
             | Self::Slots(Slots::Move { dry_run, .. }) => !dry_run,
             Self::Node(Node::Drain { leaders_only, undo, .. }) => !leaders_only && !undo,
             Self::Group(Group::AddReplica { .. } | Group::RemoveReplica { .. })

@@ -1,4 +1,4 @@
-//! Commands that move slots between groups: split, merge, move, cancel and assign.
+//! Commands that move slots between groups: split, merge, resize, move, cancel and assign.
 //!
 //! The groups run a handoff themselves, so the commands only check, start and observe. They keep no
 //! state: a repeated command finds its job in the source group and waits for it.
@@ -9,6 +9,7 @@ mod home;
 mod jobs;
 mod plan;
 mod report;
+mod resize;
 mod split;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use self::client::{Client, rejection};
 pub(super) use self::error::ReshardError;
 pub(super) use self::plan::parse_range;
 use self::plan::{Job, JobState};
+pub(super) use self::resize::parse_count;
 use super::plan::Seen;
 use super::remote::{Cluster, Me};
 use crate::kv::handoff::Ownership;

@@ -149,7 +149,11 @@ impl Resharder<'_> {
     }
 
     /// Returns an empty group with these voters that an interrupted split has left behind.
-    fn abandoned_group(&mut self, from: GroupId, voters: &BTreeSet<NodeId>) -> Option<GroupId> {
+    pub(super) fn abandoned_group(
+        &mut self,
+        from: GroupId,
+        voters: &BTreeSet<NodeId>,
+    ) -> Option<GroupId> {
         let table = self.client.slot_table(self.initial);
         let initial = self.initial.groups() as u64;
         self.client.groups().into_iter().find(|group| {
@@ -171,7 +175,7 @@ impl Resharder<'_> {
         })
     }
 
-    fn new_group_id(&mut self) -> Result<GroupId, ReshardError> {
+    pub(super) fn new_group_id(&mut self) -> Result<GroupId, ReshardError> {
         let table = self.client.slot_table(self.initial);
         // The table also names destroyed groups whose slots have no new owner yet.
         let mut used: BTreeSet<u64> =
