@@ -74,8 +74,7 @@ struct Worker {
 impl Worker {
     fn run(&mut self) -> io::Result<()> {
         // By default, the kernel may extend each timeout by 50 µs.
-        // SAFETY: the call takes only integers, and affects only this thread's timers.
-        unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1 as libc::c_ulong) };
+        rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN))?;
         let (mut events, mut buffer) = (Vec::with_capacity(256), vec![0; 64 << 10]);
         loop {
             let timeout = self.deliver().and_then(|wait| Timespec::try_from(wait).ok());
