@@ -4,8 +4,8 @@
 
 use bytes::{Buf, Bytes};
 use engine::{
-    ApplyBatch, Decision, Engine, EngineConfig, GroupId, Mailbox, Part, Participant, RestoreError,
-    StateMachine, Transactions,
+    ApplyBatch, Decision, Engine, EngineConfig, GroupId, LogId, Mailbox, Part, Participant,
+    RestoreError, StateMachine, Transactions,
 };
 
 /// `[TRANSFER, from, to, amount]`. Each group has one account, named by the group's number.
@@ -79,9 +79,6 @@ impl Bank {
 impl StateMachine for Bank {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         let Self { account, transactions, .. } = self;
-        let part =
-            |group: u8| Part::new(GroupId(group.into()), vec!["balance".into()], Bytes::new());
-        let exists = |group| (1..=ACCOUNTS).contains(&group);
         while let Some((id, command, reply)) = batch.next_entry() {
             if let Some(messages) = account.mailbox.receive(command, reply) {
                 for (from, message) in messages {
@@ -89,23 +86,20 @@ impl StateMachine for Bank {
                 }
                 continue;
             }
-            match command[..] {
-                [TRANSFER, from, to, _] if from != to && exists(from) && exists(to) => {
-                    transactions.begin(account, id, command.clone(), vec![part(from), part(to)]);
-                }
-                [AUDIT] => {
-                    transactions.begin(
-                        account,
-                        id,
-                        command.clone(),
-                        (1..=ACCOUNTS).map(part).collect(),
-                    );
-                }
-                [TIMER] => transactions.on_timer(account),
-                _ => reply.extend(b"invalid command"),
+            match parts_of(command) {
+                Some(parts) => transactions.begin_early(account, id, command.clone(), parts),
+                None if command[..] == [TIMER] => transactions.on_timer(account),
+                None => reply.extend(b"invalid command"),
             }
         }
         transactions.end_batch(batch);
+    }
+
+    /// Asks for the locks while the command is still being replicated.
+    fn proposed(&mut self, id: LogId, command: &Bytes) {
+        if let Some(parts) = parts_of(command) {
+            self.transactions.lock_early(&mut self.account.mailbox, id, parts);
+        }
     }
 
     /// Balances are read only by transactions.
@@ -137,6 +131,19 @@ impl StateMachine for Bank {
         let mut rest = self.transactions.restore(self.account.mailbox.restore(chunk)?)?;
         self.account.balance = rest.try_get_u64_le().or(Err(RestoreError("missing balance")))?;
         Ok(())
+    }
+}
+
+/// Returns the accounts to lock, if the command is a valid transaction.
+fn parts_of(command: &[u8]) -> Option<Vec<Part>> {
+    let part = |group: u8| Part::new(GroupId(group.into()), vec!["balance".into()], Bytes::new());
+    let exists = |group| (1..=ACCOUNTS).contains(&group);
+    match *command {
+        [TRANSFER, from, to, _] if from != to && exists(from) && exists(to) => {
+            Some(vec![part(from), part(to)])
+        }
+        [AUDIT] => Some((1..=ACCOUNTS).map(part).collect()),
+        _ => None,
     }
 }
 

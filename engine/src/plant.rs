@@ -51,6 +51,10 @@ pub enum Plant {
     DestroyWithoutReplacement,
     /// A restored on-disk state gets a checkpoint while its applied index is zero.
     CheckpointWithoutIndex,
+    /// A read is confirmed by a term that a follower sent before the read arrived.
+    TermReadTooEarly,
+    /// An early lock that arrives after its transaction has ended is never released.
+    LateLockKept,
 }
 
 /// Enables one bug, or none, on the calling thread.

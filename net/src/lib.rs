@@ -59,8 +59,9 @@ pub use backoff::{BACKOFF_FIRST, BACKOFF_MAX, Backoff};
 pub use beats::{FEATURE_BEATS, decode_node_message, seal_node_message};
 pub use blocking::BlockingStream;
 pub use bulk::{
-    Answer, Bulk, FEATURE_FORWARDING, FEATURE_NODE_MESSAGES, FEATURE_NOTES, FEATURE_REPAIR,
-    FEATURE_SNAPSHOTS, FORWARDING_TAG, NODE_MESSAGES_TAG, NOTE_BYTES_MAX, PIECE_BYTES_MAX, Piece,
+    Answer, Bulk, FEATURE_FORWARDING, FEATURE_NODE_MESSAGES, FEATURE_NOTES, FEATURE_READ_TERMS,
+    FEATURE_REPAIR, FEATURE_SNAPSHOTS, FORWARDING_TAG, NODE_MESSAGES_TAG, NOTE_BYTES_MAX,
+    PIECE_BYTES_MAX, Piece,
 };
 pub use error::{BindError, FrameError, RecordError, Refusal};
 pub use frame::FRAME_BYTES_MAX;

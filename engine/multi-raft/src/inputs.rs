@@ -51,6 +51,14 @@ impl<S: Storage> MultiRaft<S> {
         self.touch(group, |core| core.handle_read(id))?.map_err(ReadError::Refused)
     }
 
+    /// Starts a read that a follower has confirmed; see [`RaftCore::handle_confirmed_read`].
+    ///
+    /// # Errors
+    /// [`ReadError`] if the group is unknown or rejects the read.
+    pub fn confirmed_read(&mut self, group: GroupId, id: ReadId) -> Result<(), ReadError> {
+        self.touch(group, |core| core.handle_confirmed_read(id))?.map_err(ReadError::Refused)
+    }
+
     /// Sends a group's commit index to its followers at once; see
     /// [`RaftCore::handle_commit_awaited`].
     ///

@@ -4,10 +4,12 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::ids::Index;
+use crate::error::ReadError;
+use crate::ids::{Index, NodeId, Term};
 use crate::raft::RaftCore;
 use crate::ready::{ReadId, ReadOutcome};
 use crate::sink::ReadySink;
+use crate::state::Role;
 use crate::storage::Storage;
 
 /// The maximum number of pending reads. Callers keep adding reads while no quorum replies.
@@ -129,6 +131,37 @@ impl Reads {
 }
 
 impl<S: Storage> RaftCore<S> {
+    /// Returns the current term if this replica is a voter that follows `leader`. Call it after a
+    /// read has arrived, and forward the result with the read for [`RaftCore::is_confirmed_by`].
+    #[must_use]
+    pub fn term_following(&self, leader: NodeId) -> Option<Term> {
+        let follows = self.role == Role::Follower && self.leader == Some(leader);
+        let counts = self.members.has_voter(self.config.id) && !self.is_log_maybe_lost();
+        (follows && counts && !self.stopped).then_some(self.term)
+    }
+
+    /// Returns whether this replica leads in `term` and forms a quorum with `follower`. If so, no
+    /// later leader had been elected when [`RaftCore::term_following`] returned `term` there.
+    #[must_use]
+    pub fn is_confirmed_by(&self, follower: NodeId, term: Term) -> bool {
+        let agrees = |p| u64::from(Some(p) == self.position || self.members.id(p) == follower);
+        self.role == Role::Leader && self.term == term && self.members.quorum_value(agrees) == 1
+    }
+
+    /// Like [`RaftCore::handle_read`], for a read that has passed [`RaftCore::is_confirmed_by`]. It
+    /// needs no heartbeat round, so its result can precede those of earlier reads.
+    ///
+    /// # Errors
+    /// See [`RaftCore::handle_read`].
+    pub fn handle_confirmed_read(&mut self, id: ReadId) -> Result<(), ReadError> {
+        if self.stopped || !self.is_established() || self.reads.is_full() {
+            return self.handle_read(id);
+        }
+        self.reads.0.get_or_insert_default().confirmed.push_back((self.log.commit, id));
+        self.finish_input();
+        Ok(())
+    }
+
     /// Starts one round for all waiting reads. They keep waiting until a current-term entry is
     /// committed, because until then the commit index may be behind what clients have seen.
     #[inline(never)]

@@ -3,17 +3,21 @@
 //! The messages from one group to another form a byte stream, each with a 4-byte length before it.
 //! A packet is a command for the receiving group. It carries a part of that stream with its offset,
 //! and acknowledges the opposite stream. The receiver accepts only the bytes that come next.
+//!
+//! A *datagram* is a packet with one message outside the stream. It may be lost, and has no order.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raft_core::GroupId;
+use raft_core::{GroupId, LogId};
 
 use super::codec::{consume, take_bool};
 use super::error::RestoreError;
 
 /// The first byte of a packet after the prefix, and of an encoded mailbox.
 const FORMAT: u8 = 1;
+/// The first byte of a datagram after the prefix. Sender, receiver and the framed message follow.
+const DATAGRAM: u8 = 2;
 /// The format byte, then sender, receiver, acknowledged offset and data offset.
 const HEADER_BYTES: usize = 1 + 4 * 8;
 
@@ -37,6 +41,20 @@ pub struct Mailbox {
     channels: BTreeMap<GroupId, Channel>,
     /// The total length of all outboxes.
     pending_bytes: usize,
+    datagrams: Datagrams,
+}
+
+/// On a leader: a proposed entry, and the packets to send for it. They are not replicated, so they
+/// do not count in a comparison.
+#[derive(Clone, Debug, Default, Eq)]
+struct Datagrams(Option<Box<(LogId, Packets)>>);
+
+type Packets = Vec<(GroupId, Bytes)>;
+
+impl PartialEq for Datagrams {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// The two streams between this group and one other.
@@ -104,7 +122,13 @@ impl Mailbox {
     #[must_use]
     pub fn new(group: GroupId, prefix: &'static [u8]) -> Self {
         assert!(!prefix.is_empty(), "a mailbox needs a prefix to recognize its packets");
-        Self { group, prefix, channels: BTreeMap::new(), pending_bytes: 0 }
+        Self {
+            group,
+            prefix,
+            channels: BTreeMap::new(),
+            pending_bytes: 0,
+            datagrams: Datagrams::default(),
+        }
     }
 
     /// Queues a message for exactly this generation of the group `to`, which may be this group.
@@ -132,12 +156,19 @@ impl Mailbox {
     /// `None` for any other command. `reply` is the entry's reply; append nothing else to it.
     pub fn receive(&mut self, command: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {
         let packet = command.strip_prefix(self.prefix)?;
+        if let Some((from, framed)) = self.parse_datagram(packet) {
+            return Some(Messages { from, framed: Bytes::copy_from_slice(framed) });
+        }
         Some(self.accept(packet, reply).unwrap_or_default())
     }
 
     /// Returns the messages that [`Mailbox::receive`] would yield now, without any change.
     pub fn peek(&self, command: &Bytes) -> Option<Messages> {
-        let ([from, _, offset], data) = self.parse(command.strip_prefix(self.prefix)?)?;
+        let packet = command.strip_prefix(self.prefix)?;
+        if let Some((from, framed)) = self.parse_datagram(packet) {
+            return Some(Messages { from, framed: command.slice_ref(framed) });
+        }
+        let ([from, _, offset], data) = self.parse(packet)?;
         let unused = Channel::default();
         let channel = self.channels.get(&GroupId(from)).unwrap_or(&unused);
         let new = channel.new_bytes(offset, data);
@@ -158,6 +189,41 @@ impl Mailbox {
         }
         let [from, to, acked, offset] = [(); 4].map(|()| packet.get_u64_le());
         (GroupId(to) == self.group).then_some(([from, acked, offset], packet))
+    }
+
+    /// The sender and the framed message of a datagram for this group, on an open channel.
+    fn parse_datagram<'a>(&self, packet: &'a [u8]) -> Option<(GroupId, &'a [u8])> {
+        let mut rest = packet.strip_prefix(&[DATAGRAM])?;
+        let (from, to) = (GroupId(rest.try_get_u64_le().ok()?), rest.try_get_u64_le().ok()?);
+        (to == self.group.0 && !self.is_closed(from)).then(|| (from, &rest[..complete_bytes(rest)]))
+    }
+
+    /// Replaces the datagrams with these messages. The shard takes them when it proposes `entry`.
+    pub(crate) fn set_datagrams(
+        &mut self,
+        entry: LogId,
+        messages: impl Iterator<Item = (GroupId, Vec<u8>)>,
+    ) {
+        let packets = messages.map(|(to, message)| {
+            let groups = [self.group.0, to.0].map(u64::to_le_bytes);
+            let length = (message.len() as u32).to_le_bytes();
+            (
+                to,
+                [self.prefix, &[DATAGRAM], groups.as_flattened(), &length, &message]
+                    .concat()
+                    .into(),
+            )
+        });
+        self.datagrams = Datagrams(Some(Box::new((entry, packets.collect()))));
+    }
+
+    pub(crate) fn clear_datagrams(&mut self) {
+        self.datagrams = Datagrams::default();
+    }
+
+    #[inline]
+    pub(crate) fn datagrams_of(&self, entry: LogId) -> Option<&[(GroupId, Bytes)]> {
+        self.datagrams.0.as_deref().filter(|(of, _)| *of == entry).map(|(_, all)| &all[..])
     }
 
     fn accept(&mut self, packet: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {
@@ -255,11 +321,16 @@ impl Mailbox {
         self.channels.get(&to).map_or(0..0, |c| c.acked..c.acked + c.outbox.len() as u64)
     }
 
+    /// The room for data in a packet of this size.
+    pub(crate) fn data_bytes_max(&self, packet_bytes: usize) -> usize {
+        packet_bytes.saturating_sub(self.prefix.len() + HEADER_BYTES).max(1)
+    }
+
     /// A packet of at most `bytes_max` for `to`. `offset` must be unacknowledged.
     pub(crate) fn data_packet(&self, to: GroupId, offset: u64, bytes_max: usize) -> Bytes {
         let channel = &self.channels[&to];
         let data = &channel.outbox[(offset - channel.acked) as usize..];
-        let room = bytes_max.saturating_sub(self.prefix.len() + HEADER_BYTES).max(1);
+        let room = self.data_bytes_max(bytes_max);
         self.packet([self.group.0, to.0, channel.received, offset], &data[..data.len().min(room)])
     }
 

@@ -89,7 +89,7 @@ pub trait Protocol: 'static {
         None
     }
 
-    /// Returns whether the client awaits the reply to a write that another connection of the shard
+    /// Returns whether the client awaits the reply to a write that another connection or a worker
     /// submits for it, for example in a shared batch. The engine then treats the connection as if
     /// it had a write in flight, so a half-close or a shutdown waits for it. The default is false.
     fn has_delegated_write(&self) -> bool {
@@ -106,6 +106,9 @@ pub trait Protocol: 'static {
 
 /// Creates the protocol state of a new client connection, on the shard that will hold it.
 pub type ProtocolFactory = dyn Fn(ConnectionInfo) -> Box<dyn Protocol> + Send + Sync;
+
+/// Creates the worker of the shard with this index, on that shard.
+pub(crate) type WorkerFactory = dyn Fn(usize) -> Box<dyn Protocol> + Send + Sync;
 
 /// Describes an accepted client connection.
 #[derive(Clone, Copy, Debug)]

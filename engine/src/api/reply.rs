@@ -39,6 +39,9 @@ const _: () = assert!(size_of::<ReplyTo>() <= 32, "every pending request holds o
 /// The session of the requests that a shard forwards to its own replica.
 pub(crate) const LOCAL_SESSION: u32 = 0;
 
+/// The mail ticket of every datagram. No other packet has it.
+pub(crate) const DATAGRAM_TICKET: u64 = 1 << 60;
+
 /// The reply address of a forwarded request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Forwarded {
@@ -47,8 +50,27 @@ pub(crate) struct Forwarded {
     pub(crate) group: GroupId,
     pub(crate) id: u64,
     pub(crate) pipeline: PipelineId,
-    pub(crate) is_read: bool,
+    pub(crate) access: Access,
     pub(crate) follows: bool,
+}
+
+/// The kind of a forwarded request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Write,
+    Read,
+    /// A read whose origin has confirmed this node's leadership.
+    ConfirmedRead,
+}
+
+impl Access {
+    pub(crate) fn of(op: &Op) -> Self {
+        if matches!(op, Op::Read(_)) { Self::Read } else { Self::Write }
+    }
+
+    pub(crate) fn is_read(self) -> bool {
+        self != Self::Write
+    }
 }
 
 /// A sender whose requests arrive in order.
@@ -120,6 +142,11 @@ impl ReplyTo {
     /// be needed to complete the others, so no budget applies.
     pub(crate) fn is_mail(&self) -> bool {
         matches!(self, Self::Shard { caller: Caller::Mail { .. }, .. })
+    }
+
+    /// Unlike other mail, datagrams have no limit of their own, and may be dropped.
+    pub(crate) fn is_datagram(&self) -> bool {
+        matches!(self, Self::Shard { caller: Caller::Mail { ticket: DATAGRAM_TICKET }, .. })
     }
 
     /// Whether the caller may have writes in flight that its reads must not overtake.

@@ -184,6 +184,9 @@ impl Host {
         self.view.note_shards(node, peer.shards() as usize);
         self.shard.peer_up(peer, self.peers.supports(node, net::FEATURE_BEATS));
         self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
+        if self.peers.supports(node, net::FEATURE_READ_TERMS) {
+            self.shard.enable_read_terms(peer);
+        }
         if let Some(hello) = self.peers.hello(peer) {
             self.view.note_command_version(node, hello.command_version);
         }

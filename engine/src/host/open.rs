@@ -25,6 +25,7 @@ use super::{Host, Work};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::messenger::{MessageHandler, Messenger};
+use crate::api::protocol::WorkerFactory;
 use crate::api::state_machine::MachineFactory;
 use crate::api::view::NodeView;
 use crate::io::catchup::CatchUp;
@@ -52,6 +53,7 @@ pub(crate) struct Application {
     /// Set if the state machines are on disk. `machines` then creates their placeholders.
     pub(crate) store: Option<SharedStore>,
     pub(crate) node_messages: Option<(Messenger, Arc<MessageHandler>)>,
+    pub(crate) worker: Option<Arc<WorkerFactory>>,
     pub(crate) leaders: LeaderPolicy,
 }
 
@@ -84,7 +86,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         view,
         mesh,
         receiver,
-        application: Application { machines, store, node_messages, leaders },
+        application: Application { machines, store, node_messages, worker: make_worker, leaders },
         listeners,
         tls,
         client_tls,
@@ -240,6 +242,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             Arc::clone(&view.shards()[index]),
             client_tls,
             receiver.waker().clone(),
+            make_worker.map(|make| make(index)),
         ),
         node_messages: node_messages
             .filter(|_| index == 0)
@@ -317,6 +320,7 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
             | net::FEATURE_BEATS
             | net::FEATURE_NOTES
             | net::FEATURE_FORWARDING
+            | net::FEATURE_READ_TERMS
             | net::FEATURE_REPAIR
             | net::FEATURE_VERSIONS,
         command_version: config.command_version,

@@ -11,7 +11,7 @@ use crate::api::config::EngineConfig;
 use crate::api::disk_machine::DiskStore;
 use crate::api::error::StartError;
 use crate::api::messenger::{MessageHandler, Messenger};
-use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory};
+use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory, WorkerFactory};
 use crate::api::state_machine::{MachineFactory, StateMachine};
 use crate::api::view::NodeView;
 use crate::host::listener::{ClientListener, Service};
@@ -40,6 +40,7 @@ pub struct EngineBuilder {
     is_tls_optional: bool,
     leaders: LeaderPolicy,
     node_messages: Option<(Messenger, Arc<MessageHandler>)>,
+    worker: Option<Arc<WorkerFactory>>,
 }
 
 impl EngineBuilder {
@@ -88,6 +89,21 @@ impl EngineBuilder {
     {
         let service = Service { protocol: Arc::new(make), stays_on_shard: false };
         self.listeners.push(ClientListener { socket, service });
+        self
+    }
+
+    /// Gives each shard a *worker*: a protocol without a socket, for work that outlives single
+    /// connections, such as their shared batches. `make` gets the shard's index.
+    ///
+    /// [`Protocol::on_wake`] is called once at the start, so that the worker can hand out its
+    /// waker. It gets no input, its output is discarded, and it cannot close. Its requests belong
+    /// to no pipeline, and its reads do not wait for its writes.
+    #[must_use]
+    pub fn worker<F>(mut self, make: F) -> Self
+    where
+        F: Fn(usize) -> Box<dyn Protocol> + Send + Sync + 'static,
+    {
+        self.worker = Some(Arc::new(make));
         self
     }
 
@@ -196,6 +212,7 @@ impl EngineBuilder {
             is_tls_optional,
             leaders,
             node_messages,
+            worker,
         } = self;
         config.validate()?;
         let (machines, store) =
@@ -244,7 +261,7 @@ impl EngineBuilder {
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine::new(view, mesh);
         let stored = (identity, repair, versions);
-        let application = Application { machines, store, node_messages, leaders };
+        let application = Application { machines, store, node_messages, worker, leaders };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
         Ok(engine)
     }
@@ -267,6 +284,7 @@ impl Engine {
             is_tls_optional: false,
             leaders: LeaderPolicy::default(),
             node_messages: None,
+            worker: None,
         }
     }
 }

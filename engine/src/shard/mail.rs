@@ -2,20 +2,28 @@
 //!
 //! Nothing here is durable. Packets are built from applied state, and a duplicate has no effect, so
 //! every failure is handled by sending again.
+//!
+//! A packet starts at the last offset that the receiver has confirmed, so it repeats those in
+//! flight. The receiving leader can then `peek` at its messages before it has applied the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use raft_core::{GroupId, Storage, Tick};
+use raft_core::{GroupId, LogId, Storage, Tick};
 
 use super::Shard;
 use super::cut::is_cut_ticket;
 use crate::api::mailbox::Mailbox;
+use crate::api::reply::DATAGRAM_TICKET;
 use crate::api::request::Outcome;
 use crate::api::state_machine::StateMachine;
 
 /// The largest packet, unless the entry size limit is lower.
 const PACKET_BYTES_MAX: usize = 256 << 10;
+/// The packets in flight for one outbox.
+const WINDOW: u8 = 4;
+/// While more bytes than this are in flight, the next packet waits instead of repeating them.
+const REPEATED_BYTES_MAX: u64 = 16 << 10;
 /// The room in an entry for a header that `StateMachine::admit` puts before a packet.
 const HEADROOM_BYTES: usize = 16;
 /// The ticket of a packet whose outcome does not matter.
@@ -45,15 +53,20 @@ pub struct MailPacket {
     pub command: Bytes,
 }
 
-/// The progress of a non-empty outbox. At most one packet is in flight.
+/// The progress of a non-empty outbox.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     /// The receiver has committed the stream up to this offset.
     delivered: u64,
+    /// The end of the last packet with data.
+    sent: u64,
+    in_flight: u8,
+    /// One of the packets in flight is an acknowledgement.
+    is_acknowledging: bool,
     /// An offset whose acknowledgement is not in the sender's log, and when to propose it.
     ack_due: Option<(u64, Tick)>,
     failures: u32,
-    /// Its key in `Mail::timers`, or `None` while a packet is in flight.
+    /// Its key in `Mail::timers`, or `None` while it waits for an outcome.
     timer: Option<Tick>,
 }
 
@@ -62,14 +75,28 @@ struct Progress {
 pub(super) struct Mail {
     progress: BTreeMap<Pair, Progress>,
     timers: BTreeSet<(Tick, Pair)>,
-    /// By ticket. The flag is set for a packet with data.
-    in_flight: BTreeMap<u64, (Pair, bool)>,
+    /// By ticket. A packet with data has its offset.
+    in_flight: BTreeMap<u64, (Pair, Option<u64>)>,
+    /// The datagrams of the entries that were proposed in this turn.
+    datagrams: VecDeque<(GroupId, Bytes)>,
     last_ticket: u64,
 }
 
 impl Mail {
     pub(super) fn next_deadline(&self) -> Option<Tick> {
-        self.timers.first().map(|(at, _)| *at)
+        if self.datagrams.is_empty() {
+            self.timers.first().map(|(at, _)| *at)
+        } else {
+            Some(Tick(0))
+        }
+    }
+
+    /// Queues the datagrams that a state machine has made for the entry that was just proposed.
+    #[inline]
+    pub(super) fn add_datagrams(&mut self, machine: &dyn StateMachine, entry: LogId) {
+        if let Some(datagrams) = machine.mailbox().and_then(|it| it.datagrams_of(entry)) {
+            self.datagrams.extend(datagrams.iter().cloned());
+        }
     }
 
     fn schedule(&mut self, pair: Pair, mut progress: Progress, at: Tick) {
@@ -103,7 +130,7 @@ impl<S: Storage> Shard<S> {
         let mut mail = std::mem::take(&mut self.mail);
         for to in self.led_mailbox(group).into_iter().flat_map(Mailbox::destinations) {
             let known = mail.progress.get(&(group, to)).copied();
-            if known.is_none_or(|progress| progress.timer.is_some() && progress.failures == 0) {
+            if known.is_none_or(|progress| progress.failures == 0) {
                 mail.schedule((group, to), known.unwrap_or_default(), self.now);
             }
         }
@@ -116,17 +143,31 @@ impl<S: Storage> Shard<S> {
         if let Some(packet) = packet.or_else(|| self.take_deadline_packet()) {
             return Some(packet);
         }
-        while self.mail.next_deadline()? <= self.now {
+        while self.mail.timers.first().is_some_and(|(at, _)| *at <= self.now) {
             let (_, pair) = self.mail.timers.pop_first()?;
             if let Some(packet) = self.next_packet(pair) {
                 return Some(packet);
             }
         }
-        None
+        // These come last, because the packets above may release the locks that they ask for.
+        let (group, command) = self.mail.datagrams.pop_front()?;
+        Some(self.count_packet(MailPacket { ticket: DATAGRAM_TICKET, group, command }))
+    }
+
+    fn count_packet(&self, packet: MailPacket) -> MailPacket {
+        self.metrics.messaging().mail_packets_sent.add(1);
+        self.metrics.messaging().mail_bytes_sent.add(packet.command.len() as u64);
+        packet
     }
 
     fn next_packet(&mut self, pair @ (from, to): Pair) -> Option<MailPacket> {
         let mut progress = Progress { timer: None, ..self.mail.progress.remove(&pair)? };
+        if progress.in_flight > 0 {
+            self.mail.progress.insert(pair, progress);
+            if progress.in_flight == WINDOW || progress.failures > 0 {
+                return None;
+            }
+        }
         let mailbox = self.led_mailbox(from)?;
         let pending = Some(mailbox.unacknowledged(to)).filter(|range| !range.is_empty())?;
         // A new leader may not have applied everything that its predecessor delivered.
@@ -134,20 +175,30 @@ impl<S: Storage> Shard<S> {
         let earlier = progress.ack_due.filter(|(due, _)| *due > pending.start);
         let delayed = (offset, Tick(self.now.0 + ACK_DELAY_TICKS));
         progress.ack_due = earlier.or((offset > pending.start).then_some(delayed));
-        let (group, command, has_data) = match progress.ack_due {
-            Some((_, at)) if at <= self.now => (from, mailbox.ack_packet(to, offset), false),
-            Some((_, at)) if offset == pending.end => {
-                self.mail.schedule(pair, progress, at);
-                return None;
-            }
-            _ => (to, mailbox.data_packet(to, offset, self.limits.packet_bytes_max), true),
+        let ack_at = progress.ack_due.filter(|_| !progress.is_acknowledging).map(|(_, at)| at);
+        let bytes_max = self.limits.packet_bytes_max;
+        let end = pending.end.min(offset + mailbox.data_bytes_max(bytes_max) as u64);
+        let has_data_in_flight = progress.in_flight > progress.is_acknowledging.into();
+        let sent = if has_data_in_flight { progress.sent.max(offset) } else { offset };
+        let (group, command, data_offset) = if ack_at.is_some_and(|at| at <= self.now) {
+            progress.is_acknowledging = true;
+            (from, mailbox.ack_packet(to, offset), None)
+        } else if sent < end && sent - offset <= REPEATED_BYTES_MAX {
+            progress.sent = end;
+            (to, mailbox.data_packet(to, offset, bytes_max), Some(offset))
+        } else {
+            ack_at.into_iter().for_each(|at| self.mail.schedule(pair, progress, at));
+            return None;
         };
+        progress.in_flight += 1;
         self.mail.last_ticket += 1;
-        self.mail.in_flight.insert(self.mail.last_ticket, (pair, has_data));
-        self.mail.progress.insert(pair, progress);
-        self.metrics.messaging().mail_packets_sent.add(1);
-        self.metrics.messaging().mail_bytes_sent.add(command.len() as u64);
-        Some(MailPacket { ticket: self.mail.last_ticket, group, command })
+        self.mail.in_flight.insert(self.mail.last_ticket, (pair, data_offset));
+        match data_offset {
+            Some(_) => _ = self.mail.progress.insert(pair, progress),
+            // Data may be due as well.
+            None => self.mail.schedule(pair, progress, self.now),
+        }
+        Some(self.count_packet(MailPacket { ticket: self.mail.last_ticket, group, command }))
     }
 
     /// Reports the outcome of a packet from [`Shard::take_mail`].
@@ -155,17 +206,22 @@ impl<S: Storage> Shard<S> {
         if is_cut_ticket(ticket) {
             return self.cut_outcome(ticket, outcome);
         }
-        let Some((pair @ (from, to), has_data)) = self.mail.in_flight.remove(&ticket) else {
+        let Some((pair @ (from, to), data_offset)) = self.mail.in_flight.remove(&ticket) else {
             return;
         };
         let Some(mut progress) = self.mail.progress.remove(&pair) else { return };
-        let Some(mailbox) = self.led_mailbox(from) else { return };
+        progress.in_flight -= 1;
+        progress.is_acknowledging &= data_offset.is_some();
+        let Some(mailbox) = self.led_mailbox(from) else {
+            // The timer forgets the outbox after its last outcome.
+            return self.mail.schedule(pair, progress, self.now);
+        };
         let received = outcome.as_ref().ok().and_then(|reply| mailbox.parse_reply(reply));
-        match received {
-            Some(offset) if has_data && offset > progress.delivered => {
-                (progress.delivered, progress.failures) = (offset, 0);
+        match (received, data_offset) {
+            (Some(end), Some(start)) if end > start => {
+                (progress.delivered, progress.failures) = (progress.delivered.max(end), 0);
             }
-            Some(_) if !has_data => (progress.ack_due, progress.failures) = (None, 0),
+            (Some(_), None) => (progress.ack_due, progress.failures) = (None, 0),
             _ => {
                 progress.failures = progress.failures.saturating_add(1);
                 self.metrics.messaging().mail_failures.add(1);

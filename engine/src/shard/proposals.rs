@@ -150,7 +150,10 @@ impl<S: Storage> Shard<S> {
                 Ok(id) => {
                     self.time_commit(group, id, io);
                     let machine = &mut self.replicas.get_mut(group)?.machine;
-                    self.panics.guard(group, || machine.proposed(id, command));
+                    self.panics.guard(group, || {
+                        machine.proposed(id, command);
+                        self.mail.add_datagrams(&**machine, id);
+                    });
                     self.await_outcome(group, id, to);
                 }
                 Err(multi_raft::ProposeError::UnknownGroup) => {

@@ -6,12 +6,15 @@
 //! its earlier writes and not its later ones, and other callers do not wait for those writes. The
 //! commit of an entry proposed after a read also confirms the read: a quorum has followed this
 //! leader since the read arrived.
+//!
+//! A forwarded read needs no round if it brings the term of its origin's replica, and that replica
+//! and the leader are a quorum.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use multi_raft::MultiReady;
+use multi_raft::{MultiReady, ReadError};
 use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage};
 
 use super::backlog::SuspendedRead;
@@ -19,8 +22,9 @@ use super::proposals::BUSY_RETRY;
 use super::replica::{Parked, ReadBatch, WaitingRead};
 use super::{Effects, Shard};
 use crate::api::read_progress::ReadProgress;
-use crate::api::reply::{ReplyTo, Source};
+use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Source};
 use crate::api::request::{Op, RequestError};
+use crate::plant::Plant;
 
 /// The retry delay for a read refused as busy.
 const ANSWERS_RETRY: Duration = Duration::from_millis(10);
@@ -38,18 +42,66 @@ impl<S: Storage> Shard<S> {
     /// Starts one ReadIndex round per group that received reads in this turn.
     pub(super) fn request_read_indexes(&mut self, io: &mut impl Effects) {
         for group in std::mem::take(&mut self.reads_open) {
-            let id = self.new_read();
             let Some(replica) = self.replica(group) else { continue };
-            let reads = std::mem::take(&mut replica.reads_open);
-            if reads.is_empty() {
-                continue;
-            }
-            if self.raft.read_index(group, id).is_err() {
-                self.reroute(group, reads, io);
-            } else if let Some(replica) = self.replica(group) {
-                replica.reads_asked.push_back(ReadBatch { id, confirmed: false, reads });
+            let mut reads = std::mem::take(&mut replica.reads_open);
+            while let Some(origin) = reads.front().map(origin_of) {
+                let id = self.new_read();
+                let started = match reads[0].reply_to {
+                    ReplyTo::Forwarded(from) if from.access == Access::ConfirmedRead => {
+                        self.confirm_reads(group, from, id)
+                    }
+                    _ if Plant::TermReadTooEarly.is_enabled()
+                        && self.forwarding.has_confirmed() =>
+                    {
+                        self.raft.confirmed_read(group, id).map(|()| false)
+                    }
+                    _ => self.raft.read_index(group, id).map(|()| true),
+                };
+                let Ok(awaits_round) = started else {
+                    self.reroute(group, reads, io);
+                    break;
+                };
+                let reads = match reads.iter().position(|read| origin_of(read) != origin) {
+                    Some(end) => reads.drain(..end).collect(),
+                    None => std::mem::take(&mut reads),
+                };
+                if let Some(replica) = self.replica(group) {
+                    replica.reads_asked.push_back(ReadBatch {
+                        id,
+                        awaits_round,
+                        confirmed: false,
+                        reads,
+                    });
+                }
             }
         }
+    }
+
+    /// Starts the batch `id`, whose origin has confirmed the read `by`. That also confirms the
+    /// origin's earlier reads, which the batch must not overtake. Returns `awaits_round`.
+    fn confirm_reads(
+        &mut self,
+        group: GroupId,
+        by: Forwarded,
+        id: ReadId,
+    ) -> Result<bool, ReadError> {
+        // A new leader does not know the commit index yet.
+        if !self.raft.replica(group).is_some_and(|core| core.status().established) {
+            return self.raft.read_index(group, id).map(|()| true);
+        }
+        let batches =
+            self.replicas.get_mut(group).into_iter().flat_map(|it| it.reads_asked.iter_mut());
+        let is_earlier = |read: &WaitingRead| match read.reply_to {
+            ReplyTo::Forwarded(from) => from.session == by.session && from.id < by.id,
+            _ => false,
+        };
+        for batch in batches.filter(|batch| batch.awaits_round && !batch.confirmed) {
+            if batch.reads.iter().all(is_earlier) {
+                self.raft.confirmed_read(group, batch.id)?;
+                batch.awaits_round = false;
+            }
+        }
+        self.raft.confirmed_read(group, id).map(|()| false)
     }
 
     /// Redirects or parks reads that were not served before leadership was lost.
@@ -169,6 +221,9 @@ impl<S: Storage> Shard<S> {
             replica.reads_asked.remove(place);
         } else {
             replica.reads_asked[place].reads = reads;
+        }
+        // A later batch may have been confirmed first, and have waited behind this one.
+        if replica.reads_asked.front().is_some_and(|batch| batch.confirmed) {
             self.serve_reads(group, applied, None, io);
         }
     }
@@ -317,6 +372,12 @@ impl<S: Storage> Shard<S> {
         let Some(floor) = waiting else { return entries.len() };
         entries.iter().position(|entry| is_behind(floor, entry.id)).unwrap_or(entries.len())
     }
+}
+
+/// The connection and the kind of a read from another node. They are the same throughout a batch.
+fn origin_of(read: &WaitingRead) -> Option<(u32, Access)> {
+    let ReplyTo::Forwarded(from) = &read.reply_to else { return None };
+    (from.session != LOCAL_SESSION).then_some((from.session, from.access))
 }
 
 /// Whether `entry` was proposed after `floor` in the same term.

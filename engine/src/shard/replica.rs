@@ -34,6 +34,8 @@ pub(crate) struct WaitingRead {
 #[derive(Debug)]
 pub(crate) struct ReadBatch {
     pub(super) id: ReadId,
+    /// Its confirmation takes a heartbeat round.
+    pub(super) awaits_round: bool,
     pub(super) confirmed: bool,
     pub(super) reads: VecDeque<WaitingRead>,
 }

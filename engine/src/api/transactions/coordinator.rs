@@ -10,7 +10,7 @@ use raft_core::{GroupId, LogId};
 use serde::{Deserialize, Serialize};
 
 use super::message::{Blob, Body};
-use super::{Age, Caller, Decision, Participant, Transactions};
+use super::{Age, Caller, Decision, Part, Participant, Transactions, distinct, early};
 use crate::plant::Plant;
 
 /// The votes or the results of one transaction that the coordinator keeps, in bytes.
@@ -48,6 +48,28 @@ pub(super) enum Step {
     Locked { vote: Option<Blob> },
     Committing { work: Blob },
     Done { result: Option<Blob> },
+}
+
+impl Branch {
+    pub(super) fn new(Part { group, keys, input }: Part) -> Self {
+        Self {
+            group: group.0,
+            keys: distinct(keys),
+            input: Blob(input),
+            attempt: 0,
+            step: Step::Idle,
+        }
+    }
+
+    /// Starts the next attempt, and returns its message.
+    pub(super) fn request(&mut self) -> Body {
+        (self.attempt, self.step) = (self.attempt.wrapping_add(1), Step::Requested);
+        self.lock()
+    }
+
+    pub(super) fn lock(&self) -> Body {
+        Body::Lock { attempt: self.attempt, keys: self.keys.clone(), input: self.input.clone() }
+    }
 }
 
 impl Open {
@@ -95,13 +117,21 @@ impl Transactions {
         id: u64,
         body: Body,
     ) {
+        self.release_late_lock(state, from, id, &body);
         // An aborted transaction is forgotten at once.
         let Some(mut open) = self.take(id) else { return };
         if let Some(place) = open.place(from) {
             let Branch { attempt: current, step, .. } = &open.branches[place];
-            let awaits = |attempt| attempt == *current && *step != Step::Idle;
+            let awaits =
+                |attempt| attempt == *current && matches!(step, Step::Requested | Step::Queued);
             let step = match body {
-                Body::Queued { attempt } if awaits(attempt) => Some(Step::Queued),
+                Body::Queued { attempt } if awaits(attempt) => {
+                    match state.waiting(&open.plan.0) {
+                        Ok(plan) => open.plan = plan.map_or(open.plan, Blob),
+                        Err(reply) => return self.abort(state, id, open, Some(reply)),
+                    }
+                    Some(Step::Queued)
+                }
                 Body::Locked { attempt, vote } if awaits(attempt) => {
                     Some(Step::Locked { vote: open.collect(vote) })
                 }
@@ -158,10 +188,7 @@ impl Transactions {
         let own = wanted.iter().position(|branch| branch.group == self.group.0 && is_due(branch));
         let wanted = own.map_or(0..end, |place| place..place + 1);
         for branch in open.branches[wanted].iter_mut().filter(|branch| is_due(branch)) {
-            (branch.attempt, branch.step) = (branch.attempt.wrapping_add(1), Step::Requested);
-            let (attempt, keys, input) =
-                (branch.attempt, branch.keys.clone(), branch.input.clone());
-            self.send(state, GroupId(branch.group), id, Body::Lock { attempt, keys, input });
+            self.send(state, GroupId(branch.group), id, branch.request());
         }
     }
 
@@ -204,6 +231,9 @@ impl Transactions {
         for id in Vec::from_iter(self.open.keys().copied()) {
             let Some(mut open) = self.take(id) else { continue };
             open.age.tick();
+            if id >= early::FIRST_NUMBER && open.age.total == 1 {
+                self.repeat_early_locks(state, id, &open);
+            }
             self.renewed.extend(open.caller.filter(|_| !open.age.is_blocked()).map(LogId::from));
             let is_planted = open.committed && Plant::AbortAfterCommit.is_enabled();
             if open.age.is_timed_out() && !open.committed || is_planted {

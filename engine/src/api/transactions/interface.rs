@@ -20,6 +20,16 @@ pub trait Participant {
     /// An error releases the locks, aborts the transaction and becomes its reply.
     fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes>;
 
+    /// On the coordinator: the transaction waits for a lock in some group. May be called several
+    /// times. Returns a replacement for `plan`, for example to report the wait in the reply.
+    ///
+    /// # Errors
+    /// An error aborts the transaction and becomes its reply.
+    fn waiting(&mut self, plan: &[u8]) -> Result<Option<Bytes>, Bytes> {
+        let _ = plan;
+        Ok(None)
+    }
+
     /// On the coordinator: all locks are held. `votes` are in ascending order of group. A vote is
     /// `None` if it exceeds [`Transactions::PAYLOAD_BYTES_MAX`](crate::Transactions), or if the
     /// votes exceed 64 MiB together.
@@ -64,6 +74,11 @@ impl Part {
     #[must_use]
     pub fn new(group: GroupId, keys: Vec<Bytes>, input: Bytes) -> Self {
         Self { group, keys, input }
+    }
+
+    /// An upper bound on its encoding. A key's length takes at most four bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.keys.iter().map(|key| 4 + key.len()).sum::<usize>() + self.input.len()
     }
 }
 

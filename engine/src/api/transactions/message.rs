@@ -63,6 +63,12 @@ pub(super) enum Body {
     Refused { attempt: u32, reply: Blob },
     /// The result is `None` if it is too large.
     Done { result: Option<Blob> },
+    /// The `Lock` of attempt 1, as a datagram.
+    EarlyLock {
+        #[serde(deserialize_with = "shared")]
+        keys: Vec<Blob>,
+        input: Blob,
+    },
 }
 
 /// Appends a value in the postcard format.

@@ -7,10 +7,12 @@
 //! - Timers only abort what has not committed, so safety needs no clock.
 
 mod coordinator;
+mod early;
 mod interface;
 mod locks;
 mod message;
 mod participant;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
@@ -25,11 +27,7 @@ pub use self::interface::{Decision, Part, Participant, Scope, TransactionStats};
 use self::locks::{Locks, Owner, Request, Target};
 use self::message::{Blob, Body, Message};
 use super::apply_batch::ApplyBatch;
-use super::error::RestoreError;
-use crate::plant::Plant;
 
-/// The first byte of the encoded state.
-const FORMAT: u8 = 1;
 /// A group refuses new work while it has this many transactions, or this many lock requests.
 const REQUESTS_MAX: usize = 1 << 16;
 /// A transaction is refused while this many bytes of mail wait for one of its groups.
@@ -117,6 +115,8 @@ pub struct Transactions {
     /// The open transactions that have released their locks in this group, and will ask again.
     released: BTreeSet<u64>,
     locks: Locks,
+    /// By coordinator: the highest transaction with early locks that has committed here.
+    last_early_commits: BTreeMap<u64, u64>,
     /// The messages of this group to itself. Empty between calls.
     local: VecDeque<Message>,
     /// For [`Transactions::end_batch`].
@@ -143,6 +143,7 @@ impl Transactions {
             open: BTreeMap::new(),
             released: BTreeSet::new(),
             locks: Locks::default(),
+            last_early_commits: BTreeMap::new(),
             local: VecDeque::new(),
             deferred: Vec::new(),
             completed: Vec::new(),
@@ -165,6 +166,18 @@ impl Transactions {
         state: &mut impl Participant,
         entry: LogId,
         plan: Bytes,
+        parts: Vec<Part>,
+    ) {
+        self.open_transaction(state, entry, None, plan, parts);
+    }
+
+    /// `early` is the number of a transaction whose locks have been requested.
+    fn open_transaction(
+        &mut self,
+        state: &mut impl Participant,
+        entry: LogId,
+        early: Option<u64>,
+        plan: Bytes,
         mut parts: Vec<Part>,
     ) {
         parts.sort_unstable_by_key(|part| part.group.0);
@@ -173,26 +186,28 @@ impl Transactions {
         let mailbox = state.mailbox();
         let is_acceptable = |part: &Part| {
             let backlog = mailbox.unacknowledged(part.group);
-            // A key's length takes at most four bytes.
-            let bytes = part.keys.iter().map(|key| 4 + key.len()).sum::<usize>() + part.input.len();
             !mailbox.is_closed(part.group)
                 && backlog.end - backlog.start <= BACKLOG_BYTES_MAX
-                && bytes <= Self::PAYLOAD_BYTES_MAX
+                && part.bytes() <= Self::PAYLOAD_BYTES_MAX
         };
         let is_acceptable = parts.iter().all(is_acceptable);
         let Some(caller) = self.accept(entry, is_acceptable) else { return };
-        let branches = parts.into_iter().map(|Part { group, keys, input }| Branch {
-            group: group.0,
-            keys: distinct(keys),
-            input: Blob(input),
-            attempt: 0,
-            step: Step::Idle,
+        let branches = parts.into_iter().map(|part| {
+            let is_requested = early.is_some() && self.is_asked_early(&part);
+            let branch = Branch::new(part);
+            if is_requested {
+                Branch { attempt: 1, step: Step::Requested, ..branch }
+            } else {
+                branch
+            }
         });
         let (caller, plan, branches) = (Some(caller), Blob(plan), branches.collect());
-        self.last_number += 1;
+        self.last_number += u64::from(early.is_none());
+        let number = early.unwrap_or(self.last_number);
+        assert!(!self.open.contains_key(&number), "an entry begins one early transaction");
         let open =
             Open { caller, plan, branches, committed: false, collected: 0, age: Age::default() };
-        self.advance(state, self.last_number, open);
+        self.advance(state, number, open);
         self.settle(state);
     }
 
@@ -265,6 +280,7 @@ impl Transactions {
     /// here, although it may have committed them elsewhere.
     pub fn forget(&mut self, state: &mut impl Participant, peer: GroupId) {
         self.release_where(state, |id, _| id.coordinator() == peer);
+        self.last_early_commits.remove(&peer.0);
         self.forget_branches(state, peer);
         self.settle(state);
     }
@@ -294,7 +310,10 @@ impl Transactions {
 
     /// Like [`Transactions::claim`], for a message from [`Mailbox::peek`](crate::Mailbox::peek).
     pub fn claim_message(&mut self, entry: LogId, message: &[u8]) {
-        if let Some(Message { body: Body::Lock { keys, .. }, .. }) = self.decode(message) {
+        if let Some(Message {
+            body: Body::Lock { keys, .. } | Body::EarlyLock { keys, .. }, ..
+        }) = self.decode(message)
+        {
             self.claim(entry, Scope::Keys(&Vec::from_iter(keys.iter().map(|key| &key.0[..]))));
         }
     }
@@ -369,7 +388,11 @@ impl Transactions {
     }
 
     fn blocked_open(&self) -> impl Iterator<Item = &Open> {
-        let old = self.open.values().take_while(|open| open.age.total >= Age::BLOCKED);
+        let by_age =
+            [self.open.range(..early::FIRST_NUMBER), self.open.range(early::FIRST_NUMBER..)];
+        let old = by_age.into_iter().flat_map(|all| {
+            all.map(|(_, open)| open).take_while(|open| open.age.total >= Age::BLOCKED)
+        });
         old.filter(|open| open.age.is_blocked())
     }
 
@@ -396,33 +419,6 @@ impl Transactions {
         }
     }
 
-    /// Appends the replicated state, for a snapshot or a digest.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        let requests = Vec::from_iter(self.locks.iter().map(|(_, request)| request));
-        message::put(out, &(FORMAT, self.last_number, &self.open, requests));
-    }
-
-    /// Replaces the state with the output of [`Transactions::encode`] at the start of `bytes`.
-    /// Returns the bytes after it.
-    ///
-    /// # Errors
-    /// If the encoding is malformed or truncated. The state is unchanged.
-    pub fn restore<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], RestoreError> {
-        let Ok(((FORMAT, last_number, open, requests), rest)) =
-            postcard::take_from_bytes::<(u8, u64, BTreeMap<u64, Open>, Vec<Request>)>(bytes)
-        else {
-            return Err(RestoreError("malformed transaction state"));
-        };
-        *self = Self { last_number, ..Self::new(self.group, self.tag) };
-        open.into_iter().for_each(|(number, open)| self.store(number, open));
-        if !Plant::LocksNotRestored.is_enabled() {
-            for request in requests {
-                self.locks.push(request);
-            }
-        }
-        Ok(rest)
-    }
-
     fn decode(&self, message: &[u8]) -> Option<Message> {
         postcard::from_bytes(message.strip_prefix(self.tag)?).ok()
     }
@@ -431,6 +427,7 @@ impl Transactions {
         let id = TransactionId { coordinator: from.0, number: message.id };
         match message.body {
             Body::Lock { attempt, keys, input } => self.on_lock(state, id, attempt, keys, input),
+            Body::EarlyLock { keys, input } => self.on_early_lock(state, id, keys, input),
             Body::Release => self.on_release(state, id),
             Body::Commit { work, keep } => self.on_commit(state, id, &work.0, keep),
             response => self.on_response(state, from, message.id, response),
@@ -451,15 +448,18 @@ impl Transactions {
     }
 
     fn send(&mut self, state: &mut impl Participant, to: GroupId, id: u64, body: Body) {
-        let message = Message { id, body };
         if to == self.group {
-            return self.local.push_back(message);
+            return self.local.push_back(Message { id, body });
         }
+        // Only a closed channel refuses it, and `forget` ends what waits for that group.
+        let _ = state.mailbox().send(to, &self.encode_message(id, body));
+    }
+
+    fn encode_message(&self, id: u64, body: Body) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(128);
         bytes.extend_from_slice(self.tag);
-        message::put(&mut bytes, &message);
-        // Only a closed channel refuses it, and `forget` ends what waits for that group.
-        let _ = state.mailbox().send(to, &bytes);
+        message::put(&mut bytes, &Message { id, body });
+        bytes
     }
 
     fn bounded(bytes: Bytes) -> Option<Blob> {

@@ -15,6 +15,12 @@ impl Transactions {
         keys: Vec<Blob>,
         input: Blob,
     ) {
+        // Only an early request can be repeated, or arrive out of order.
+        match self.locks.find(id).map(|number| self.locks.get(number).owner) {
+            Some(Owner::Transaction { attempt: known, .. }) if known >= attempt => return,
+            Some(_) => self.on_release(state, id),
+            None => {}
+        }
         let (owner, target) = (Owner::Transaction { id, attempt }, Target::Keys(keys));
         if self.locks.push(Request::new(owner, target, input)) {
             self.respond(state, id, Body::Queued { attempt });
@@ -57,6 +63,7 @@ impl Transactions {
             "{id:?} commits without its locks"
         );
         let result = is_held.then(|| state.commit(work)).and_then(Self::bounded);
+        self.note_commit(id);
         if !keep {
             self.on_release(state, id);
         }

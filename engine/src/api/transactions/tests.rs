@@ -74,15 +74,31 @@ impl Groups {
         }
         let packet = sender.data_packet(peer, unsent.start, usize::MAX);
         drop(sender.receive(&sender.ack_packet(peer, unsent.end), &mut Vec::new()));
+        self.receive(to, &packet);
+        true
+    }
+
+    /// Proposes a transaction on `key` in all groups, and returns its datagrams.
+    fn propose(&mut self, at: usize, name: u8, commits: bool) -> Vec<(GroupId, Bytes)> {
+        let part = |group| Part::new(GroupId(group), vec!["key".into()], Bytes::new());
+        let (all, state) = &mut self.0[at];
+        all.lock_early(&mut state.mailbox, entry(name), (0..4).map(part).collect());
+        let datagrams = state.mailbox.datagrams_of(entry(name)).unwrap().to_vec();
+        if commits {
+            all.begin_early(state, entry(name), vec![name].into(), (0..4).map(part).collect());
+        }
+        datagrams
+    }
+
+    fn receive(&mut self, to: usize, packet: &[u8]) {
         let (all, state) = &mut self.0[to];
         let (mut snapshot, completed) = (Vec::new(), std::mem::take(&mut all.completed));
         all.encode(&mut snapshot);
         assert_eq!(all.restore(&snapshot), Ok(&[][..]));
         all.completed = completed;
-        for (from, message) in state.mailbox.receive(&packet, &mut Vec::new()).unwrap() {
+        for (from, message) in state.mailbox.receive(packet, &mut Vec::new()).unwrap() {
             assert!(all.receive(state, from, &message));
         }
-        true
     }
 
     fn settle(&mut self) {
@@ -103,14 +119,64 @@ impl Groups {
     }
 }
 
+/// Returns a generator of numbers below its argument.
+fn random(mut state: u64) -> impl FnMut(usize) -> usize {
+    move |below| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) as usize % below
+    }
+}
+
+#[test]
+fn early_locks_may_be_lost_late_or_repeated_and_their_entries_may_be_lost() {
+    for seed in 1..300u64 {
+        let (mut groups, mut next, mut sent) = (Groups::new(), random(seed), Vec::new());
+        for step in 0..600 {
+            if step % 20 == 0 && step < 160 {
+                sent.extend(groups.propose(next(4), b'a' + (step / 20) as u8, step % 80 != 0));
+            } else if step == 200 {
+                (0..4).for_each(|group| groups.timer(group));
+            } else if next(5) == 0 {
+                let (to, datagram) = &sent[next(sent.len())];
+                groups.receive(to.0 as usize, datagram);
+            }
+            groups.deliver(next(4), next(4));
+        }
+        groups.settle();
+        assert_eq!(groups.log(0).len(), 6, "seed {seed}");
+        assert!((1..4).all(|group| groups.log(group) == groups.log(0)), "seed {seed}");
+        assert!(groups.is_idle(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_datagram_after_the_commit_does_not_make_a_cut_repeat_the_work() {
+    let mut groups = Groups::new();
+    let (_, late) = groups.propose(3, 5, true).remove(1);
+    groups.timer(3);
+    assert!((0..3).all(|group| groups.deliver(3, group) && groups.deliver(group, 3)));
+    groups.deliver(3, 1);
+    groups.receive(1, &late);
+    assert_eq!((groups.0[3].0.unconfirmed().count(), groups.0[1].0.holders().count()), (3, 0));
+    let mut state = Vec::new();
+    groups.0[1].0.encode(&mut state);
+    assert_eq!(state, b"\x02\0\0\0\x01\x03\x85\x80\x80\x80\x80\x80\x82\x80\x80\x01");
+}
+
+#[test]
+fn the_format_of_an_early_lock_does_not_change() {
+    let (to, datagram) = Groups::new().propose(3, 5, false).remove(1);
+    let message = b"T\x85\x80\x80\x80\x80\x80\x82\x80\x80\x01\x07\x01\x03key\0";
+    let header = b"M\x02\x03\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x12\0\0\0";
+    assert_eq!((to, datagram), (GroupId(1), [&header[..], message].concat().into()));
+    assert!(Transactions::is_early_message(b"T", message));
+    assert!(!Transactions::is_early_message(b"T", b"T\x05\x01"));
+}
+
 #[test]
 fn conflicting_transactions_all_commit_in_one_order_whatever_the_delivery_order() {
     for seed in 1..200u64 {
-        let (mut groups, mut random) = (Groups::new(), seed);
-        let mut next = |below: u64| {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            ((random >> 33) % below) as usize
-        };
+        let (mut groups, mut next) = (Groups::new(), random(seed));
         for name in b'a'..=b'l' {
             groups.begin(next(4), name, &[3, 1, 0, 2], "key");
             for _ in 0..next(12) {

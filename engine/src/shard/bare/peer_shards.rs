@@ -18,6 +18,12 @@ impl<S: Storage> BareShard<S> {
         }
     }
 
+    /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_TERMS`. Reads that
+    /// are forwarded to it then need no heartbeat round if the two nodes are a quorum.
+    pub fn enable_read_terms(&mut self, peer: PeerShard) {
+        self.shard.enable_read_terms(peer);
+    }
+
     /// Like [`BareShard::greet`], for one shard of a node.
     pub fn greet_peer_shard(&mut self, peer: PeerShard) {
         self.shard.greet(peer);

@@ -26,7 +26,7 @@ use super::replica::Replica;
 use super::{Effects, Shard};
 use crate::api::codec::consume;
 use crate::api::cut::is_address;
-use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo, Request};
+use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
 /// The largest part of the stream that is handed to a peer connection at once.
@@ -49,6 +49,10 @@ struct Link {
     unread_bytes: usize,
     /// A backlog is moving in either direction, so no request times out before this time.
     backlog_until: Tick,
+    /// The peer accepts [`Body::Term`].
+    takes_terms: bool,
+    /// The replica and the request ID of the last such record that has confirmed a leader here.
+    confirmed: Option<(GroupId, u64)>,
 }
 
 impl Link {
@@ -70,6 +74,11 @@ pub(super) struct Forwarding {
 }
 
 impl Forwarding {
+    /// For a planted bug: whether a peer has confirmed an earlier read.
+    pub(super) fn has_confirmed(&self) -> bool {
+        self.links.values().flatten().any(|link| link.confirmed.is_some())
+    }
+
     fn session(&mut self, session: u32) -> Option<&mut Link> {
         self.links.values_mut().flatten().find(|link| link.session == session)
     }
@@ -99,8 +108,23 @@ impl<S: Storage> Shard<S> {
         let session = self.forwarding.sessions.checked_add(1).unwrap_or(LOCAL_SESSION + 1);
         self.forwarding.sessions = session;
         let (input, output) = (BytesMut::new(), BytesMut::new());
-        let link = Link { session, input, output, unread_bytes: 0, backlog_until: Tick(0) };
+        let link = Link {
+            session,
+            input,
+            output,
+            unread_bytes: 0,
+            backlog_until: Tick(0),
+            takes_terms: false,
+            confirmed: None,
+        };
         self.forwarding.links.insert(node, supported.then_some(link));
+    }
+
+    /// The peer of a new connection accepts this node's term with each read.
+    pub(crate) fn enable_read_terms(&mut self, peer: PeerShard) {
+        if let Some(link) = self.forwarding.link(peer) {
+            link.takes_terms = true;
+        }
     }
 
     pub(super) fn close_forwarding(&mut self, node: PeerShard) {
@@ -155,6 +179,7 @@ impl<S: Storage> Shard<S> {
             link.backlog_until = backlog_until;
         }
         let (session, mut input) = (link.session, std::mem::take(&mut link.input));
+        let mut confirmed = link.confirmed;
         input.extend_from_slice(bytes);
         while let Some(record) = Record::take(&mut input)? {
             let Record { group, id, body } = record;
@@ -162,20 +187,33 @@ impl<S: Storage> Shard<S> {
                 Body::Outcome(outcome) if is_address(group) => self.finish_relay(id, outcome, io),
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Deferred => self.forwarding.origin.record_deferral(group, id),
+                Body::Term(term) => {
+                    let core = self.raft.replica(group);
+                    let confirms = core.is_some_and(|it| it.is_confirmed_by(node.node(), term));
+                    confirmed = confirms.then_some((group, id));
+                }
                 Body::Request { op, pipeline, follows } => {
                     let unread = self.forwarding.link(node).map_or(0, |link| link.unread_bytes);
                     if unread > UNREAD_BYTES_MAX {
                         return Err(ForwardingError::UnreadReplies);
                     }
                     self.metrics.messaging().forwarded_served.add(1);
-                    let is_read = matches!(op, Op::Read(_));
-                    let from = Forwarded { session, group, id, pipeline, is_read, follows };
+                    let access = match (Access::of(&op), confirmed) {
+                        (Access::Read, Some(it)) if it == (self.resolve(group), id) => {
+                            Access::ConfirmedRead
+                        }
+                        (access, _) => access,
+                    };
+                    let from = Forwarded { session, group, id, pipeline, access, follows };
                     self.serve_forwarded(from, op, unix_ms, io);
                 }
             }
         }
-        if let Some(link) = self.forwarding.link(node).filter(|_| !input.is_empty()) {
-            link.input = input;
+        if let Some(link) = self.forwarding.link(node) {
+            link.confirmed = confirmed;
+            if !input.is_empty() {
+                link.input = input;
+            }
         }
         Ok(())
     }
@@ -196,7 +234,7 @@ impl<S: Storage> Shard<S> {
             let mailbox = self.panics.guard(*id, || machine.mailbox()).flatten();
             if !matches!((&op, mailbox), (Op::Write(c), Some(m)) if m.is_packet(c)) {
                 // The reply to a write is never dropped, so the limit applies before it.
-                if is_congested && !from.is_read {
+                if is_congested && !from.access.is_read() {
                     self.requests += 1;
                     return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
                 }
@@ -210,6 +248,19 @@ impl<S: Storage> Shard<S> {
             }
         }
         self.request(Request::new(from.group, op, ReplyTo::Forwarded(from)), io);
+    }
+
+    /// Tells `leader` that the local replica still follows it, before the read with this ID.
+    fn send_term(&mut self, leader: NodeId, group: GroupId, id: u64) {
+        let group = self.resolve(group);
+        let Some(link) = self.forwarding.link_to(leader, group).filter(|it| it.takes_terms) else {
+            return;
+        };
+        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        let Some(core) = self.raft.replica(group).filter(|_| runs) else { return };
+        if let Some(term) = core.term_following(leader) {
+            Record { group, id, body: Body::Term(term) }.encode(&mut link.output);
+        }
     }
 
     /// Refuses all further requests of other nodes. Called at shutdown.
@@ -256,10 +307,10 @@ impl<S: Storage> Shard<S> {
             return;
         };
         let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
-        if bytes > PAYLOAD_BYTES_MAX && to.is_read {
+        if bytes > PAYLOAD_BYTES_MAX && to.access.is_read() {
             outcome = Err(RequestError::TooLarge);
         } else if bytes > PAYLOAD_BYTES_MAX
-            || to.is_read && bytes > SMALL_REPLY_BYTES && link.is_congested()
+            || to.access.is_read() && bytes > SMALL_REPLY_BYTES && link.is_congested()
         {
             outcome = Err(RequestError::LOST);
         }

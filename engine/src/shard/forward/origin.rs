@@ -17,7 +17,7 @@ use super::detached::Detached;
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
 use crate::api::busy::BusyCause;
 use crate::api::protocol::PipelineId;
-use crate::api::reply::{Forwarded, LOCAL_SESSION, ReplyTo};
+use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
 use crate::shard::deferred::DEFERRAL_TIMEOUTS;
@@ -216,7 +216,7 @@ impl<S: Storage> Shard<S> {
         // A group without a quorum can fill the budget. Other groups still get one request each.
         let budgets = if origin.streams.contains_key(&group) { 1 } else { 2 };
         if origin.bytes > self.limits.parked_bytes_max.saturating_mul(budgets)
-            && !reply_to.is_mail()
+            && (!reply_to.is_mail() || reply_to.is_datagram())
         {
             return self.refuse(group, reply_to, BUSY_RETRY, io);
         }
@@ -454,6 +454,9 @@ impl<S: Storage> Shard<S> {
                 request,
                 is_overtaken: false,
             });
+            if matches!(op, Op::Read(_)) {
+                self.send_term(node, group, id);
+            }
             if let Some(link) = self.forwarding.link_to(node, group) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }
                     .encode(&mut link.output);
@@ -465,7 +468,7 @@ impl<S: Storage> Shard<S> {
                     group,
                     id,
                     pipeline,
-                    is_read: matches!(op, Op::Read(_)),
+                    access: Access::of(&op),
                     follows,
                 });
                 // The request was admitted when it was queued.

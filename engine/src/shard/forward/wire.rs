@@ -19,6 +19,7 @@ const READ: u8 = 2;
 const REPLY: u8 = 3;
 const ERROR: u8 = 4;
 const DEFERRED: u8 = 5;
+const TERM: u8 = 6;
 
 /// A peer violated the forwarding protocol. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +52,9 @@ pub(super) enum Body {
     Outcome(Outcome),
     /// The request is applied, and its outcome follows later.
     Deferred,
+    /// The origin's replica of exactly this generation followed the receiver in this term, after
+    /// the read with the same ID had arrived. That read is the next record.
+    Term(Term),
 }
 
 impl Record {
@@ -68,6 +72,7 @@ impl Record {
                 (kind, u8::from(*follows), pipeline.to_wire(), data)
             }
             Body::Deferred => (DEFERRED, 0, 0, &[]),
+            Body::Term(term) => (TERM, 0, 0, &term.0.to_le_bytes()),
             Body::Outcome(Ok(reply)) => (REPLY, 0, 0, reply),
             Body::Outcome(Err(error)) => {
                 let (code, first, second) = encode_error(*error);
@@ -104,6 +109,7 @@ impl Record {
                 Body::Request { op, pipeline, follows: detail == 1 }
             }
             (DEFERRED, 0, None) if length == 0 => Body::Deferred,
+            (TERM, 0, None) if length == 8 => Body::Term(Term((&payload[..]).get_u64_le())),
             (REPLY, 0, None) => Body::Outcome(Ok(payload)),
             (ERROR, code, None) if length == 16 => Body::Outcome(Err(decode_error(code, payload)?)),
             _ => return Err(ForwardingError::Malformed),
@@ -182,6 +188,14 @@ mod tests {
             received.extend(Record::take(&mut input).unwrap());
         }
         assert_eq!(received, sent);
+    }
+
+    #[test]
+    fn the_format_of_a_term_does_not_change() {
+        let mut wire = BytesMut::new();
+        record(Body::Term(Term(3))).encode(&mut wire);
+        assert_eq!(wire, [0x06_0000_0008, 7, 9, 3].map(u64::to_le_bytes).as_flattened());
+        assert_eq!(Record::take(&mut wire), Ok(Some(record(Body::Term(Term(3))))));
     }
 
     #[test]

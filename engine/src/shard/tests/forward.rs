@@ -5,8 +5,9 @@ use raft_core::{GroupId, NodeId};
 use super::cluster::{Cluster, GROUP, Member, caller};
 use super::pipeline::{READ, count, write};
 use crate::api::protocol::PipelineId;
-use crate::api::reply::{Forwarded, Request};
+use crate::api::reply::{Access, Forwarded, Request};
 use crate::api::request::{Op, RequestError};
+use crate::plant::Plant;
 use crate::shard::forward::ForwardingError;
 
 pub(super) fn connected() -> Cluster {
@@ -330,10 +331,10 @@ fn a_congested_link_drops_a_long_reply_only_to_a_read() {
     let mut cluster = Cluster::led();
     let shard = &mut cluster.members[0].shard;
     shard.open_forwarding(NodeId(3), true);
-    for (is_read, kind, payload_bytes) in [(false, REPLY, 2000), (true, ERROR, 16)] {
+    for (access, kind, payload_bytes) in [(Access::Write, REPLY, 2000), (Access::Read, ERROR, 16)] {
         shard.fill_forwarding_output(NodeId(3), 100);
         let pipeline = PipelineId::FIRST;
-        let to = Forwarded { session: 1, group: GROUP, id: 1, pipeline, is_read, follows: false };
+        let to = Forwarded { session: 1, group: GROUP, id: 1, pipeline, access, follows: false };
         shard.reply_forwarded(to, Ok(vec![7; 2000].into()));
         let mut last_chunk = Vec::new();
         shard.flush_forwarding(|_, chunk| {
@@ -343,4 +344,82 @@ fn a_congested_link_drops_a_long_reply_only_to_a_read() {
         // The chunk begins with the last byte of the backlog.
         assert_eq!((last_chunk[1 + 4], last_chunk.len()), (kind, 1 + 24 + payload_bytes));
     }
+}
+
+/// Turns one node, and delivers its forwarding stream but none of its Raft messages.
+fn forward_only(cluster: &mut Cluster, from: usize, to: usize) {
+    let (Member { shard, world, .. }, mut bytes) = (&mut cluster.members[from], Vec::new());
+    shard.turn(world);
+    shard.flush_forwarding(|_, chunk| {
+        bytes.extend_from_slice(chunk);
+        true
+    });
+    let Member { shard, world, .. } = &mut cluster.members[to];
+    shard.receive_forwarding(NodeId(from as u64 + 1), &bytes, 0, world).unwrap();
+    shard.turn(world);
+}
+
+#[test]
+fn a_follower_confirms_its_read_and_its_earlier_ones_without_a_heartbeat() {
+    let mut cluster = connected();
+    cluster.read_alone(0, 9);
+    for (ticket, expected) in [(1, None), (2, Some(&count(0)))] {
+        forward(&mut cluster, GROUP, ticket, READ);
+        forward_only(&mut cluster, 2, 0);
+        forward_only(&mut cluster, 0, 2);
+        assert_eq!([1, ticket].map(|it| cluster.outcome(2, it)), [expected; 2]);
+        cluster.members[2].shard.enable_read_terms(NodeId(1).into());
+    }
+    assert_eq!(cluster.outcome(0, 9), None);
+}
+
+#[test]
+fn an_isolated_leader_serves_no_read_with_the_term_of_an_earlier_read() {
+    for plant in [Some(Plant::TermReadTooEarly), None] {
+        crate::plant_switch::set(plant);
+        let mut cluster = connected();
+        cluster.members[2].shard.enable_read_terms(NodeId(1).into());
+        forward(&mut cluster, GROUP, 1, READ);
+        cluster.settle();
+        assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
+        cluster.disconnect = Some(0);
+        cluster.read_alone(0, 2);
+        cluster.settle();
+        assert_eq!(cluster.outcome(0, 2).is_some(), plant.is_some());
+    }
+}
+
+#[test]
+fn only_a_voter_in_the_term_of_the_leader_confirms_it() {
+    let cluster = connected();
+    let [leader, follower] =
+        [0, 2].map(|it| cluster.members[it].shard.raft.replica(GROUP).unwrap());
+    let term = leader.term();
+    assert_eq!([1, 2].map(|node| follower.term_following(NodeId(node))), [Some(term), None]);
+    assert_eq!(
+        [1, 3, 4].map(|node| leader.is_confirmed_by(NodeId(node), term)),
+        [false, true, false]
+    );
+    assert!(
+        !leader.is_confirmed_by(NodeId(3), term.next())
+            && !follower.is_confirmed_by(NodeId(2), term)
+    );
+}
+
+#[test]
+fn a_confirmed_read_that_follows_a_write_is_served_behind_an_unconfirmed_one() {
+    let mut cluster = connected();
+    cluster.members[2].shard.enable_read_terms(NodeId(1).into());
+    forward(&mut cluster, GROUP, 1, write(1));
+    forward_only(&mut cluster, 2, 0);
+    let appends = std::mem::take(&mut cluster.members[0].world.sent);
+    cluster.read_alone(0, 9);
+    forward(&mut cluster, GROUP, 2, READ);
+    forward_only(&mut cluster, 2, 0);
+    // The write commits before the heartbeats of the local read arrive.
+    let heartbeats = std::mem::replace(&mut cluster.members[0].world.sent, appends);
+    cluster.settle();
+    cluster.members[0].world.sent = heartbeats;
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, 2), Some(&count(1)));
 }

@@ -123,7 +123,14 @@ fn a_forwarding_queue_does_not_lift_the_fence_of_another_generation() {
     for (group, pipeline, limit) in [(GROUP, FIRST, 0), (other, FIRST.next(), 9), (GROUP, FIRST, 9)]
     {
         shard.limits.requests_max = limit;
-        let from = Forwarded { session: 1, group, id: 1, pipeline, is_read: false, follows: true };
+        let from = Forwarded {
+            session: 1,
+            group,
+            id: 1,
+            pipeline,
+            access: crate::api::reply::Access::Write,
+            follows: true,
+        };
         shard.request(Request::new(group, write(1), ReplyTo::Forwarded(from)), world);
     }
     cluster.pass(20);

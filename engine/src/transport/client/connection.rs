@@ -317,7 +317,7 @@ impl Connection {
         io: &ClientIo<'_>,
     ) -> bool {
         let traffic = self.demand.add(weight, backlog);
-        if traffic == Traffic::Interactive && !shared.submitted.is_empty() {
+        if traffic == Traffic::Interactive && (!shared.submitted.is_empty() || self.has_delegated) {
             shared.metrics.modest_micros.set(io.unix_micros);
         }
         let Traffic::Bulk { owed } = traffic else { return false };

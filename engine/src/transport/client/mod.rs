@@ -8,6 +8,7 @@ mod connection;
 mod shared;
 mod slow_sender;
 mod throttle;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,8 +19,9 @@ use net::{ClientTls, Secure, SocketId, Sockets, TlsError};
 
 use self::connection::{Callback, Connection};
 use self::shared::Shared;
+use self::worker::Worker;
 use crate::api::limits::Limits;
-use crate::api::protocol::{ConnectionInfo, ProtocolFactory, Ticket};
+use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory, Ticket};
 use crate::api::reply::Request;
 use crate::api::request::Outcome;
 use crate::api::view::NodeView;
@@ -50,6 +52,7 @@ pub(crate) struct Connections {
     next: u64,
     by_key: BTreeMap<u64, Connection>,
     keys: BTreeMap<SocketId, u64>,
+    worker: Option<Worker>,
     shared: Shared,
 }
 
@@ -75,9 +78,11 @@ impl Connections {
         metrics: Arc<ShardMetrics>,
         tls: Option<ClientTls>,
         wake_queue: Arc<dyn WakeQueue>,
+        worker: Option<Box<dyn Protocol>>,
     ) -> Self {
         let shared = Shared::new(shard, limits, metrics, wake_queue);
-        Self { tls, next: 0, by_key: BTreeMap::new(), keys: BTreeMap::new(), shared }
+        let worker = worker.map(|protocol| Worker::new(protocol, &shared));
+        Self { tls, next: 0, by_key: BTreeMap::new(), keys: BTreeMap::new(), worker, shared }
     }
 
     /// The connection that a socket belongs to.
@@ -146,6 +151,8 @@ impl Connections {
     pub(crate) fn complete(&mut self, key: u64, done: &mut Vec<Done>, io: &mut ClientIo<'_>) {
         if let Some(connection) = self.by_key.get_mut(&key) {
             connection.call(Callback::Outcomes(done), &mut self.shared, io);
+        } else if let (worker::KEY, Some(worker)) = (key, &mut self.worker) {
+            worker.complete(done, &mut self.shared, io);
         }
         done.clear();
     }
@@ -154,6 +161,8 @@ impl Connections {
     pub(crate) fn wake(&mut self, key: u64, io: &mut ClientIo<'_>) {
         if let Some(connection) = self.by_key.get_mut(&key).filter(|c| c.take_wakeup()) {
             connection.call(Callback::Wake, &mut self.shared, io);
+        } else if let (worker::KEY, Some(worker)) = (key, &mut self.worker) {
+            worker.poll(&mut self.shared, io);
         }
     }
 
@@ -168,6 +177,9 @@ impl Connections {
     /// whose timer has expired.
     pub(crate) fn resume(&mut self, io: &mut ClientIo<'_>) {
         let shared = &mut self.shared;
+        if let Some(worker) = self.worker.as_mut().filter(|it| it.timer().is_some()) {
+            worker.poll(shared, io);
+        }
         for _ in 0..WAKES_PER_TURN {
             let Some(&(_, key)) = shared.timers.first().filter(|(at, _)| *at <= io.now) else {
                 break;
@@ -214,6 +226,7 @@ impl Connections {
     /// Returns the time at which the next pause ends or timer expires.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = [self.shared.paused.first(), self.shared.timers.first()];
-        deadlines.into_iter().flatten().map(|(at, _)| *at).min()
+        let worker = self.worker.as_ref().and_then(Worker::timer);
+        deadlines.into_iter().flatten().map(|(at, _)| *at).chain(worker).min()
     }
 }
