@@ -60,6 +60,7 @@ mod state;
 mod sync;
 
 pub use server::connection::Connection;
+pub use server::sequencer::Sequencer;
 pub use server::{Server, Settings};
 
 // The public paths below are independent of the source layout. Code in this crate does not use

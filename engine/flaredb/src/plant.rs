@@ -64,12 +64,18 @@ pub enum Plant {
     ResentWithoutFence,
     /// The replies to a batch are given to its members in reverse order.
     BatchRepliesSwapped,
-    /// A batch whose connection has closed is run again from its start.
+    /// A request whose sequencer is lost is run again, without a fence.
     OrphanedBatchRestarted,
     /// A handoff of several partitions sends the changes of only the first one.
     LaterPartitionsNotTracked,
     /// A write that restores the value of a watched key does not abort the transaction.
     WatchComparesValues,
+    /// A batch commits although one of its delegated requests has been fenced.
+    FencedDelegateRuns,
+    /// The answers in a vote ignore the transaction's earlier steps.
+    VoteDiffersFromCommit,
+    /// An early lock that arrives after its transaction has ended is never released.
+    LateLockKept,
 }
 
 /// A deliberate bug in the autopilot.
@@ -190,6 +196,7 @@ pub fn set(plant: Option<Plant>) {
         Some(Plant::AbortAfterCommit) => Some(InEngine::AbortAfterCommit),
         Some(Plant::LocksNotRestored) => Some(InEngine::LocksNotRestored),
         Some(Plant::WaitsWithLaterLocks) => Some(InEngine::WaitsWithLaterLocks),
+        Some(Plant::LateLockKept) => Some(InEngine::LateLockKept),
         _ => None,
     });
 }

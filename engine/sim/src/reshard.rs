@@ -20,9 +20,13 @@ mod judge;
 mod keyspace;
 mod machine;
 mod model;
+mod node_messages;
 mod operator;
 mod ownership;
 mod requests;
+#[cfg(test)]
+mod round_trips;
+mod socket;
 mod transactions;
 mod write_order;
 
@@ -282,6 +286,7 @@ impl Cluster {
             ReshardEvent::Send(Peer::Collections(client)) => self.send_collection_request(client),
             ReshardEvent::Send(Peer::Keyspace) => self.send_keyspace_command(),
             ReshardEvent::Send(Peer::Operator) => self.operate_slots(),
+            ReshardEvent::Send(Peer::Sequencer) => unreachable!("a sequencer has no client"),
             ReshardEvent::Input { connection, bytes } => self.receive_input(connection, &bytes),
             ReshardEvent::Submit { place, process, submission } => {
                 self.reach_shard(place, process, submission);

@@ -205,6 +205,7 @@ impl Cluster {
             host.note_connected(peer, true);
             host.view.note_command_version(peer.node(), COMMAND_VERSION);
             host.shard.peer_shard_up(peer, self.plan.has_forwarding());
+            host.shard.enable_read_terms(peer);
             let lanes = &host.lanes;
             host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
             host.shard.greet_peer_shard(peer);

@@ -1,4 +1,4 @@
-//! Connection commands: PING, ECHO, HELLO, AUTH, RESET, QUIT and the cluster modes.
+//! Connection commands: PING, ECHO, HELLO, AUTH, RESET, QUIT, FLARE.ORDER and the cluster modes.
 
 use super::{Action, Call, CommandError, CommandResult, Role, Spec, clients};
 use crate::acl::DEFAULT;
@@ -38,6 +38,9 @@ pub(super) const COMMANDS: &[Spec] = &[
         .summary("Restores the connection's initial state.")
         .run(reset)
         .role(Role::Reset),
+    Meta::new("flare.order", 2, Keys::None, NO_SCRIPT | LOADING | STALE | FAST)
+        .docs("KEY|SEND", "Keeps the order of pipelined commands per key, or across all keys.")
+        .run(order),
 ];
 
 pub(super) const CLUSTER_COMMANDS: &[Spec] = &[
@@ -55,6 +58,15 @@ pub(super) const CLUSTER_COMMANDS: &[Spec] = &[
 /// Refuses a cluster command on the standalone port.
 pub(super) fn check_cluster_port(call: &Call<'_>) -> Result<(), CommandError> {
     if call.session.standalone { Err(CommandError::CLUSTER_DISABLED) } else { Ok(()) }
+}
+
+fn order(call: &mut Call<'_>) -> CommandResult {
+    call.session.order_per_key = match &call.args.at(1).to_ascii_lowercase()[..] {
+        b"key" => Some(true),
+        b"send" => Some(false),
+        _ => return Err(CommandError::SYNTAX),
+    };
+    call.status("OK")
 }
 
 fn asking(call: &mut Call<'_>) -> CommandResult {

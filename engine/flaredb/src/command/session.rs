@@ -12,6 +12,7 @@ use engine::{ConnectionInfo, NodeView};
 use crate::acl::DEFAULT;
 use crate::command::Spec;
 use crate::command::login::Login;
+use crate::config::tuning::Tunable;
 use crate::database::Database;
 use crate::resp::{Args, KeptArgs, Version};
 use crate::slots::slot_of;
@@ -34,6 +35,8 @@ pub(crate) struct Session {
     pub(crate) name: Vec<u8>,
     /// Reads may be answered by a replica that does not lead.
     pub(crate) read_only: bool,
+    /// The choice of FLARE.ORDER, if the client has sent it.
+    pub(super) order_per_key: Option<bool>,
     /// Whether the client connected to the standalone port, where the cluster is one server.
     pub(crate) standalone: bool,
     /// Whether it may use other databases than 0: on the standalone port, and in its scripts.
@@ -236,6 +239,7 @@ impl Session {
             login: Login::default(),
             name: Vec::new(),
             read_only: false,
+            order_per_key: None,
             standalone: false,
             has_databases: false,
             database: Database::DEFAULT,
@@ -258,6 +262,11 @@ impl Session {
     #[inline]
     pub(crate) fn database(&self) -> Database {
         self.transaction.as_ref().and_then(|open| open.database).unwrap_or(self.database)
+    }
+
+    /// Whether pipelined commands on different keys may take effect in any order.
+    pub(crate) fn orders_per_key(&self) -> bool {
+        self.order_per_key.unwrap_or_else(|| self.server().tuning().get(Tunable::OrderPerKey) == 1)
     }
 
     /// Whether the client has sent FLARE.STOREDKEYS, as a restore does.
@@ -302,6 +311,7 @@ impl Session {
     /// Forgets everything, as RESET does.
     pub(crate) fn reset(&mut self) {
         self.name.clear();
+        self.order_per_key = None;
         (self.read_only, self.replies) = (false, Replies::On);
         self.transaction = None;
         self.watched = Watched::default();

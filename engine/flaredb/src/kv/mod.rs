@@ -34,8 +34,8 @@ pub(crate) use format::answer::{changed_reply, failure, names_of, resp_header_by
 pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;
 pub(crate) use format::versions::{
-    CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, GROUPS_VERSION, HANDOFF_VERSION,
-    RELEASE_0_1_1, TRANSACTION_VERSION, USERS_VERSION, WATCH_VERSION,
+    CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, GROUPS_VERSION,
+    HANDOFF_VERSION, RELEASE_0_1_1, TRANSACTION_VERSION, USERS_VERSION, WATCH_VERSION,
 };
 pub use format::{Answer, Items, List, Query, Write, entry, glob, query};
 pub(crate) use format::{PLACE_BITS, SCAN_BUCKET_BITS, hash};

@@ -17,6 +17,7 @@ pub(crate) mod node;
 pub(crate) mod periodic;
 mod render;
 mod script_runner;
+pub(crate) mod sequencer;
 pub(crate) mod users;
 
 pub use crate::config::settings::Settings;

@@ -13,6 +13,7 @@ use crate::server::health::warnings;
 use crate::server::http::{Access, Http, Source};
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::{InFlight, Periodic, Thread};
+use crate::server::sequencer::Sequencer;
 use crate::server::{autopilot, idle, users};
 use crate::state::Server;
 
@@ -55,7 +56,7 @@ impl Node {
         let users = users::Replication::load(&server, config);
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
-        let receiver = Arc::clone(&server);
+        let (receiver, sequencers) = (Arc::clone(&server), Arc::clone(&server));
         let addresses = Addresses::resolve(config, &mut engine_config.nodes)?;
         let (listen_peer, listen_client) = addresses.listen();
         let peer_port_warning = config.peer_port_warning(listen_peer);
@@ -69,6 +70,7 @@ impl Node {
                 receiver.receive_from_node(from, message);
             })
             .state_machine(move |id| Box::new(machines.state_machine_with_scripts(id, cluster_id)))
+            .worker(move |shard| Box::new(Sequencer::new(shard, Arc::clone(&sequencers))))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
         if let Some(socket) = standalone {
             if let Some(addr) = socket.local_addr().ok().or(config.standalone) {

@@ -15,7 +15,7 @@ use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
 use crate::database::Database;
 use crate::kv::request::step_of;
-use crate::kv::script::{Context, Message, Runner, ScriptCall, Store};
+use crate::kv::script::{Context, Runner, ScriptCall, Store};
 use crate::kv::{Answer, Kv, Query};
 use crate::resp::number::parse_u64;
 use crate::resp::{KeptArgs, Version, Writer};
@@ -24,7 +24,7 @@ use crate::state::{DoorCounters, Server};
 use crate::sync::lock;
 
 /// No further script of a transaction starts once its scripts have run for this long.
-const REQUEST_TIME: Duration = Duration::from_millis(50);
+pub(super) const REQUEST_TIME: Duration = Duration::from_millis(50);
 const UNTIMED: Duration = Duration::from_secs(24 * 3600);
 
 const UNKNOWN_COMMAND: CommandError =
@@ -243,12 +243,7 @@ impl Host<'_, '_> {
         let (op, transform) =
             match (Call { args, spec, now, micros, view, session, out }).invoke()? {
                 Action::Replied if spec.publishes() => {
-                    let (channel, payload) = (args.at(1).to_vec(), args.at(2).to_vec());
-                    self.store.publish(Message {
-                        is_sharded: spec.publishes_to_shard(),
-                        channel,
-                        payload,
-                    });
+                    self.store.publish(args.at(1), args.at(2), spec.publishes_to_shard());
                     return Ok(());
                 }
                 Action::Replied => return Ok(()),

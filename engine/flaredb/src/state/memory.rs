@@ -74,6 +74,10 @@ fn encode(groups: &BTreeSet<u64>) -> Option<Vec<u8>> {
 }
 
 impl Server {
+    pub(crate) fn is_any_node_full(&self) -> bool {
+        self.ownership.memory.is_any_full()
+    }
+
     /// Returns the limit on the memory of keys and values, in bytes.
     pub(crate) fn memory_limit(&self) -> Option<u64> {
         self.ownership.memory.limit()

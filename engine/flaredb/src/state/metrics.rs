@@ -72,6 +72,19 @@ metrics! {
     write_fences: Counter, INFO "write_fences" after "locked_keys";
     /// Transactions that combined the commands of several client connections.
     shared_batches: Counter, INFO "shared_batches" after "write_fences";
+    /// Commands that ran in a read, transaction or batch across groups. A MULTI block counts once.
+    cross_group_commands: Counter, INFO "cross_group_commands" after "shared_batches";
+    /// Transactions across groups that this node has begun. A batch counts once.
+    cross_group_transactions: Counter,
+        INFO "cross_group_transactions" after "cross_group_commands";
+    /// Transactions across groups that met a lock, and waited or yielded.
+    lock_waits: Counter, INFO "lock_waits" after "cross_group_transactions";
+    /// Time of those transactions from the start of the wait to the reply, in milliseconds.
+    lock_wait_milliseconds: Counter, INFO "lock_wait_milliseconds" after "lock_waits";
+    /// Commands of this node's clients that went to the sequencer of their contended keys.
+    contended_commands: Counter, INFO "contended_commands" after "lock_wait_milliseconds";
+    /// Runs of scripts across groups, including repetitions for missing keys and after conflicts.
+    script_runs_on_copies: Counter, INFO "script_runs_on_copies" after "contended_commands";
     /// Subscribers disconnected at a limit.
     pubsub_clients_evicted: Counter, INFO "pubsub_clients_evicted" after "pubsub_waiting_bytes";
     /// Pub/sub messages and wake-ups that the queue to a peer refused or discarded.
@@ -149,7 +162,7 @@ impl Metric {
     /// Returns the value for the whole node, given the health of the cluster's groups.
     fn read(&self, server: &Server, view: &NodeView, health: &[GroupHealth]) -> u64 {
         match self.source {
-            Source::Stored(field) => server.counters.iter().map(|all| field(all).read()).sum(),
+            Source::Stored(field) => server.counter_total(field),
             Source::Total(read) => read(server),
             Source::PerCore(read) => server.doors.iter().map(read).sum(),
             Source::Gauge(read) => read(server, view),
@@ -162,6 +175,11 @@ impl Server {
     /// Returns the counters of one shard.
     pub(crate) fn counters(&self, shard: usize) -> &Counters {
         &self.counters[shard % self.counters.len()]
+    }
+
+    /// Returns the sum of a counter over all shards.
+    pub(crate) fn counter_total(&self, field: fn(&Counters) -> &Counter) -> u64 {
+        self.counters.iter().map(|all| field(all).read()).sum()
     }
 
     /// Returns what `CONFIG RESETSTAT` subtracts from each metric in `INFO`.

@@ -14,6 +14,7 @@ pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod scans;
 mod scripts;
+pub(crate) mod sequencing;
 pub(crate) mod sessions;
 pub(crate) mod slowlog;
 pub(crate) mod topology;
@@ -117,6 +118,8 @@ pub struct Server {
     doors: Vec<DoorCounters>,
     counters: Vec<metrics::Counters>,
     cores: Vec<per_core::PerCore>,
+    hints: sequencing::Hints,
+    has_fast_transactions: AtomicBool,
     groups: Groups,
     ownership: Arc<NodeOwnership>,
     clients: Mutex<BTreeMap<u64, ClientEntry>>,
@@ -168,6 +171,8 @@ impl Server {
             entry_bytes_max: OnceLock::new(),
             doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
             counters: (0..settings.shards.max(1)).map(|_| metrics::Counters::default()).collect(),
+            hints: sequencing::Hints::default(),
+            has_fast_transactions: true.into(),
             cores: (0..settings.shards.max(1)).map(|_| per_core::PerCore::default()).collect(),
             groups: Groups::new(slots.groups()),
             ownership,
@@ -384,6 +389,11 @@ impl Server {
     /// Stores the address of the standalone port once it is bound.
     pub(crate) fn set_standalone_addr(&self, addr: SocketAddr) {
         let _ = self.standalone_addr.set(addr);
+    }
+
+    /// `None` unless the server runs on an engine.
+    pub(crate) fn client(&self) -> Option<&Client> {
+        self.client.get()
     }
 
     pub(crate) fn standalone_addr(&self) -> Option<SocketAddr> {

@@ -133,8 +133,12 @@ impl Lease {
         (slot_of(&self.key), self.sequence.fence(&self.key, stamp))
     }
 
-    /// Ends a write whose reply has this size.
-    pub(crate) fn end(mut self, reply_bytes: usize) {
+    pub(crate) fn sequence(&self) -> Sequence {
+        self.sequence
+    }
+
+    /// Notes the size of the write's reply.
+    pub(crate) fn note_reply(&mut self, reply_bytes: usize) {
         self.reply_bytes = reply_bytes;
     }
 }
@@ -157,9 +161,9 @@ mod tests {
         let stuck = lease();
         let Sequence { session, .. } = stuck.sequence;
         for write in 1..=2 {
-            let later = lease();
+            let mut later = lease();
             assert_eq!(later.sequence, Sequence { session, write, first: 0 });
-            later.end(HELD_BYTES_MAX / 2);
+            later.note_reply(HELD_BYTES_MAX / 2);
         }
         assert_ne!(lease().sequence.session, session);
         assert_eq!(lease().sequence.first, 1);

@@ -6,8 +6,8 @@ use engine::{NodeId, NodeView};
 
 use super::Server;
 use crate::kv::{
-    COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, GROUPS_VERSION, RELEASE_0_1_1,
-    TRANSACTION_VERSION,
+    COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, GROUPS_VERSION,
+    RELEASE_0_1_1, TRANSACTION_VERSION,
 };
 
 impl Server {
@@ -69,6 +69,22 @@ impl Server {
     #[inline]
     pub(crate) fn command_version(&self, view: &NodeView) -> u8 {
         view.lowest_peer_command_version().min(COMMAND_VERSION)
+    }
+
+    /// Whether every node understands extended begin entries and has sequencers.
+    pub(crate) fn supports_extended_begin(&self, view: &NodeView) -> bool {
+        self.node_without(EXTENDED_BEGIN_VERSION, view).is_none()
+    }
+
+    /// For the simulator: makes this node's transactions lock after their begin entry and reply
+    /// after their commit, as large ones do.
+    #[cfg(feature = "planted-bugs")]
+    pub fn disable_fast_transactions(&self) {
+        self.has_fast_transactions.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_fast_transactions(&self) -> bool {
+        self.has_fast_transactions.load(Ordering::Relaxed)
     }
 
     /// Whether every node is known to have the command version of release 0.1.1.

@@ -160,6 +160,11 @@ impl Host {
             }
             Op::Write(entry) => self.apply(group, entry).or_else(|deferred| {
                 while self.deliver_mail() {}
+                // This host drops early lock requests, so the timer must repeat them.
+                if !self.completed.contains_key(&(group, deferred)) {
+                    self.apply(group, &self.groups[place].timer_command().unwrap()).unwrap();
+                    while self.deliver_mail() {}
+                }
                 self.take_completed(group, deferred).expect("a transaction without conflicts ends")
             }),
             Op::Admin(step) => Ok(format!("{step:?}").into()),

@@ -7,6 +7,7 @@ mod databases;
 mod groups;
 mod limits;
 mod resend;
+mod round_trips;
 mod scripts;
 mod values;
 mod work;

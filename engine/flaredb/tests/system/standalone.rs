@@ -3,6 +3,7 @@
 mod access;
 mod batches;
 mod clients;
+mod contention;
 mod databases;
 mod failover;
 mod groups;

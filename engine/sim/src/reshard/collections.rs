@@ -7,10 +7,7 @@
 
 mod checks;
 mod clients;
-mod messages;
 mod requests;
-
-use std::collections::BTreeSet;
 
 use flaredb::slots::slot_of;
 
@@ -98,8 +95,6 @@ pub(super) struct Collections {
     unread: Vec<usize>,
     /// When groups have applied steps of a handoff.
     handoff_steps: Vec<Nanos>,
-    /// The processes whose messengers know the other nodes.
-    connected: BTreeSet<u64>,
 }
 
 impl Collections {
@@ -128,6 +123,16 @@ impl Collections {
 }
 
 impl Cluster {
+    pub(super) fn count_node_message(&mut self, is_lost: bool) {
+        let count = if is_lost { Count::LostMessages } else { Count::Messages };
+        let is_counted = self.has_collections();
+        self.reshard.collections.counts.add_if(is_counted, count);
+    }
+
+    pub(super) fn count_abandoned_wait(&mut self) {
+        self.reshard.collections.counts.add(Count::Abandoned);
+    }
+
     pub(super) fn has_collections(&self) -> bool {
         self.reshard_plan().has_collections
     }

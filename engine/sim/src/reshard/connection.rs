@@ -5,16 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use engine::bare::RequestOptions;
-use engine::{
-    ConnectionInfo, ConnectionWaker, GroupId, NodeId, Op, Outcome, Protocol, ProtocolContext,
-    Ticket,
-};
+use engine::{ConnectionInfo, GroupId, NodeId, Outcome, Protocol, ProtocolContext, Ticket};
 use flaredb::resp::reply::{Reply, put_command};
 
 use super::host::{Caller, client_addr};
+use super::socket::Socket;
 use super::transactions::is_standalone;
-use super::write_order::WriteOrder;
 use super::{Count, ReshardEvent, collections};
 use crate::cluster::Cluster;
 use crate::{NANOS_PER_MS, Nanos};
@@ -35,6 +31,8 @@ pub(crate) enum Peer {
     Collections(usize),
     Keyspace,
     Operator,
+    /// None: the protocol is the sequencer of a shard.
+    Sequencer,
 }
 
 /// The words of a command.
@@ -67,29 +65,6 @@ struct Awaited {
     replies: Replies,
     /// The start of an incomplete reply.
     partial: BytesMut,
-}
-
-/// The server side of a connection.
-struct Socket {
-    protocol: flaredb::Connection,
-    input: BytesMut,
-    outcomes: Vec<(Ticket, Outcome)>,
-    outstanding: usize,
-    /// A write was submitted since the connection last had no request in flight.
-    wrote: bool,
-    /// The protocol called `hold` when it was last fed.
-    asked_hold: bool,
-    wants_input: bool,
-    /// A `Resume` event is queued.
-    is_resuming: bool,
-    /// The calls that have submitted requests since the last output.
-    round_trips: u64,
-    order: WriteOrder,
-    waker: ConnectionWaker,
-    /// When the protocol's timer expires.
-    timer: Option<Nanos>,
-    /// A call of `on_wake` is due.
-    is_woken: bool,
 }
 
 struct Connection {
@@ -139,25 +114,28 @@ impl Cluster {
             }
             _ => flaredb::Connection::new(info, server),
         };
-        let socket = Some(Socket {
-            protocol,
-            input: BytesMut::new(),
-            outcomes: Vec::new(),
-            outstanding: 0,
-            wrote: false,
-            asked_hold: false,
-            wants_input: false,
-            is_resuming: false,
-            round_trips: 0,
-            order: WriteOrder::default(),
-            waker: ConnectionWaker::default(),
-            timer: None,
-            is_woken: false,
-        });
+        self.add_connection(id, peer, node, Box::new(protocol));
+        Some(id)
+    }
+
+    /// Starts the sequencer of each shard. It is driven like a connection without a client.
+    pub(super) fn start_sequencers(&mut self, node: usize) {
+        let Some(server) = self.reshard.context(node).map(|it| Arc::clone(&it.server)) else {
+            return;
+        };
+        for shard in 0..self.plan.shards_of(node) {
+            let (id, sequencer) =
+                (self.reshard.next_id(), flaredb::Sequencer::new(shard, Arc::clone(&server)));
+            self.add_connection(id, Peer::Sequencer, node, Box::new(sequencer));
+            self.resume_soon(id);
+        }
+    }
+
+    fn add_connection(&mut self, id: u64, peer: Peer, node: usize, protocol: Box<dyn Protocol>) {
+        let socket = Some(Socket::new(protocol, peer == Peer::Sequencer));
         let connection =
             Connection { peer, node, socket, awaited: None, lag: 0, arrivals: BTreeMap::new() };
         self.reshard.connections.0.insert(id, connection);
-        Some(id)
     }
 
     /// Closes a connection that awaits no reply.
@@ -314,6 +292,7 @@ impl Cluster {
         let (is_feeding, unread) =
             (socket.outcomes.is_empty() && !socket.is_woken, socket.input.len());
         if std::mem::take(&mut socket.is_woken) {
+            socket.note_wakeup();
             socket.protocol.on_wake(&mut context);
         }
         for (ticket, outcome) in socket.outcomes.drain(..) {
@@ -450,33 +429,7 @@ impl Cluster {
             Peer::Collections(client) => self.collection_answered(client, &replies),
             Peer::Keyspace => self.keyspace_command_answered(&replies),
             Peer::Operator => self.operator_answered(&replies),
+            Peer::Sequencer => unreachable!("a sequencer has no client"),
         }
-    }
-}
-
-impl Socket {
-    fn awaits_outcome(&self) -> bool {
-        self.outstanding > 0 || self.protocol.has_delegated_write()
-    }
-
-    /// Counts new requests as in flight, and adds their options.
-    fn submit(
-        &mut self,
-        connection: u64,
-        requests: Vec<(GroupId, Op, Ticket)>,
-        forwarded: &[usize],
-    ) -> Vec<(GroupId, Op, Ticket, RequestOptions)> {
-        self.wrote &= self.outstanding > 0;
-        self.outstanding += requests.len();
-        let options = RequestOptions::default().connection(connection, self.protocol.pipeline());
-        let with_options = |(index, (group, op, ticket))| {
-            self.wrote |= matches!(op, Op::Write(_)) && ticket != Ticket::NOBODY;
-            if matches!(op, Op::Write(_)) && !forwarded.contains(&index) {
-                self.order.submitted(group, ticket);
-            }
-            let options = options.forward(forwarded.contains(&index)).follows_writes(self.wrote);
-            (group, op, ticket, options.unawaited(ticket == Ticket::NOBODY))
-        };
-        requests.into_iter().enumerate().map(with_options).collect()
     }
 }

@@ -122,6 +122,9 @@ impl Cluster {
         if node % 2 == 0 {
             server.disable_small_script_copies();
         }
+        if self.seed % 3 == 0 && node > 0 {
+            server.disable_fast_transactions();
+        }
         let view = new_view(self.nodes[node].id(), &self.plan.of_node(node));
         let process = self.reshard.next_id();
         let (maintenance, ownership) = (Maintenance::default(), Rc::clone(&self.reshard.ownership));
@@ -133,6 +136,8 @@ impl Cluster {
         let autopilot = Autopilot::new(process);
         let context = NodeContext { process, server, view, maintenance, autopilot, ownership };
         self.reshard.servers.running.insert(node, context);
+        self.connect_messengers(node);
+        self.start_sequencers(node);
         self.schedule(self.now + MAINTENANCE_INTERVAL, ReshardEvent::Maintain { node, process });
     }
 

@@ -75,7 +75,8 @@ pub(super) struct TransactionPlan {
     kinds: [Kind; 3],
     has_cuts: bool,
     has_scripts: bool,
-    /// The clients of a burst use one core of one node, so that they share batches.
+    /// The clients have no sessions, so that they share batches. In every other burst they use one
+    /// core of one node.
     shares_batches: bool,
 }
 

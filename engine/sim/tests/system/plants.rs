@@ -162,6 +162,9 @@ fn transaction_bugs_are_found() {
         (ReshardPlant::ResentWithoutFence, "Strict Serializability"),
         (ReshardPlant::BatchRepliesSwapped, "Strict Serializability"),
         (ReshardPlant::OrphanedBatchRestarted, "Strict Serializability"),
+        (ReshardPlant::FencedDelegateRuns, "Strict Serializability"),
+        (ReshardPlant::VoteDiffersFromCommit, "Strict Serializability"),
+        (ReshardPlant::LateLockKept, "Transactions End"),
     ] {
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.reshard_plant = Some(plant);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::poll::Sample;
+use crate::server::http::cross_group::CrossGroupWork;
 use crate::server::http::ownership::{HandoffStats, Ranges, TransactionState};
 use crate::server::http::state::{GroupState, NodeState, StageState};
 use crate::state::memory::MemoryState;
@@ -46,6 +47,8 @@ pub(super) struct NodeStats {
     pub(super) memory_used: Option<u64>,
     pub(super) memory_state: MemoryState,
     pub(super) transactions: TransactionState,
+    /// Since the node started.
+    pub(super) cross_group: CrossGroupWork,
     pub(super) cores: Vec<CoreStats>,
 }
 
@@ -172,6 +175,7 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
         client_addr: own.and_then(|node| node.client_addr.clone()),
         uptime_seconds: now.uptime_seconds,
         transactions: now.transactions.clone(),
+        cross_group: now.cross_group,
         peer_port_open: now.peer_port_open,
         memory_limit: now.memory_limit,
         memory_used: now.memory_used,

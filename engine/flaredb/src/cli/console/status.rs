@@ -69,6 +69,13 @@ pub(super) fn text(overview: &Overview) -> String {
     for node in transacting {
         let _ = writeln!(text, "  node {}: {}", node.node, node.transactions);
     }
+    let crossing = Vec::from_iter(nodes.iter().filter(|node| !node.cross_group.is_empty()));
+    if !crossing.is_empty() {
+        text += "\nwork across groups, since each node started:\n";
+    }
+    for node in crossing {
+        let _ = writeln!(text, "  node {}: {}", node.node, node.cross_group);
+    }
     for (addr, why) in silent {
         let _ = writeln!(text, "\nno reply from {addr}: {why}");
     }

@@ -291,6 +291,7 @@ mod tests {
             memory_limit: None,
             memory_used: None,
             memory_state: Default::default(),
+            cross_group: Default::default(),
             transactions: Default::default(),
             cores: vec![core],
         };

@@ -25,6 +25,7 @@ pub(in crate::kv) const COVERED: u8 = b'[';
 /// The envelopes of `distributed`, likewise.
 pub(in crate::kv) const REROUTE: u8 = b'<';
 pub(in crate::kv) const VERSIONED: u8 = b'^';
+pub(in crate::kv) const WAITED: u8 = b'@';
 
 /// No item of an array may be this long; it stands for nil.
 const NIL_LENGTH: u64 = u32::MAX as u64;

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use super::begin_options::BeginOptions;
 use super::codec::Reader;
 use super::versions::{EXCERPT_VERSION, RELEASE_0_1_1, WATCH_VERSION};
 
@@ -31,7 +32,7 @@ impl CopyFlags {
             reader.bytes().is_some() && std::iter::from_fn(|| reader.varint()).count() % 2 == 1
         };
         match operands {
-            [rest @ .., bits @ 1..=3] if has_flags(Reader(operands)) => {
+            [rest @ .., bits @ 1..=3] if has_flags(Reader(BeginOptions::split(operands).1)) => {
                 (rest, Self { in_place: bits & 1 != 0, stores_equal: bits & 2 != 0 })
             }
             _ => (operands, Self::default()),

@@ -1,6 +1,7 @@
 //! The encodings of entries, queries, replies and records, and their command versions.
 
 pub(super) mod answer;
+pub(super) mod begin_options;
 pub(super) mod codec;
 pub(super) mod copy_flags;
 pub mod entry;

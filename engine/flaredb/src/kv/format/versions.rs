@@ -52,3 +52,6 @@ pub(in crate::kv) const DATABASES_VERSION: u8 = 13;
 
 /// The command version that introduced the registration of watched keys.
 pub(crate) const WATCH_VERSION: u8 = 14;
+
+/// The command version that introduced extended begin entries.
+pub(crate) const EXTENDED_BEGIN_VERSION: u8 = 14;

@@ -4,10 +4,12 @@
 //! transaction, so it needs no command version of its own. With slow commands it has a low
 //! [work limit](crate::kv::work), so that they run one at a time if their values are large.
 
+use std::borrow::Cow;
 use std::ops::Add;
 
 use bytes::Bytes;
 use engine::Op;
+use serde::{Deserialize, Serialize};
 
 use super::distributed::is_over_limit;
 use crate::kv::format::answer::ArrayWriter;
@@ -17,6 +19,7 @@ use crate::kv::format::{Answer, Query, Write};
 use crate::kv::partition::checked::{checked, may_reply_long};
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::{Decoded, Envelope, step_of};
+use crate::kv::partition::verdict::Verdict;
 use crate::kv::partition::work::{BATCH_WORK_MAX, is_slow, metered};
 
 /// The limits of a batch. Within them, its replies exceed no limit unless they return stored data.
@@ -27,7 +30,8 @@ const SCRIPTS_MAX: usize = 256;
 const SCRIPT_BYTES_MAX: usize = 1 << 20;
 
 /// What decides whether requests can form a batch. The sum of two shapes is that of both requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Node messages carry its fields in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shape {
     requests: usize,
     scripts: usize,
@@ -73,6 +77,10 @@ impl Shape {
 
     pub(crate) fn writes(self) -> bool {
         self.writes
+    }
+
+    pub(crate) fn requests(self) -> usize {
+        self.requests
     }
 
     pub(crate) fn has_scripts(self) -> bool {
@@ -126,12 +134,12 @@ pub(crate) fn merge<'a>(
     for op in requests {
         let block = Envelope::of_op(op).transaction().map(|(_, steps)| steps);
         match block {
-            Some(block) => steps.extend(block.iter().map(<[u8]>::to_vec)),
-            None => steps.push(step_of(op).encode()),
+            Some(block) => steps.extend(block.iter().map(Cow::Borrowed)),
+            None => steps.push(step_of(op).encode().into()),
         }
         blocks.push(block.map(|block| block.len()));
     }
-    let entry = entry::transaction(stamp, std::iter::empty(), steps.iter().map(Vec::as_slice));
+    let entry = entry::transaction(stamp, std::iter::empty(), steps.iter().map(|step| &step[..]));
     let layout = Layout { blocks, writes: shape.writes };
     if shape.is_slow && supports_metered {
         return (metered(&entry, BATCH_WORK_MAX), layout);
@@ -140,6 +148,30 @@ pub(crate) fn merge<'a>(
 }
 
 impl Layout {
+    /// The layout of the first requests of a batch that writes.
+    pub(super) fn of_blocks(blocks: Vec<Option<usize>>) -> Self {
+        Self { blocks, writes: true }
+    }
+
+    pub(crate) fn blocks(&self) -> &[Option<usize>] {
+        &self.blocks
+    }
+
+    /// Like [`Layout::split`]. If the reply has a verdict, each request gets a verdict of its own,
+    /// with its messages. Sessions cache these replies, so they are replicated state.
+    pub(crate) fn split_with_messages(&self, reply: &Bytes) -> Option<Vec<Bytes>> {
+        let Some(verdict) = Verdict::of_reply(reply) else { return self.split(reply) };
+        let Verdict::Done { id, answer, messages } = verdict else { return None };
+        let (mut all, mut end) = (messages.into_iter().peekable(), 0);
+        let shares =
+            self.split(&answer.into())?.into_iter().zip(&self.blocks).map(|(answer, block)| {
+                end += block.unwrap_or(1);
+                let messages = std::iter::from_fn(|| all.next_if(|it| it.script < end)).collect();
+                Verdict::Done { id, answer: answer.into(), messages }.to_reply().into()
+            });
+        Some(shares.collect())
+    }
+
     /// Returns the reply to each request. `None` means that the batch has exceeded a limit and had
     /// no effect, so that its requests may succeed separately.
     pub(crate) fn split(&self, reply: &Bytes) -> Option<Vec<Bytes>> {

@@ -16,6 +16,7 @@ use super::Kv;
 use super::distributed::Plan;
 use crate::kv::format::Write;
 use crate::kv::format::answer::{error, is_error};
+use crate::kv::format::begin_options::BeginOptions;
 use crate::kv::format::codec::Operand::{Raw, Varint};
 use crate::kv::format::codec::{Reader, encode, header};
 use crate::kv::format::entry::{self, Step};
@@ -181,8 +182,9 @@ impl Kv {
         let is_full =
             |group| memory.is_on_full_peer(group) || group == self.group && memory.is_full();
         let (request, key) = match header(entry)? {
-            (entry::BEGIN, _, operands) => {
-                let Step::Write(request) = Step::decode(Reader(operands).bytes()?)? else {
+            (entry::BEGIN | entry::EXTENDED_BEGIN, _, operands) => {
+                let (_, plain) = BeginOptions::split(operands);
+                let Step::Write(request) = Step::decode(Reader(plain).bytes()?)? else {
                     return None;
                 };
                 let plan = Plan::decode(operands)?;

@@ -289,7 +289,9 @@ impl StateMachine for Kv {
     }
 
     fn is_final(&self, answer: &[u8]) -> bool {
-        Answer::is_final(answer) && !memory::is_out_of_memory(answer)
+        // A read across groups has found a lock, which a proposed entry may release.
+        let is_locked = answer.len() == 1 && Answer::decode(answer) == Some(Answer::Changed);
+        Answer::is_final(answer) && !is_locked && !memory::is_out_of_memory(answer)
     }
 
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {

@@ -12,21 +12,13 @@ use bytes::Bytes;
 use super::memory::UNDECIDED;
 use super::script::Request;
 use crate::kv::format::answer::is_error;
+pub(crate) use crate::kv::format::begin_options::Sequence;
 use crate::kv::format::codec::header;
 use crate::kv::format::entry::{self, Step};
 use crate::kv::partition::checked::{ReplyLimit, is_checked};
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::Envelope;
 use crate::kv::partition::sessions::{ACKNOWLEDGED, FULL, LOST, NOT_KEPT, Numbered};
-
-/// The place of a write in a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sequence {
-    pub(crate) session: u64,
-    pub(crate) write: u64,
-    /// The lowest write whose reply is still needed.
-    pub(crate) first: u64,
-}
 
 /// How a request can be sent again after an unknown outcome.
 #[derive(Debug, PartialEq, Eq)]

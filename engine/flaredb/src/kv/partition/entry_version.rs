@@ -6,6 +6,7 @@ use super::checks::is_check;
 use super::excerpt::ExcerptQuery;
 use super::types::Operation;
 use super::verdict::is_verdict;
+use crate::kv::format::begin_options::BeginOptions;
 use crate::kv::format::codec::{Reader, VERSION, header};
 use crate::kv::format::copy_flags::CopyFlags;
 use crate::kv::format::entry::{self, Step};
@@ -31,7 +32,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::USERS, query::EXCERPT),
     (entry::GROUPS_MAIL, query::EXCERPT),
     (entry::DATABASES_MAIL, query::IN_DATABASE),
-    (entry::WATCH_MAIL, query::WATCH),
+    (entry::EXTENDED_BEGIN, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -57,6 +58,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
         entry::BEGIN => {
             of_request(bytes).max(header(bytes).map(|it| CopyFlags::split(it.2).1.version()))
         }
+        entry::EXTENDED_BEGIN => of_request(bytes),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),
         _ => return own,
@@ -65,7 +67,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
 }
 
 fn of_request(begin: &[u8]) -> Option<u8> {
-    header(begin).and_then(|(.., plan)| Reader(plan).bytes()).map(of_step)
+    header(begin).and_then(|(.., plan)| Reader(BeginOptions::split(plan).1).bytes()).map(of_step)
 }
 
 fn of_steps(bytes: &[u8], has_limit: bool) -> Option<u8> {

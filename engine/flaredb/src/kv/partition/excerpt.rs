@@ -109,6 +109,11 @@ impl<'a> ExcerptQuery<'a> {
         Self::encode(key, Claim::default(), Types::ALL, 0, &BTreeSet::new(), &[])
     }
 
+    /// Like [`ExcerptQuery::encode_whole`], for a value of up to `bytes_max`.
+    pub(in crate::kv) fn encode_small(key: &[u8], bytes_max: usize) -> Bytes {
+        Self::encode(key, Claim::default(), Types::NONE, bytes_max, &BTreeSet::new(), &[])
+    }
+
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (EXCERPT, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);

@@ -11,9 +11,12 @@
 //!
 //! In the answer of a transaction, a zero byte and a varint stand for the answer to that step of
 //! the effects entry.
+//!
+//! In a batch with delegated requests, a message's flag is followed by the index of the script that
+//! has published it (varint), unless that is 0.
 
 use super::request::Envelope;
-use crate::kv::format::answer::{ArrayWriter, failure};
+use crate::kv::format::answer::{ArrayWriter, failure, written};
 use crate::kv::format::codec::{Reader, put_bytes, put_varint};
 use crate::kv::format::entry::Step;
 use crate::kv::format::{Answer, Items};
@@ -30,6 +33,8 @@ pub(crate) struct Message {
     pub(crate) is_sharded: bool,
     pub(crate) channel: Vec<u8>,
     pub(crate) payload: Vec<u8>,
+    /// The index of its script in a batch with delegated requests. Otherwise 0.
+    pub(crate) script: usize,
 }
 
 /// The result of evaluating a request.
@@ -50,14 +55,29 @@ impl Verdict {
 
     /// Encodes the verdict as a step of a transaction.
     pub(in crate::kv) fn encode(&self) -> Vec<u8> {
-        let mut out = Step::Known(&[MARK]).encode();
+        self.append_to(Step::Known(&[MARK]).encode())
+    }
+
+    /// Encodes a reply for [`Verdict::of_reply`].
+    pub(crate) fn to_reply(&self) -> Vec<u8> {
+        let (mut answer, mut reply) = (Vec::new(), Vec::new());
+        written(&mut answer, &[MARK]);
+        ArrayWriter::answers(&mut reply).item(Some(&self.append_to(answer)));
+        reply
+    }
+
+    fn append_to(&self, mut out: Vec<u8>) -> Vec<u8> {
         match self {
             Self::Done { id, answer, messages } => {
                 out.push(DONE);
                 put_bytes(&mut out, &id.to_le_bytes());
                 put_bytes(&mut out, answer);
-                for Message { is_sharded, channel, payload } in messages {
-                    put_bytes(&mut out, &[u8::from(*is_sharded)]);
+                for Message { is_sharded, channel, payload, script } in messages {
+                    let mut flag = vec![u8::from(*is_sharded)];
+                    if *script > 0 {
+                        put_varint(&mut flag, *script as u64);
+                    }
+                    put_bytes(&mut out, &flag);
                     put_bytes(&mut out, channel);
                     put_bytes(&mut out, payload);
                 }
@@ -88,7 +108,10 @@ impl Verdict {
                 let mut messages = Vec::new();
                 while let Some(flag) = items.next() {
                     let (channel, payload) = (items.next()?, items.next()?);
-                    messages.push(Message { is_sharded: flag != [0], channel, payload });
+                    let mut flag = Reader(&flag);
+                    let (is_sharded, script) =
+                        (flag.u8()? != 0, flag.varint().unwrap_or(0) as usize);
+                    messages.push(Message { is_sharded, channel, payload, script });
                 }
                 Self::Done { id, answer: resolve_references(answer, steps), messages }
             }
@@ -114,6 +137,14 @@ fn resolve_references(answer: Vec<u8>, steps: Items<'_>) -> Vec<u8> {
         answers.item(reference.map_or(one, |step| *steps.get(step as usize)?));
     }
     resolved
+}
+
+/// Whether an encoded verdict refers to no answer of its effects entry.
+pub(in crate::kv) fn is_whole_reply(verdict: &[u8]) -> bool {
+    let [MARK, DONE, items @ ..] = verdict else { return true };
+    let answer = Reader(items).list().and_then(|items| items.iter().nth(1));
+    let Some(Answer::Answers(all)) = answer.and_then(Answer::decode) else { return true };
+    !all.iter().flatten().any(|one| one.starts_with(&[MARK]))
 }
 
 /// Whether the known reply of a step is a verdict.

@@ -3,22 +3,25 @@
 //! They take effect in send order because only one [`Job`] runs at a time, and never together with
 //! a request that is not forwarded. To keep pipelines fast, a run of commands becomes one
 //! [batch](crate::kv::batch). A run that writes to several groups also shares its job with those of
-//! [other connections](super::batch_queue). Scripts take this path on both ports, because they may
-//! have to be run again.
+//! [other connections](super::batches). Scripts take this path on both ports, because they may have
+//! to be run again.
+//!
+//! With order per key, consecutive commands that each stay in one group form one run per group.
+//! These runs are in flight together, and take no locks.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use engine::{NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
+use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
-use super::batch_queue::{Run, Settled};
 use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::batch::{Layout, Shape, merge};
 use crate::kv::distributed::KEYS_MAX;
+use crate::kv::later;
 use crate::kv::request::Envelope;
-use crate::kv::{hash, later};
-use crate::server::job::{Job, KeyedJob, ScriptJob, without_redirect};
+use crate::server::job::{Job, without_redirect};
 use crate::slots::Route;
+use crate::state::sequencing::{Run, Settled};
 
 /// Parsing pauses while this many commands or bytes wait.
 const COMMANDS_MAX: usize = 1024;
@@ -35,35 +38,44 @@ struct Command {
     slots: Vec<u16>,
     /// `None` if it must run alone.
     shape: Option<Shape>,
+    /// The connection had order per key when it sent the command.
+    orders_per_key: bool,
+}
+
+/// The commands of a run that has started.
+#[derive(Debug)]
+struct Flight {
+    commands: Vec<Command>,
+    /// Set if there are several.
+    layout: Option<Layout>,
 }
 
 /// The forwarded commands of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Forwarded {
-    commands: VecDeque<Command>,
+    /// In send order.
+    waiting: VecDeque<Command>,
+    flights: Vec<Flight>,
+    /// A run has failed so that later commands could overtake it or its retry.
+    is_order_broken: bool,
+    /// The number and the size of the commands without an outcome.
+    count: usize,
     bytes: usize,
-    /// How many of the first commands belong to the running job.
-    running: usize,
-    /// Set while this connection's job is a batch of several commands.
-    pub(super) layout: Option<Layout>,
 }
 
 impl Forwarded {
     pub(super) fn is_busy(&self) -> bool {
-        !self.commands.is_empty()
+        self.count > 0
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.commands.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
+        self.count >= COMMANDS_MAX || self.bytes >= BYTES_MAX
     }
 
-    /// The lowest declared slot of the first command. There must be one.
-    pub(super) fn first_slot(&self) -> u16 {
-        self.commands[0].slots[0]
-    }
-
-    fn pop(&mut self) -> Option<Command> {
-        self.commands.pop_front().inspect(|command| self.bytes -= command.op.bytes())
+    /// Takes back commands that have had no effect.
+    fn requeue(&mut self, commands: impl IntoIterator<Item = Command>) {
+        self.waiting.extend(commands);
+        self.waiting.make_contiguous().sort_by_key(|command| command.ticket);
     }
 }
 
@@ -91,138 +103,180 @@ impl Connection {
             return self.abandon_watching();
         }
         let (shape, writes) = (Shape::of(&op, keys), matches!(op, Op::Write(_)));
-        let command = Command { ticket: self.ticket(), op, slots, shape };
+        let orders_per_key = self.session.orders_per_key();
+        let command = Command { ticket: self.ticket(), op, slots, shape, orders_per_key };
         self.push(0, Route::default(), values, writes, State::Outstanding);
         self.forwarded.bytes += command.op.bytes();
-        self.forwarded.commands.push_back(command);
+        self.forwarded.count += 1;
+        self.forwarded.waiting.push_back(command);
     }
 
-    pub(super) fn groups_of(&self, slots: &[u16]) -> Vec<engine::GroupId> {
+    pub(super) fn groups_of<'s>(&self, slots: impl IntoIterator<Item = &'s u16>) -> Vec<GroupId> {
         let table = self.server.slot_table();
-        let mut groups = Vec::from_iter(slots.iter().map(|slot| table.group_of(*slot)));
+        let mut groups = Vec::from_iter(slots.into_iter().map(|slot| table.group_of(*slot)));
         groups.sort_unstable();
         groups.dedup();
         groups
     }
 
-    /// Starts the next job, unless one is running.
+    /// Starts the next runs, unless some are in flight.
     #[inline]
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
-        while self.forwarded.is_busy() && self.forwarded.running == 0 {
-            let run = self.next_run(context.view());
-            self.forwarded.running = run.ops.len();
-            match self.queue_for(&run, context.view(), context.unix_ms()) {
-                Some(queue) => self.join_queue(queue, run, context),
-                None => self.start_run(run, context),
+        while self.forwarded.is_busy() && self.forwarded.flights.is_empty() {
+            let by_group = self.take_runs_by_group(context.view());
+            if by_group.is_empty() {
+                let length = self.run_length(context.view());
+                let commands = self.forwarded.waiting.drain(..length).collect();
+                self.start_run(commands, true, context);
             }
+            by_group.into_values().for_each(|commands| self.start_run(commands, false, context));
         }
     }
 
-    /// Returns the first command, and those after it that form a batch with it.
-    fn next_run(&self, view: &NodeView) -> Run {
-        let (all, first) = (&self.forwarded.commands, &self.forwarded.commands[0]);
-        let (ops, slots) = (vec![first.op.clone()], first.slots.clone());
-        let mut run = Run { ops, slots, shape: first.shape.unwrap_or_default() };
-        if all.len() == 1 || first.shape.is_none() {
-            return run;
+    /// With order per key, takes the first commands as long as each stays in one group.
+    fn take_runs_by_group(&mut self, view: &NodeView) -> BTreeMap<GroupId, Vec<Command>> {
+        let (mut runs, waiting) = (BTreeMap::<_, Vec<_>>::new(), &mut self.forwarded.waiting);
+        if waiting.len() == 1 || !self.server.supports_0_1_1(view) {
+            return runs;
         }
-        let (own, checks) = (run.shape, self.server.supports_0_1_1(view));
-        let mut spans_slots = first.slots.len() > 1;
+        // Another thread may change the table meanwhile, and a slot must stay in one run.
+        let (table, mut routes, mut sum) =
+            (self.server.slot_table(), BTreeMap::new(), Shape::default());
+        let mut group_of =
+            |slot: &u16| *routes.entry(*slot).or_insert_with(|| table.group_of(*slot));
+        while let Some(Command { slots, shape: Some(shape), orders_per_key: true, .. }) =
+            waiting.front()
+        {
+            let group = group_of(&slots[0]);
+            sum = sum + *shape;
+            // A script may use keys that it does not declare.
+            if sum.has_scripts()
+                || !sum.is_valid(true)
+                || slots.iter().any(|it| group_of(it) != group)
+            {
+                break;
+            }
+            runs.entry(group).or_default().extend(waiting.pop_front());
+        }
+        runs
+    }
+
+    /// Counts the first command, and those after it that form a batch with it.
+    fn run_length(&self, view: &NodeView) -> usize {
+        let (all, first) = (&self.forwarded.waiting, &self.forwarded.waiting[0]);
+        let Some(own) = first.shape.filter(|_| all.len() > 1) else { return 1 };
+        let (mut length, mut total, checks) = (1, own, self.server.supports_0_1_1(view));
         for next in all.iter().skip(1) {
             // The leader evaluates scripts in one slot, which is faster than a larger batch.
             let is_apart = own.has_scripts()
                 && next.slots != first.slots
                 && (first.slots.len() == 1 || next.slots.len() == 1);
-            let sum = next.shape.map(|shape| run.shape + shape);
-            let Some(shape) = sum.filter(|sum| !is_apart && sum.is_valid(checks)) else { break };
-            run.ops.push(next.op.clone());
-            run.slots.extend(&next.slots);
-            run.shape = shape;
-            spans_slots |= next.slots.len() > 1;
+            let sum = next.shape.map(|shape| total + shape);
+            let Some(sum) = sum.filter(|sum| !is_apart && sum.is_valid(checks)) else { break };
+            (length, total) = (length + 1, sum);
         }
-        let is_faster = run.ops.len() >= BATCH_COMMANDS_MIN
-            || spans_slots
-            || self.groups_of(&run.slots).len() == 1;
-        if !is_faster || self.server.node_without_transactions(view).is_some() {
-            run.ops.truncate(1);
-            run.slots.truncate(first.slots.len());
-            run.shape = own;
-        }
-        run
+        let is_faster = length >= BATCH_COMMANDS_MIN
+            || all.range(..length).any(|command| command.slots.len() > 1)
+            || self.groups_of(all.range(..length).flat_map(|command| &command.slots)).len() == 1;
+        if is_faster && self.server.node_without_transactions(view).is_none() { length } else { 1 }
     }
 
-    /// Starts the job of a run, which may have the commands of other connections too.
-    pub(super) fn start_run(&mut self, run: Run, context: &mut ProtocolContext<'_>) {
-        let Run { mut ops, mut slots, shape } = run;
-        let (ticket, is_batch) = (self.forwarded.commands[0].ticket, ops.len() > 1);
-        let (op, writes) = if is_batch {
+    /// Starts the job of some commands. If it `may_share`, a sequencer may run them instead.
+    fn start_run(
+        &mut self,
+        commands: Vec<Command>,
+        may_share: bool,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        let shape = commands.iter().filter_map(|it| it.shape).fold(Shape::default(), |a, b| a + b);
+        let mut slots = Vec::from_iter(commands.iter().flat_map(|it| &it.slots).copied());
+        let (op, layout) = if let [only] = &commands[..] {
+            (only.op.clone(), None)
+        } else {
             self.now = later(self.now, context.unix_ms());
             let supports_metered = self.server.supports_0_1_1(context.view());
-            let (entry, layout) = merge(ops.iter(), shape, self.now, supports_metered);
-            self.forwarded.layout = Some(layout);
+            let (entry, layout) =
+                merge(commands.iter().map(|it| &it.op), shape, self.now, supports_metered);
             slots.sort_unstable();
             slots.dedup();
-            (Op::Write(entry), shape.writes())
-        } else {
-            let writes = matches!(ops[0], Op::Write(_));
-            (ops.swap_remove(0), writes)
+            (Op::Write(entry), Some(layout))
         };
-        let job = match op {
-            Op::Write(entry) if Envelope::of_entry(&entry).has_script() => {
-                // The ID is logged. The shift gives the IDs of the releases, which fixtures pin.
-                let origin = [context.view().node().0, self.session.id, ticket.0 << 16];
-                let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
-                let job = ScriptJob::new(entry, id, is_batch, &self.server, context.unix_ms());
-                Job::Script(Box::new(job))
-            }
-            op => Job::Keyed(Box::new(KeyedJob::new(op, slots, writes).with_batch(is_batch))),
-        };
-        self.start_job(job, ticket, context);
+        let (run, first, first_slot) =
+            (Run { op, slots, shape }, commands[0].ticket, commands[0].slots[0]);
+        self.forwarded.flights.push(Flight { commands, layout });
+        let queue =
+            may_share.then(|| self.queue_for(&run, first_slot, context.view(), context.unix_ms()));
+        if let Some(queue) = queue.flatten() {
+            return self.join_queue(queue, run, first, context);
+        }
+        // A script's ID is logged. The shift gives the IDs of the releases, which fixtures pin.
+        let job =
+            Job::of_run(run, Vec::new(), [self.session.id, first.0 << 16], &self.server, context);
+        self.start_job(job, first, context);
     }
 
-    /// Handles the outcome of this connection's job.
-    pub(super) fn finish_forwarded(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        let settled = match (self.forwarded.layout.take(), outcome.map_err(without_redirect)) {
-            (Some(layout), Ok(reply)) => {
-                layout.split(&reply).map_or(Settled::TooLarge, Settled::Replies)
+    /// Ends the run that begins with `first`.
+    pub(super) fn finish_run(
+        &mut self,
+        first: Ticket,
+        settled: Settled,
+        spans_groups: bool,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        let place = self.forwarded.flights.iter().position(|it| it.commands[0].ticket == first);
+        let Some(place) = place else { unreachable!("a run ends once") };
+        let flight = self.forwarded.flights.swap_remove(place);
+        self.settle_flight(flight, settled, spans_groups, context);
+        // The client may see a failure only once all runs have ended.
+        if self.forwarded.flights.is_empty() && std::mem::take(&mut self.forwarded.is_order_broken)
+        {
+            while let Some(command) = self.forwarded.waiting.pop_front() {
+                self.settle(command, Err(RequestError::NoLeader), context);
             }
-            (Some(_), Err(RequestError::TooLarge | RequestError::TooNew { .. })) => {
-                Settled::TooLarge
-            }
-            (_, outcome) => Settled::Outcome(outcome),
-        };
-        let settled = self.finish_batch(settled, context.unix_micros());
-        self.settle_run(settled, context);
-    }
-
-    /// Gives the commands of the current run their replies, or leaves them for another job.
-    pub(super) fn settle_run(&mut self, settled: Settled, context: &mut ProtocolContext<'_>) {
-        let commands = std::mem::take(&mut self.forwarded.running);
-        debug_assert!((1..=self.forwarded.commands.len()).contains(&commands));
-        self.membership.note(&settled, context.unix_ms());
-        // After these errors, later commands could overtake the command or its retry.
-        let breaks_order = |error: &RequestError| {
-            error.is_retryable() || matches!(error, RequestError::Uncertain { .. })
-        };
-        match settled {
-            Settled::Replies(all) => all.into_iter().for_each(|it| self.settle(Ok(it), context)),
-            Settled::Outcome(outcome) => {
-                (0..commands).for_each(|_| self.settle(outcome.clone(), context));
-                while outcome.as_ref().is_err_and(breaks_order) && self.forwarded.is_busy() {
-                    self.settle(Err(RequestError::NoLeader), context);
-                }
-            }
-            Settled::TooLarge => {
-                let run = self.forwarded.commands.iter_mut().take(commands);
-                run.for_each(|command| command.shape = None);
-            }
-            Settled::Excluded => {}
         }
     }
 
-    /// Gives the first command its outcome.
-    fn settle(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        let Some(Command { ticket, slots, .. }) = self.forwarded.pop() else { return };
+    /// Gives the commands of a run their replies, or queues them again.
+    fn settle_flight(
+        &mut self,
+        Flight { commands, layout }: Flight,
+        Settled { outcome, script_slots }: Settled,
+        spans_groups: bool,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        if let Some(used) = script_slots {
+            self.membership.note_script(commands[0].slots[0], used);
+        }
+        self.membership.set_excluded(outcome.is_none());
+        let Some(outcome) = outcome else { return self.forwarded.requeue(commands) };
+        let outcome = outcome.map_err(without_redirect);
+        let replies = layout.as_ref().and_then(|layout| layout.split(outcome.as_ref().ok()?));
+        let is_too_large = layout.is_some()
+            && replies.is_none()
+            && matches!(outcome, Ok(_) | Err(RequestError::TooLarge | RequestError::TooNew { .. }));
+        if is_too_large || outcome.is_err() {
+            self.membership.note_failure(context.unix_ms());
+        }
+        if is_too_large {
+            // The batch had no effect, and its commands may succeed one at a time.
+            return self
+                .forwarded
+                .requeue(commands.into_iter().map(|it| Command { shape: None, ..it }));
+        } else if spans_groups {
+            self.server.counters(self.shard).cross_group_commands.add(commands.len() as u64);
+        }
+        let mut replies = replies.into_iter().flatten();
+        for command in commands {
+            self.settle(command, replies.next().map_or_else(|| outcome.clone(), Ok), context);
+        }
+        self.forwarded.is_order_broken |= outcome
+            .is_err_and(|it| it.is_retryable() || matches!(it, RequestError::Uncertain { .. }));
+    }
+
+    fn settle(&mut self, command: Command, outcome: Outcome, context: &mut ProtocolContext<'_>) {
+        let Command { ticket, op, slots, .. } = command;
+        self.forwarded.count -= 1;
+        self.forwarded.bytes -= op.bytes();
         if let Some(error) = self.refusal_to_fence(&outcome) {
             self.fence_groups(&self.groups_of(&slots), error);
         }

@@ -13,7 +13,7 @@ use crate::command::CommandError;
 use crate::command::session::{Replies, Session, is_local};
 use crate::resp::parser::Discard;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
-use crate::server::job::FanOut;
+use crate::server::job::{FanOut, Jobs, is_job};
 use crate::server::render;
 use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
@@ -26,13 +26,11 @@ use forward::Forwarded;
 use order::Order;
 use reply_queue::{LONG_BYTES_MIN, is_behind, within_limit};
 use routing::{MovedRequest, Routing, is_probe};
-use runner::{Jobs, is_job};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
 mod access;
 mod barrier;
-mod batch_queue;
 mod batches;
 mod blocking;
 mod budget;
@@ -76,7 +74,8 @@ pub struct Connection {
     /// The wait of the current command for the peers.
     barrier: Option<barrier::Barrier>,
     routing: Routing,
-    jobs: Jobs,
+    /// Each with the ticket of its first command.
+    jobs: Jobs<Ticket>,
     forwarded: Forwarded,
     membership: Membership,
     blocking: Blocking,
@@ -154,7 +153,7 @@ impl Connection {
             pubsub: pubsub::PubSub::default(),
             barrier: None,
             routing: Routing::default(),
-            jobs: Jobs::default(),
+            jobs: Jobs::new(info.shard),
             forwarded: Forwarded::default(),
             membership: Membership::default(),
             blocking: Blocking::default(),

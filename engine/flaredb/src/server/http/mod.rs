@@ -4,6 +4,7 @@
 //! it shows the cluster topology, which a password and TLS can protect.
 
 mod access;
+pub(crate) mod cross_group;
 pub(crate) mod ownership;
 mod ready;
 pub(crate) mod state;

@@ -7,6 +7,7 @@ use engine::{AdminStep, ClusterHealth, Durations, GroupId, GroupReport};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
+use super::cross_group::CrossGroupWork;
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use crate::slots::SlotRange;
 use crate::state::memory::MemoryState;
@@ -36,6 +37,8 @@ pub(crate) struct NodeState {
     pub(crate) slots_in_transit: Ranges,
     #[serde(default)]
     pub(crate) transactions: TransactionState,
+    #[serde(default)]
+    pub(crate) cross_group: CrossGroupWork,
     /// Whether other machines can use the peer port without TLS.
     #[serde(default)]
     pub(crate) peer_port_open: bool,
@@ -156,6 +159,7 @@ impl NodeState {
             handoffs: ownership::handoffs(server),
             slots_in_transit: ownership::slots_in_transit(server),
             transactions: TransactionState::of(server),
+            cross_group: CrossGroupWork::of(server),
             peer_port_open: source.is_peer_port_open,
             memory_limit: memory.map(|memory| memory.limit),
             memory_used: memory.map(|memory| memory.used),

@@ -3,11 +3,17 @@
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
-use super::{Cluster, EAGER_MS, Next, WAIT_MS_MAX};
-use crate::kv::distributed::{BudgetCheck, CopyFlags, Plan, ReadBudget, ReadRound, rerouted};
+use super::{Cluster, Delegates, EAGER_MS, Next, WAIT_MS_MAX};
+use crate::kv::distributed::{
+    BeginOptions, BudgetCheck, CopyFlags, Delegate, Plan, ReadBudget, ReadRound, rerouted,
+    take_lock_wait,
+};
 use crate::kv::handoff::Inspect;
 use crate::kv::script::is_reserved;
 use crate::kv::{Answer, Query, Write, changed_reply, failure, query, routing};
+
+/// A lock request is at most this many times as long as its transaction's request.
+const LOCK_GROWTH_MAX: usize = 16;
 
 /// The round that is in flight.
 #[derive(Debug)]
@@ -41,6 +47,10 @@ pub(super) struct Attempt {
     is_unconfirmed: bool,
     /// The request has a session that the node has added, so no reply is cached for it yet.
     has_own_session: bool,
+    /// The key that locates the coordinator and the session, unless that is the first.
+    locator: Option<Bytes>,
+    delegates: Delegates,
+    yields: bool,
     budget: ReadBudget,
     /// The owners of `slots` in the current attempt.
     routes: Vec<(u16, GroupId)>,
@@ -67,6 +77,9 @@ impl Attempt {
             avoids_locks,
             is_unconfirmed: false,
             has_own_session: false,
+            locator: None,
+            delegates: Vec::new(),
+            yields: false,
             budget: ReadBudget::default(),
             routes: Vec::new(),
             phase: Phase::Pause,
@@ -74,8 +87,17 @@ impl Attempt {
         }
     }
 
-    pub(super) fn with_own_session(self, has_own_session: bool) -> Self {
-        Self { has_own_session, ..self }
+    pub(super) fn with_own_session(self) -> Self {
+        Self { has_own_session: true, ..self }
+    }
+
+    pub(super) fn yielding(self, yields: bool) -> Self {
+        Self { yields, ..self }
+    }
+
+    /// With a `locator`, the request gets an extended begin entry. Delegates need one.
+    pub(super) fn located_at(self, locator: Option<Bytes>, delegates: Delegates) -> Self {
+        Self { is_single: self.is_single && locator.is_none(), locator, delegates, ..self }
     }
 
     /// Makes a read without locks reply after one round, with values from different times.
@@ -120,6 +142,9 @@ impl Attempt {
             run.iter_mut().for_each(|route| route.1 = group);
         }
         let plan = self.plan();
+        if plan.groups().len() > 1 {
+            cluster.report.spans_groups.set(true);
+        }
         if matches!(&self.op, Op::Read(query) if query::is_watch(query)) {
             let requests = to_groups(&plan, plan.watch_queries(cluster.unix_ms));
             self.phase = Phase::Watch;
@@ -159,7 +184,7 @@ impl Attempt {
         if let Some(group) = replies.iter().find_map(|reply| rerouted(reply)) {
             return self.ask_for_routes(group);
         }
-        let reply = replies.first().cloned().unwrap_or_default();
+        let mut reply = replies.first().cloned().unwrap_or_default();
         match phase {
             Phase::Single => self.after_single(reply, cluster),
             // The leader would restamp a plain retry, which could then be behind again.
@@ -179,7 +204,15 @@ impl Attempt {
                 Some(part) => self.ask_for_routes(self.plan().groups()[part]),
                 None => Next::Finish(Ok(self.plan().watch_reply(&replies))),
             },
-            Phase::Transaction => Next::Finish(Ok(reply)),
+            Phase::Transaction => {
+                if let Some(millis) = take_lock_wait(&mut reply) {
+                    let counters = cluster.server.counters(cluster.shard);
+                    counters.lock_waits.add(1);
+                    counters.lock_wait_milliseconds.add(millis);
+                    cluster.report.is_contended.set(true);
+                }
+                Next::Finish(Ok(reply))
+            }
             Phase::Probe => {
                 Inspect::merge_reply(&reply, cluster.table);
                 let is_eager = cluster.unix_ms.abs_diff(self.since_ms) <= EAGER_MS;
@@ -249,12 +282,48 @@ impl Attempt {
 
     /// Returns the coordinator and the entry that begins the transaction there.
     fn begin_request(&self, plan: &Plan<'_>, cluster: Cluster<'_>) -> (GroupId, Bytes) {
-        let mut entry = Plan::begin(&self.op, &self.routes, cluster.unix_ms);
+        let Cluster { server, shard, view, unix_ms, .. } = cluster;
+        let (locator, spans_groups) = (self.locator.as_deref(), plan.groups().len() > 1);
+        let coordinator =
+            locator.map_or(plan.coordinator(), |key| plan.groups()[plan.part_of(key)]);
+        let is_extended = locator.is_some() || spans_groups && server.supports_extended_begin(view);
+        let delegates = self.delegates.iter().map(|it| Delegate {
+            key: &it.key[..],
+            sequence: it.sequence,
+            block: it.block,
+        });
+        let is_fast = server.has_fast_transactions();
+        let options = is_extended.then(|| BeginOptions {
+            locks_early: is_fast && spans_groups && self.may_lock_early(coordinator, cluster),
+            replies_early: is_fast,
+            yields: self.yields,
+            locator,
+            delegates: delegates.collect(),
+            waiting_since: None,
+        });
+        let mut entry = Plan::begin_with(options.as_ref(), &self.op, &self.routes, unix_ms);
         if plan.fetches() {
-            let version = cluster.server.command_version(cluster.view);
-            entry = CopyFlags::new(version, plan.groups().len() == 1).append(&entry);
+            entry = CopyFlags::new(server.command_version(view), !spans_groups).append(&entry);
         }
-        (plan.coordinator(), entry)
+        server.counters(shard).cross_group_transactions.add(spans_groups.into());
+        (coordinator, entry)
+    }
+
+    /// Whether early lock requests will be carried and fit into their entries. A coordinator
+    /// without a quorum could not release them.
+    fn may_lock_early(
+        &self,
+        coordinator: GroupId,
+        Cluster { server, shard, view, .. }: Cluster<'_>,
+    ) -> bool {
+        let has_quorum = view.with_group(coordinator, |spec| {
+            2 * spec.replicas.iter().filter(|node| view.is_connected(**node)).count()
+                > spec.replicas.len()
+        });
+        // A host without sequencers may be one that carries only the mailboxes' streams.
+        server.has_sequencer(shard)
+            && has_quorum == Some(true)
+            && LOCK_GROWTH_MAX * self.op.bytes() <= server.entry_bytes_max()
     }
 
     fn begin(&mut self, (coordinator, entry): (GroupId, Bytes)) -> Next {

@@ -4,10 +4,12 @@ use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
 use super::attempt::Attempt;
-use super::{Cluster, Next, WAIT_MS_MAX};
+use super::{Cluster, Delegates, FenceJob, Next};
 use crate::kv::Answer;
+use crate::kv::request::Envelope;
 use crate::kv::resend::{Resend, exceeds_session, is_session_error};
 use crate::plant::{CollectionPlant, Plant};
+use crate::slots::slot_of;
 use crate::state::sessions::Lease;
 
 /// How often a request is resent. Each time follows the loss of a leader.
@@ -17,11 +19,11 @@ const RESENDS_MAX: u8 = 4;
 #[derive(Debug)]
 enum Stage {
     /// The request as it is. After an unknown outcome, it is resent only if it changes nothing.
-    Plain { is_harmless: bool },
+    Plain { attempt: Attempt, is_harmless: bool },
     /// The write under a session of this node.
-    Numbered(Lease),
-    /// The fence for that write, which failed with `error` at this time.
-    Fence { lease: Lease, error: RequestError, since_ms: u64 },
+    Numbered(Attempt, Lease),
+    /// The fence for that write.
+    Fence(FenceJob),
 }
 
 #[derive(Debug)]
@@ -30,21 +32,45 @@ pub(crate) struct KeyedJob {
     slots: Vec<u16>,
     writes: bool,
     is_batch: bool,
+    delegates: Delegates,
+    yields: bool,
     /// `None` before the start and after the end.
-    running: Option<(Attempt, Stage)>,
+    stage: Option<Stage>,
     resends: u8,
 }
 
 impl KeyedJob {
     /// `slots` are those of the request's keys, and not empty.
     pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool) -> Self {
-        Self { op, slots, writes, is_batch: false, running: None, resends: 0 }
+        Self {
+            op,
+            slots,
+            writes,
+            is_batch: false,
+            delegates: Vec::new(),
+            yields: false,
+            stage: None,
+            resends: 0,
+        }
     }
 
     /// Makes a batch whose replies exceed what a session keeps fail with `TooLarge`, so that its
     /// commands are sent separately and can still be resent.
     pub(crate) fn with_batch(self, is_batch: bool) -> Self {
         Self { is_batch, ..self }
+    }
+
+    pub(in crate::server) fn with_delegates(mut self, delegates: Delegates) -> Self {
+        if let Some(slot) = delegates.first().map(|first| slot_of(&first.key)) {
+            if let Err(place) = self.slots.binary_search(&slot) {
+                self.slots.insert(place, slot);
+            }
+        }
+        Self { delegates, ..self }
+    }
+
+    pub(super) fn set_yields(&mut self, yields: bool) {
+        self.yields = yields;
     }
 
     /// Sends the request. No earlier attempt has had any effect, or ever will.
@@ -57,72 +83,89 @@ impl KeyedJob {
             resend => return self.send_plain(resend == Resend::Freely, cluster),
         };
         let Cluster { server, shard, view, unix_ms, .. } = cluster;
-        let lease = server.lease(shard, key, view.node(), unix_ms);
-        self.send(Op::Write(lease.wrap(entry)), Stage::Numbered(lease), cluster)
+        let locator = self.locator(entry, cluster);
+        let lease = server.lease(shard, locator.clone().unwrap_or(key), view.node(), unix_ms);
+        let mut attempt =
+            self.attempt(Op::Write(lease.wrap(entry)), locator, cluster).with_own_session();
+        let next = attempt.start(cluster);
+        self.stage = Some(Stage::Numbered(attempt, lease));
+        self.follow(next, cluster)
+    }
+
+    /// Returns the key that locates the coordinator, unless that is the first. If this node leads
+    /// its group, the transaction saves a round trip.
+    fn locator(
+        &self,
+        entry: &Bytes,
+        Cluster { server, table, view, .. }: Cluster<'_>,
+    ) -> Option<Bytes> {
+        if let Some(first) = self.delegates.first() {
+            return Some(first.key.clone());
+        }
+        let is_led = |slot| view.leader(table.group_of(slot)) == Some(view.node());
+        let has_choice = self.slots.len() > 1 && !self.slots.iter().copied().all(is_led);
+        let keys = (has_choice && server.supports_extended_begin(view))
+            .then(|| Envelope::of_entry(entry).keys())?;
+        keys.into_iter().find(|key| is_led(slot_of(key))).map(|key| entry.slice_ref(key))
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
     pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
-        let Some((attempt, _)) = &mut self.running else { unreachable!("no round is in flight") };
-        let next = attempt.resume(outcomes, cluster);
+        let next = match &mut self.stage {
+            Some(Stage::Plain { attempt, .. } | Stage::Numbered(attempt, _)) => {
+                attempt.resume(outcomes, cluster)
+            }
+            Some(Stage::Fence(fence)) => fence.resume(outcomes, cluster),
+            None => unreachable!("no round is in flight"),
+        };
         self.follow(next, cluster)
     }
 
-    fn send_plain(&mut self, is_harmless: bool, cluster: Cluster<'_>) -> Next {
-        self.send(self.op.clone(), Stage::Plain { is_harmless }, cluster)
+    fn attempt(&self, op: Op, locator: Option<Bytes>, cluster: Cluster<'_>) -> Attempt {
+        Attempt::new(op, self.slots.clone(), self.writes, false, cluster.unix_ms)
+            .located_at(locator, self.delegates.clone())
+            .yielding(self.yields)
     }
 
-    fn send(&mut self, op: Op, stage: Stage, cluster: Cluster<'_>) -> Next {
-        let mut attempt = Attempt::new(op, self.slots.clone(), self.writes, false, cluster.unix_ms)
-            .with_own_session(matches!(stage, Stage::Numbered(_)));
+    fn send_plain(&mut self, is_harmless: bool, cluster: Cluster<'_>) -> Next {
+        let locator = self.delegates.first().map(|first| first.key.clone());
+        let mut attempt = self.attempt(self.op.clone(), locator, cluster);
         let next = attempt.start(cluster);
-        self.running = Some((attempt, stage));
+        self.stage = Some(Stage::Plain { attempt, is_harmless });
         self.follow(next, cluster)
     }
 
     fn follow(&mut self, next: Next, cluster: Cluster<'_>) -> Next {
         let Next::Finish(outcome) = next else { return next };
-        let Some((_, stage)) = self.running.take() else { unreachable!("an attempt has ended") };
+        let Some(stage) = self.stage.take() else { unreachable!("an attempt has ended") };
         let is_lost = matches!(outcome, Err(RequestError::Uncertain { .. }));
         match (stage, outcome) {
-            (Stage::Plain { is_harmless: true }, _) if is_lost => self.resend(cluster),
+            (Stage::Plain { is_harmless: true, .. }, _) if is_lost => self.resend(cluster),
             (Stage::Plain { .. }, outcome) => Next::Finish(outcome),
-            (Stage::Numbered(_), _) if is_lost && skips_fence() => self.resend(cluster),
-            (Stage::Numbered(lease), Err(error)) if is_lost => {
-                self.fence(lease, error, cluster.unix_ms, cluster);
-                self.resume(vec![Ok(Bytes::new())], cluster)
+            (Stage::Numbered(..), _) if is_lost && skips_fence() => self.resend(cluster),
+            (Stage::Numbered(_, lease), Err(error)) if is_lost => {
+                let mut fence = FenceJob::new(lease, error, cluster.unix_ms);
+                let next = fence.start(cluster);
+                self.stage = Some(Stage::Fence(fence));
+                self.follow(next, cluster)
             }
-            (Stage::Numbered(_) | Stage::Fence { .. }, Ok(reply)) if exceeds_session(&reply) => {
-                match self.is_batch {
-                    true => Next::Finish(Err(RequestError::TooLarge)),
-                    false => self.send_plain(false, cluster),
-                }
-            }
+            (_, Ok(reply)) if exceeds_session(&reply) => match self.is_batch {
+                true => Next::Finish(Err(RequestError::TooLarge)),
+                false => self.send_plain(false, cluster),
+            },
             // The limits of the session must not become those of the command.
-            (Stage::Numbered(_), outcome) if is_refused_for_session(&outcome) => {
+            (Stage::Numbered(..), outcome) if is_refused_for_session(&outcome) => {
                 self.send_plain(false, cluster)
             }
-            (Stage::Numbered(lease), outcome) => finish(lease, outcome),
-            (Stage::Fence { lease, error, since_ms }, outcome) => match outcome {
-                Ok(reply) if Answer::decode(&reply) == Some(Answer::Changed) => {
-                    self.resend(cluster)
-                }
-                Ok(reply) if !is_session_error(&reply) => finish(lease, Ok(reply)),
-                Err(_) if cluster.unix_ms.abs_diff(since_ms) < WAIT_MS_MAX => {
-                    self.fence(lease, error, since_ms, cluster);
-                    Next::Pause
-                }
-                _ => Next::Finish(Err(error)),
-            },
+            (Stage::Numbered(_, mut lease), outcome) => {
+                lease.note_reply(outcome.as_ref().map_or(0, Bytes::len));
+                Next::Finish(outcome)
+            }
+            (Stage::Fence(_), Ok(reply)) if Answer::decode(&reply) == Some(Answer::Changed) => {
+                self.resend(cluster)
+            }
+            (Stage::Fence(_), outcome) => Next::Finish(outcome),
         }
-    }
-
-    /// Makes the fence the current attempt. It is sent when the job resumes.
-    fn fence(&mut self, lease: Lease, error: RequestError, since_ms: u64, cluster: Cluster<'_>) {
-        let (slot, entry) = lease.fence(cluster.unix_ms);
-        let attempt = Attempt::new(Op::Write(entry), vec![slot], true, false, cluster.unix_ms);
-        cluster.server.counters(cluster.shard).write_fences.add(1);
-        self.running = Some((attempt, Stage::Fence { lease, error, since_ms }));
     }
 
     fn resend(&mut self, cluster: Cluster<'_>) -> Next {
@@ -132,11 +175,6 @@ impl KeyedJob {
             false => self.start(cluster),
         }
     }
-}
-
-fn finish(lease: Lease, outcome: Outcome) -> Next {
-    lease.end(outcome.as_ref().map_or(0, Bytes::len));
-    Next::Finish(outcome)
 }
 
 /// Whether a write had no effect, and might succeed without its session.

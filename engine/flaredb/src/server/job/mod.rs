@@ -1,24 +1,39 @@
-//! Jobs: the state machines of commands that take several round trips. They perform no I/O; the
-//! connection's runner sends their requests and reports the outcomes.
+//! Jobs: the state machines of commands that take several round trips. They perform no I/O; a
+//! `driver` sends their requests and reports the outcomes.
 
 mod attempt;
 mod blocking;
 mod contention;
+mod driver;
 mod fan_out;
+mod fence;
 mod keyed;
 mod listing;
 mod script;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
-use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, RequestError, Term};
+use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, ProtocolContext, RequestError, Term};
 
 pub(super) use self::blocking::BlockingJob;
+pub(super) use self::driver::{Finished, Jobs, is_job};
 pub(super) use self::fan_out::{FanOut, Request};
+pub(super) use self::fence::FenceJob;
 pub(super) use self::keyed::KeyedJob;
-pub(super) use self::script::ScriptJob;
+pub(super) use self::script::{ScriptJob, is_changed, publish_messages};
+use crate::kv::distributed::Delegate;
+use crate::kv::hash;
+use crate::kv::request::Envelope;
 use crate::slots::SlotTable;
 use crate::state::Server;
+use crate::state::sequencing::Run;
+
+/// The error of a write whose outcome was lost before its entry was known.
+pub(super) const LOST: RequestError = RequestError::Uncertain { id: LogId::new(Term(0), Index(0)) };
+
+/// The requests of other nodes in a batch. The key of the first locates the coordinator.
+pub(super) type Delegates = Vec<Delegate<bytes::Bytes>>;
 
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
@@ -35,6 +50,17 @@ pub(super) struct Cluster<'a> {
     pub(super) unix_ms: u64,
     /// Collects requests to forward whose outcomes nobody needs.
     pub(super) unawaited: &'a RefCell<Vec<(GroupId, Op)>>,
+    pub(super) report: &'a Report,
+}
+
+/// What a job has met on its way.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub(super) spans_groups: Cell<bool>,
+    /// It has waited for a lock, or another client has made its scripts run again.
+    pub(super) is_contended: Cell<bool>,
+    /// Its scripts have taken so long, or so many runs, that they would fail a shared batch.
+    pub(super) is_slow: Cell<bool>,
 }
 
 /// What has happened to a job.
@@ -44,11 +70,9 @@ pub(super) enum Event {
     Outcome(usize, Outcome),
     /// The connection's timer has fired, or its waker was called.
     Wake,
-    /// The job has moved to another connection, so the missing outcomes of its round never come.
-    Adopted,
 }
 
-/// What the runner does next for a job.
+/// What the driver does next for a job.
 pub(super) enum Next {
     /// Forward these requests as a new round, and ignore the outcomes of earlier rounds.
     Send(Vec<(GroupId, Op)>),
@@ -77,14 +101,50 @@ pub(super) enum Job {
     Script(Box<ScriptJob>),
     Blocking(Box<BlockingJob>),
     FanOut(Box<FanOut>),
+    Fence(Box<FenceJob>),
 }
 
 impl Job {
+    /// Creates the job of a run. `origin` tells it from the others of this node.
+    pub(super) fn of_run(
+        run: Run,
+        delegates: Delegates,
+        origin: [u64; 2],
+        server: &Arc<Server>,
+        context: &ProtocolContext<'_>,
+    ) -> Self {
+        let is_batch = run.shape.requests() > 1 || !delegates.is_empty();
+        match run.op {
+            Op::Write(entry) if Envelope::of_entry(&entry).has_script() => {
+                let origin = [context.view().node().0, origin[0], origin[1]];
+                let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
+                let job = ScriptJob::new(entry, id, is_batch, server, context.unix_ms());
+                Self::Script(Box::new(job.with_delegates(delegates)))
+            }
+            op => {
+                let writes = if is_batch { run.shape.writes() } else { matches!(op, Op::Write(_)) };
+                let job = KeyedJob::new(op, run.slots, writes).with_batch(is_batch);
+                Self::Keyed(Box::new(job.with_delegates(delegates)))
+            }
+        }
+    }
+
+    /// Lets the job of a run end at its first conflict, with no effect and the reply `Changed`.
+    /// The run must watch no keys.
+    pub(super) fn set_yields(&mut self, yields: bool) {
+        match self {
+            Self::Keyed(job) => job.set_yields(yields),
+            Self::Script(job) => job.set_yields(yields),
+            Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => {}
+        }
+    }
+
     /// Handles an event. `round` collects the outcomes for this job.
     pub(super) fn resume(&mut self, event: Event, round: &mut Round, cluster: Cluster<'_>) -> Next {
         let next = match (self, event) {
             (Self::Keyed(job), Event::Start) => job.start(cluster),
             (Self::Script(job), Event::Start) => job.start(cluster),
+            (Self::Fence(job), Event::Start) => job.start(cluster),
             (Self::FanOut(job), Event::Start) => job.start(cluster),
             (Self::Blocking(job), Event::Start | Event::Wake) => job.advance(cluster),
             (_, Event::Wake) => Next::Wait,
@@ -95,7 +155,6 @@ impl Job {
                 Some(all) => job.end_round(all, cluster),
                 None => Next::Wait,
             },
-            (job, Event::Adopted) => job.end_round(round.abandon(), cluster),
         };
         match &next {
             Next::Send(requests) => round.begin(requests.len()),
@@ -110,6 +169,7 @@ impl Job {
             Self::Keyed(job) => job.resume(outcomes, cluster),
             Self::Script(job) => job.resume(outcomes, cluster),
             Self::Blocking(job) => job.resume(outcomes, cluster),
+            Self::Fence(job) => job.resume(outcomes, cluster),
             Self::FanOut(_) => unreachable!("a fan-out takes its outcomes one at a time"),
         }
     }
@@ -138,13 +198,6 @@ impl Round {
         assert!(earlier.is_none(), "a request has one outcome");
         self.awaited -= 1;
         (self.awaited == 0).then(|| self.outcomes.drain(..).flatten().collect())
-    }
-
-    /// Returns all outcomes, of which the missing ones are unknown.
-    fn abandon(&mut self) -> Vec<Outcome> {
-        let lost = RequestError::Uncertain { id: LogId::new(Term(0), Index(0)) };
-        self.awaited = 0;
-        self.outcomes.drain(..).map(|outcome| outcome.unwrap_or(Err(lost))).collect()
     }
 }
 

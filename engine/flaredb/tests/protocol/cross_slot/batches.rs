@@ -1,8 +1,14 @@
 //! Batches of commands, within a connection and across connections.
 
-use engine::{GroupId, GroupSpec, NodeId, Protocol, RequestError, StateMachine};
+use std::sync::Arc;
 
-use super::blocking::{replies, wake};
+use engine::{
+    GroupId, GroupSpec, NodeId, Op, Outcome, Protocol, ProtocolContext, RequestError, StateMachine,
+    Ticket,
+};
+use flaredb::Sequencer;
+
+use super::blocking::replies;
 use super::resend::{LOST, send};
 use super::two_groups;
 use crate::common::{Client, Host, NODE, OTHER};
@@ -17,16 +23,55 @@ fn transferred(count: usize) -> String {
     format!("+OK +QUEUED +QUEUED *2 :{count} :{count} ")
 }
 
-/// Queues a connection for each of `runs` behind a first transfer, which then completes. The first
-/// of them has the request of their batch.
-fn shared_batch<const N: usize>(host: &mut Host, runs: [&str; N]) -> [Client; N] {
-    let mut first = send(host, TRANSFER);
-    let mut members = runs.map(|run| send(host, run));
+/// The sequencer of the host's only core, and its requests in flight.
+struct Worker {
+    sequencer: Sequencer,
+    requests: Vec<(GroupId, Op, Ticket)>,
+}
+
+impl Worker {
+    fn start(host: &Host) -> Self {
+        let mut worker =
+            Self { sequencer: Sequencer::new(0, Arc::clone(&host.server)), requests: Vec::new() };
+        worker.call(host, None);
+        worker
+    }
+
+    /// Delivers the outcome of the oldest request, or else a wake-up.
+    fn call(&mut self, host: &Host, outcome: Option<Outcome>) {
+        let outcome = outcome.map(|outcome| (self.requests.remove(0).2, outcome));
+        let (output, closed) = (&mut Vec::new(), &mut false);
+        let mut context =
+            ProtocolContext::new(output, &mut self.requests, closed, &host.view, host.unix_ms);
+        match outcome {
+            Some((ticket, outcome)) => self.sequencer.on_outcome(ticket, outcome, &mut context),
+            None => self.sequencer.on_wake(&mut context),
+        }
+    }
+
+    fn step(&mut self, host: &mut Host) {
+        let outcome = host.perform(self.requests[0].0, &self.requests[0].1);
+        self.call(host, Some(outcome));
+    }
+
+    fn send(&mut self, host: &mut Host, commands: &str) -> Client {
+        let client = send(host, commands);
+        self.call(host, None);
+        client
+    }
+}
+
+/// Queues a connection for each of `runs` behind a first transfer, which then completes. The worker
+/// has the request of their batch.
+fn shared_batch<const N: usize>(host: &mut Host, runs: [&str; N]) -> (Worker, [Client; N]) {
+    let mut worker = Worker::start(host);
+    let mut first = worker.send(host, TRANSFER);
+    let members = runs.map(|run| worker.send(host, run));
     assert!(members.iter().all(|it| it.requests.is_empty() && it.protocol.has_delegated_write()));
+    worker.step(host);
     assert_eq!(replies(host, &mut first), transferred(1));
-    wake(host, &mut members[0]);
-    assert_eq!(members[0].requests.len(), 1);
-    members
+    assert_eq!(worker.requests.len(), 1);
+    (worker, members)
 }
 
 #[test]
@@ -55,8 +100,9 @@ fn reads_writes_and_blocks_of_a_pipeline_share_a_transaction() {
 #[test]
 fn waiting_connections_share_one_transaction() {
     let (mut host, _) = two_groups();
-    let mut members = shared_batch(&mut host, [TRANSFER; 50]);
+    let (mut worker, mut members) = shared_batch(&mut host, [TRANSFER; 50]);
     let alone = entries(&host);
+    worker.step(&mut host);
     for (place, member) in members.iter_mut().enumerate() {
         assert_eq!(replies(&mut host, member), transferred(place + 2));
         assert!(!member.protocol.has_delegated_write());
@@ -65,14 +111,18 @@ fn waiting_connections_share_one_transaction() {
 }
 
 #[test]
-fn a_batch_takes_effect_once_if_the_connection_that_runs_it_closes() {
+fn a_batch_takes_effect_once_if_a_member_closes_and_its_outcome_is_lost() {
     for is_applied in [true, false] {
         let (mut host, mut reader) = two_groups();
-        let [mut carrier, mut second, mut third] = shared_batch(&mut host, [TRANSFER; 3]);
-        let (group, batch, _) = carrier.requests.pop_front().unwrap();
-        drop(carrier);
+        let (mut worker, [closing, mut second, mut third]) = shared_batch(&mut host, [TRANSFER; 3]);
+        let (group, batch, _) = worker.requests[0].clone();
+        drop(closing);
         if is_applied {
             host.perform(group, &batch).unwrap();
+        }
+        worker.call(&host, Some(Err(LOST)));
+        while !worker.requests.is_empty() {
+            worker.step(&mut host);
         }
         assert_eq!(replies(&mut host, &mut third), transferred(4));
         assert_eq!(replies(&mut host, &mut second), transferred(3));
@@ -84,13 +134,12 @@ fn a_batch_takes_effect_once_if_the_connection_that_runs_it_closes() {
 #[test]
 fn an_unknown_outcome_reaches_every_member() {
     let (mut host, _) = two_groups();
-    let [mut carrier, mut other] = shared_batch(&mut host, ["MSET foo 1 bar 2"; 2]);
+    let (mut worker, mut members) = shared_batch(&mut host, ["MSET foo 1 bar 2"; 2]);
     for error in [LOST, RequestError::NoLeader] {
-        let (_, _, ticket) = carrier.requests.pop_front().unwrap();
-        carrier.settle(&host, ticket, Err(error));
+        worker.call(&host, Some(Err(error)));
         host.unix_ms += 6000;
     }
-    for member in [&mut carrier, &mut other] {
+    for member in &mut members {
         assert_eq!(replies(&mut host, member), "-UNCERTAIN 7 42 ");
     }
 }
@@ -100,7 +149,8 @@ fn replies_over_the_limit_fail_only_their_own_command() {
     let (mut host, mut writer) = two_groups();
     writer.raw(&mut host, &[b"SET", b"{foo}long", &[b'x'; 1 << 20]]);
     let greedy = "MULTI\r\nINCR bar\r\n".to_owned() + &"GET {foo}long\r\n".repeat(13) + "EXEC";
-    let [mut greedy, mut other] = shared_batch(&mut host, [&greedy, TRANSFER]);
+    let (mut worker, [mut greedy, mut other]) = shared_batch(&mut host, [&greedy, TRANSFER]);
+    worker.step(&mut host);
     let refusal = replies(&mut host, &mut greedy);
     assert!(refusal.ends_with("nothing was changed. Ask for less at once "), "{refusal}");
     assert_eq!(replies(&mut host, &mut other), transferred(2));
@@ -112,9 +162,10 @@ fn a_command_waits_only_for_batches_that_need_the_same_nodes() {
     let mut host = Host::new(4);
     host.view.note_group(GroupSpec { id: GroupId(4), replicas: vec![NODE, NodeId(3)] });
     host.view.note_leader(GroupId(3), None);
-    let requests = |host: &mut Host, command: &str| {
-        let client = send(host, command);
-        (client.requests.len(), client)
+    let mut worker = Worker::start(&host);
+    let mut requests = |host: &mut Host, command: &str| {
+        let client = worker.send(host, command);
+        (client.requests.len() + worker.requests.drain(..).count(), client)
     };
     let all = ["MSET b 1 a 1", "MSET b 1 d 1", "MSET b 1 c 1", "MSET c 1 b 1", "MSET c 1 a 1"];
     let all = all.map(|command| requests(&mut host, command));

@@ -194,6 +194,7 @@ fn groups_need_every_node_upgraded_and_outlast_an_added_node() {
 #[test]
 fn the_formats_of_version_12_do_not_change() {
     let (mut host, mut client) = with_groups();
+    host.view.note_command_version(OTHER, 13);
     fill(&mut host, &mut client, "foo", 300, 1);
     let session = client.text(&mut host, "FLARE.SESSION OPEN").replace(':', "");
     let logged = Vec::from_iter(host.logs.iter().map(Vec::len));

@@ -179,6 +179,7 @@ fn a_read_in_steps_is_refused_when_it_reaches_the_reply_limit() {
 #[test]
 fn the_formats_of_version_9_do_not_change() {
     let (mut host, mut client) = two_groups();
+    host.view.note_command_version(OTHER, 13);
     exec(&mut host, &mut client, &["ZREMRANGEBYRANK bar 0 1", "ZREMRANGEBYRANK foo 0 1"]);
     assert!(host.logs[1].iter().any(|(_, entry)| entry[1] == 41), "mail of version 9");
     client.text(&mut host, "ZREMRANGEBYRANK foo 0 1");

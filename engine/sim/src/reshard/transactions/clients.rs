@@ -131,7 +131,7 @@ impl Cluster {
             return state.clients[client].node;
         }
         if self.shares_batches() && self.now < state.burst_until && first.tries == 0 {
-            return state.focus % self.plan.nodes;
+            return (state.focus + state.focus % 2 * client) % self.plan.nodes;
         }
         let key = first.request.commands[0].keys().first().copied();
         let slot = key.map(|key| state.objects.all()[first.object].slots()[key]);
@@ -169,7 +169,7 @@ impl Cluster {
         let is_slow = kind == Kind::Token && client == TOKEN_READER || self.rng.one_in(12);
         self.set_lag(connection, u64::from(is_slow) * 24 * self.commit_time());
         self.send_pipeline(connection, &segments);
-        // A retry then meets its first attempt in progress, or a batch loses its carrier.
+        // A retry then meets its first attempt in progress, or a batch loses a member.
         let commits = first.once.map(|_| 4).or(self.shares_batches().then_some(10));
         if let Some(commits) = commits.filter(|_| self.has_traffic()) {
             if !self.plan.faults.is_empty() && self.rng.one_in(3) {

@@ -79,6 +79,8 @@ pub(in crate::kv) const ORDERED_HASH_WRITES: u8 = 47;
 pub(in crate::kv) const DATABASES_MAIL: u8 = 51;
 // `STAMPED_MAIL` that announces messages of command version 14.
 pub(in crate::kv) const WATCH_MAIL: u8 = 52;
+/// A begin entry with [options](super::begin_options).
+pub(in crate::kv) const EXTENDED_BEGIN: u8 = 53;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

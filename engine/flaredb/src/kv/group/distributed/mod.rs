@@ -7,6 +7,7 @@
 //! | entry | operands |
 //! |---|---|
 //! | begin | The request as a length-prefixed step, slot and group ID varints, optional flags |
+//! | extended begin | [Options](BeginOptions), then the same |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | announced mail | The same, if the packet has an [announcement](super::announcement) |
 //! | logged read | A query that has to wait for locks, or that of a `WATCH` |
@@ -14,6 +15,7 @@
 
 mod budget;
 mod cut;
+mod decision;
 mod fetch;
 mod merge;
 mod participant;
@@ -31,6 +33,7 @@ use engine::{Admission, GroupId, LogId, Op, RestoreError, Scope, TransactionStat
 
 pub(crate) use self::budget::{BudgetCheck, ReadBudget};
 pub use self::cut::CutTransactions;
+pub(crate) use self::decision::take_lock_wait;
 use self::participant::Data;
 pub(crate) use self::participant::{has_fetched_too_much, rerouted};
 pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit};
@@ -39,9 +42,10 @@ pub(crate) use self::read::ReadRound;
 pub(super) use self::read::{KeysQuery, WriteIndex};
 use super::{Kv, announcement};
 use crate::kv::format::answer::error;
+pub(crate) use crate::kv::format::begin_options::{BeginOptions, Delegate};
 use crate::kv::format::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 pub(crate) use crate::kv::format::copy_flags::CopyFlags;
-use crate::kv::format::versions::{CHECKED_VERSION, EXCERPT_VERSION};
+use crate::kv::format::versions::{CHECKED_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION};
 use crate::kv::format::{Query, entry, query};
 use crate::kv::partition::apply::UNKNOWN_ENTRY;
 use crate::kv::partition::keys::Keys;
@@ -57,7 +61,9 @@ const SHARED_BYTES_MIN: usize = 32 << 10;
 /// Whether an entry is one of those above.
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
-    data.get(1).is_some_and(|it| matches!(it, entry::BEGIN..=entry::TIMER) || is_stamped_mail(*it))
+    data.get(1).is_some_and(|it| {
+        matches!(it, entry::BEGIN..=entry::TIMER | &entry::EXTENDED_BEGIN) || is_stamped_mail(*it)
+    })
 }
 
 #[inline]
@@ -169,13 +175,15 @@ impl Kv {
         let mut operation = None;
         for (_, message) in self.mailbox.peek(packet).into_iter().flatten() {
             // A later command version has a higher operation code.
-            let tagged = message.starts_with(TAG).then_some(entry::STAMPED_MAIL);
+            let is_early = Transactions::is_early_message(TAG, &message);
+            let own = if is_early { entry::WATCH_MAIL } else { entry::STAMPED_MAIL };
+            let tagged = message.starts_with(TAG).then_some(own);
             operation = operation.max(announcement::operation_of(&message).or(tagged));
         }
         operation.map_or_else(Admission::default, stamped)
     }
 
-    /// Notes the locks that a proposed entry may ask for.
+    /// Notes the locks that a proposed entry may ask for, and requests its early ones.
     #[inline]
     pub(super) fn claim_locks(&mut self, id: LogId, command: &Bytes) {
         if !is_distributed(command) && self.busy_transactions().is_none() {
@@ -184,9 +192,12 @@ impl Kv {
         let group = self.group;
         let all = self.transactions.get_or_insert_with(|| Box::new(Transactions::new(group, TAG)));
         match header(command) {
-            Some((entry::BEGIN, _, operands)) => {
-                let keys = Plan::decode(operands).map(|plan| plan.keys_in(group));
-                all.claim(id, Scope::Keys(&keys.unwrap_or_default()));
+            Some((entry::BEGIN | entry::EXTENDED_BEGIN, _, operands)) => {
+                let Some(plan) = Plan::decode(operands) else { return };
+                all.claim(id, Scope::Keys(&plan.keys_in(group)));
+                if plan.options.locks_early {
+                    all.lock_early(&mut self.mailbox, id, plan.parts(command));
+                }
             }
             Some((operation, _, packet)) if is_stamped_mail(operation) => {
                 let messages = self.mailbox.peek(&command.slice_ref(packet)).into_iter().flatten();
@@ -217,7 +228,7 @@ impl Kv {
     ) -> Option<()> {
         let (operation, stamp, operands) = header(data)?;
         match operation {
-            entry::BEGIN => {
+            entry::BEGIN | entry::EXTENDED_BEGIN => {
                 let (unflagged, flags) = CopyFlags::split(operands);
                 let is_apart = flags.is_in_place() && {
                     let keys = Plan::decode(unflagged).map(|plan| plan.keys_in(self.group));
@@ -235,7 +246,14 @@ impl Kv {
                     return Some(());
                 };
                 self.advance_clocks(stamp);
+                let parts = plan.parts(&operands);
+                if plan.options.locks_early {
+                    // Its messages need no announcement: see `mail_admission`.
+                    self.transact(|all, data| all.begin_early(data, id, operands.clone(), parts));
+                    return Some(());
+                }
                 let versions = [
+                    plan.votes_with_answers.then_some(EXTENDED_BEGIN_VERSION),
                     plan.limit.map(|_| CHECKED_VERSION),
                     plan.needs_excerpts.then_some(EXCERPT_VERSION),
                     plan.work_version(),
@@ -246,7 +264,6 @@ impl Kv {
                         self.announce_version(*group, version);
                     }
                 }
-                let parts = plan.parts(&operands);
                 self.transact(|all, data| all.begin(data, id, operands.clone(), parts));
             }
             _ if is_stamped_mail(operation) => {

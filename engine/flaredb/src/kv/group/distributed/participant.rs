@@ -1,20 +1,16 @@
-//! Executes a group's part of a distributed transaction, and decides it at the coordinator.
+//! Executes a group's part of a distributed transaction.
 //!
 //! A vote is one of the bytes below. `READY` is followed by the answer to each probe, then by the
-//! date and image of each fetched key, then by the size from each trial. Work is a list of items:
+//! date and image of each fetched key, then by the result of each trial. Work is a list of items:
 //! encoded steps, and the kinds below.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
-use engine::{Decision, GroupId, Mailbox, Participant, Transactions};
+use engine::{Decision, GroupId, Mailbox, Participant};
 
-use super::fetch::Fetched;
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LONG};
-use super::probe::Decider;
-use super::trial::{ReplySizes, is_trial, work_limit_of};
+use super::trial::{TrialLimits, is_trial};
 use crate::kv::format::answer::{ArrayWriter, REROUTE, error, failure, is_error};
-use crate::kv::format::codec::{Reader, bytes_size, header, put_bytes, put_varint, with_stamp};
+use crate::kv::format::codec::{Reader, header, put_bytes, put_varint, with_stamp};
 use crate::kv::format::entry;
 use crate::kv::format::entry::Step;
 use crate::kv::group::Kv;
@@ -28,24 +24,24 @@ use crate::kv::partition::transaction::{
     ABSENT, GROWTH_MAX, TAKEN, TOO_LARGE, is_same_version, is_write,
 };
 use crate::kv::partition::types::Operation;
-use crate::kv::partition::work::{TOO_MUCH_WORK, WorkMeter};
+use crate::kv::partition::work::WorkMeter;
 use crate::kv::storage::table::LOOK_AHEAD;
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
-const READY: u8 = 0;
-const CHANGED: u8 = 1;
+pub(super) const READY: u8 = 0;
+pub(super) const CHANGED: u8 = 1;
 const OVERSIZED: u8 = 2;
-const OVER_WORK_LIMIT: u8 = 3;
+pub(super) const OVER_WORK_LIMIT: u8 = 3;
 
 /// A key and its new image. Has no answer.
-const STORE: u8 = 0x80;
+pub(super) const STORE: u8 = 0x80;
 /// The answer to a step that the coordinator has run.
-const ECHO: u8 = 0x81;
+pub(super) const ECHO: u8 = 0x81;
 /// A step that is one half of a move. Has no answer, and no limit may skip it.
-const HALF: u8 = 0x82;
+pub(super) const HALF: u8 = 0x82;
 /// The entry of a probed pop or delivery. It takes nothing if its answer would be too long.
-const POP: u8 = 0x83;
+pub(super) const POP: u8 = 0x83;
 
 /// The size of all fetched values of a transaction.
 pub(super) const FETCHED_BYTES_MAX: usize = 4 << 20;
@@ -192,24 +188,23 @@ impl Partition {
     }
 }
 
-/// The data of a group, while its [`Transactions`] are borrowed separately.
+/// The data of a group, while its [`engine::Transactions`] are borrowed separately.
 pub(super) struct Data<'a>(pub(super) &'a mut Kv);
 
 impl Data<'_> {
-    fn partition_of(&mut self, key: &[u8]) -> Option<&mut Partition> {
+    pub(super) fn partition_of(&mut self, key: &[u8]) -> Option<&mut Partition> {
         self.0.owner(slot_of(key)).map(|index| &mut self.0.partitions[index])
     }
 
     /// Checks the watched keys, runs the probes, collects the fetched keys and runs the trials.
     fn vote(&mut self, keys: &[&[u8]], input: &[u8]) -> Option<Vec<u8>> {
         let (mut vote, mut trials) = (vec![READY], Vec::new());
-        let mut meter = WorkMeter::default();
+        let mut limits = TrialLimits::default();
         for (key, version) in Reader(input).list()?.pairs() {
             if is_trial(version) {
                 trials.push((key, version));
                 continue;
-            } else if let Some(work_max) = work_limit_of(version) {
-                meter = WorkMeter::new(Some(work_max));
+            } else if limits.read(version).is_some() {
                 continue;
             } else if version == ONE_PARTITION {
                 self.0.is_one_partition(keys).then_some(())?;
@@ -247,120 +242,8 @@ impl Data<'_> {
             }
             partition.pin_if_expiring(key);
         }
-        let is_within = self.0.run_trials(&trials, meter, &mut vote);
+        let is_within = self.0.run_trials(&trials, &limits, &mut vote);
         Some(if is_within { vote } else { vec![OVER_WORK_LIMIT] })
-    }
-
-    /// Returns the work of each group, and the reply if the work cannot affect it. An error is the
-    /// text with which the transaction aborts.
-    fn divide(
-        &mut self,
-        plan: &Plan<'_>,
-        votes: &[Option<&[u8]>],
-    ) -> Result<(Vec<Bytes>, Option<Vec<u8>>), &'static str> {
-        if votes.contains(&Some(&[OVER_WORK_LIMIT])) {
-            return Err(TOO_MUCH_WORK);
-        }
-        let mut capacities = vec![0; votes.len()];
-        plan.steps.iter().for_each(|step| capacities[step.part] += bytes_size(&step.encoded));
-        let mut work = Vec::from_iter(capacities.into_iter().map(Vec::with_capacity));
-        let mut meter = WorkMeter::new(plan.work_max);
-        let (mut decider, mut fetched, rest) =
-            self.read_votes(plan, votes).ok_or(FETCHED_TOO_MUCH)?;
-        let mut sizes = ReplySizes::new(rest, votes.len());
-        let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
-        for step in &plan.steps {
-            let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
-                Some(fetched) => Some(
-                    runner.run_metered(fetched.partition(), &step.encoded, &mut meter)?.to_vec(),
-                ),
-                None => decider.decide(step).map(|(answer, halves)| {
-                    for (key, entry) in halves {
-                        let item = [&[HALF], &Step::Write(&entry).encode()[..]].concat();
-                        put_bytes(&mut work[plan.part_of(key)], &item);
-                    }
-                    answer
-                }),
-            };
-            sizes.add(plan, step, answer.as_deref());
-            let out = &mut work[plan.executor(step)];
-            let answer = match answer {
-                Some(answer) => {
-                    put_bytes(out, &[&[ECHO], &answer[..]].concat());
-                    Some(Cow::Owned(answer))
-                }
-                None => {
-                    match (step.probed, Step::decode(&step.encoded)) {
-                        (Some(_), Some(Step::Write(pop))) => {
-                            put_bytes(out, &[&[POP], pop].concat())
-                        }
-                        _ => put_bytes(out, &step.encoded),
-                    }
-                    step.is_blind.then_some(Cow::Borrowed(&b"+OK"[..]))
-                }
-            };
-            known = known.zip(answer).map(|(mut known, answer)| {
-                known.push(answer);
-                known
-            });
-        }
-        for (key, image) in fetched.iter_mut().flat_map(Fetched::changes) {
-            let mut item = vec![STORE];
-            put_bytes(&mut item, key);
-            item.extend_from_slice(&image);
-            put_bytes(&mut work[plan.part_of(key)], &item);
-        }
-        if let Some(refusal) = sizes.refusal(plan) {
-            return Err(refusal);
-        } else if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
-            return Err(FETCHED_TOO_MUCH);
-        }
-        if let Some((fetched, key)) = fetched.as_mut().zip(plan.first_key()) {
-            self.partition_of(key).into_iter().for_each(|it| it.adopt_events(fetched.partition()));
-        }
-        let reply = known.map(|all| plan.merge(&Vec::from_iter(all.iter().map(|a| Some(&a[..])))));
-        Ok((work.into_iter().map(Bytes::from).collect(), reply))
-    }
-
-    /// Also returns the rest of each vote. Returns `None` if the probed and fetched values are too
-    /// large.
-    fn read_votes<'p, 'v>(
-        &mut self,
-        plan: &Plan<'p>,
-        votes: &[Option<&'v [u8]>],
-    ) -> Option<(Decider<'v>, Option<Fetched<'p>>, Vec<Reader<'v>>)> {
-        if plan.fetched.is_empty() && plan.probes.is_empty() && plan.limit.is_none() {
-            return Some((Decider::new(Vec::new()), None, Vec::new()));
-        }
-        let votes = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
-        let mut votes: Vec<_> = votes.collect::<Option<_>>()?;
-        if votes.iter().map(|vote| vote.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
-            return None;
-        }
-        let answers = plan.probes.iter().map(|(key, _)| votes[plan.part_of(key)].bytes());
-        let decider = Decider::new(answers.collect::<Option<_>>()?);
-        if plan.fetched.is_empty() {
-            return Some((decider, None, votes));
-        }
-        let fetched = Fetched::new(plan, &mut votes, self.partition_of(plan.first_key()?)?)?;
-        Some((decider, Some(fetched), votes))
-    }
-
-    /// The partition that keeps the session of a plan, and the slot that locates it.
-    fn session_partition(&mut self, plan: &Plan<'_>) -> Option<(&mut Partition, u16)> {
-        let key = plan.first_key()?;
-        let partition = self.partition_of(key)?;
-        partition.track(|tracker| tracker.begin_entry(slot_of(key)));
-        Some((partition, slot_of(key)))
-    }
-
-    /// Caches the reply of a `FLARE.ONCE` transaction, and returns it.
-    fn conclude(&mut self, plan: &Plan<'_>, reply: Vec<u8>) -> Bytes {
-        let once = plan.once.filter(|_| !plan.blocks_on(&reply));
-        if let Some((once, (partition, slot))) = once.zip(self.session_partition(plan)) {
-            partition.finish_write(once, slot, &reply);
-        }
-        reply.into()
     }
 }
 
@@ -382,31 +265,11 @@ impl Participant for Data<'_> {
 
     fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
         let Some(plan) = Plan::decode(plan) else { return Decision::abort(failure(UNKNOWN_ENTRY)) };
-        // A retry locks the same first key, so it gets here after the first attempt has ended.
-        if let Some((once, (partition, slot))) = plan.once.zip(self.session_partition(&plan)) {
-            let mut reply = Vec::new();
-            if !partition.is_new_write(once, slot, &mut reply) {
-                return Decision::abort(reply.into());
-            }
-        }
-        if votes.contains(&Some(&[CHANGED])) {
-            if plan.is_script() {
-                return Decision::abort(plan.changed_reply().into());
-            }
-            return Decision::abort(self.conclude(&plan, plan.changed_reply()));
-        }
-        match self.divide(&plan, votes) {
-            Err(text) => Decision::abort(self.conclude(&plan, failure(text).into())),
-            Ok((work, Some(reply))) => {
-                Decision::commit(work).with_reply(self.conclude(&plan, reply))
-            }
-            Ok((work, None))
-                if plan.once.is_some() && !Plant::OnceRetryBeginsAgain.is_enabled() =>
-            {
-                Decision::commit(work).keeping_own_locks()
-            }
-            Ok((work, None)) => Decision::commit(work),
-        }
+        self.decision(&plan, votes)
+    }
+
+    fn waiting(&mut self, plan: &[u8]) -> Result<Option<Bytes>, Bytes> {
+        self.note_lock_wait(plan)
     }
 
     fn commit(&mut self, work: &[u8]) -> Bytes {
@@ -440,7 +303,7 @@ impl Participant for Data<'_> {
 
     fn finish(&mut self, plan: &[u8], results: &[Option<&[u8]>]) -> Bytes {
         let Some(plan) = Plan::decode(plan) else { return failure(UNKNOWN_ENTRY) };
-        self.conclude(&plan, plan.merge_results(results))
+        self.conclude_commit(&plan, plan.merge_results(results))
     }
 
     fn run(&mut self, command: &[u8]) -> Bytes {

@@ -15,6 +15,7 @@ use engine::{GroupId, Op, Part};
 use super::merge::{LOST, Merge};
 use super::probe::Probed;
 use crate::kv::format::answer::{ArrayWriter, changed, error, integer, is_error};
+use crate::kv::format::begin_options::BeginOptions;
 use crate::kv::format::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::format::copy_flags::CopyFlags;
 use crate::kv::format::entry::{self, Life, Presence, SetAnswer, Step};
@@ -27,7 +28,7 @@ use crate::kv::partition::request::{Decoded, Envelope, step_of};
 use crate::kv::partition::sessions::Numbered;
 use crate::kv::partition::transaction::{ABSENT, TAKEN};
 use crate::kv::partition::types::Operation;
-use crate::kv::partition::verdict::is_verdict;
+use crate::kv::partition::verdict::{is_verdict, is_whole_reply};
 use crate::kv::partition::work::work_limit;
 use crate::plant::{CollectionPlant, Plant};
 use crate::slots::slot_of;
@@ -61,6 +62,11 @@ pub(crate) struct Plan<'a> {
     /// It has an excerpt query or a check, so its messages need command version 7.
     pub(super) needs_excerpts: bool,
     pub(super) flags: CopyFlags,
+    pub(super) options: BeginOptions<'a>,
+    /// It is a script whose verdict is the whole reply, so the answers to its steps are omitted.
+    pub(super) omits_answers: bool,
+    /// Its steps are tried, and the votes have their answers.
+    pub(super) votes_with_answers: bool,
     form: Form,
     /// Keys and their versions.
     watched: Vec<(&'a [u8], &'a [u8])>,
@@ -118,7 +124,19 @@ impl<'a> Plan<'a> {
 
     /// Encodes the entry that begins the transaction at its [coordinator](Plan::coordinator).
     pub(crate) fn begin(op: &Op, routes: &[(u16, GroupId)], stamp: u64) -> Bytes {
-        let mut out = start(entry::BEGIN, stamp, op.bytes() + 8 + 4 * routes.len());
+        Self::begin_with(None, op, routes, stamp)
+    }
+
+    /// Like [`Plan::begin`]. With `options`, it is an extended begin entry.
+    pub(crate) fn begin_with(
+        options: Option<&BeginOptions<'_>>,
+        op: &Op,
+        routes: &[(u16, GroupId)],
+        stamp: u64,
+    ) -> Bytes {
+        let operation = if options.is_some() { entry::EXTENDED_BEGIN } else { entry::BEGIN };
+        let mut out = start(operation, stamp, op.bytes() + 64 + 4 * routes.len());
+        options.into_iter().for_each(|options| options.encode(&mut out));
         put_bytes(&mut out, &step_of(op).encode());
         for (slot, group) in routes {
             put_varint(&mut out, u64::from(*slot));
@@ -130,6 +148,7 @@ impl<'a> Plan<'a> {
     /// Decodes the operands of the entry that begins a transaction.
     pub(in crate::kv) fn decode(operands: &'a [u8]) -> Option<Self> {
         let (operands, flags) = CopyFlags::split(operands);
+        let (options, operands) = BeginOptions::split(operands);
         let mut reader = Reader(operands);
         let (request, mut routes) = (Step::decode(reader.bytes()?)?, Vec::new());
         while !reader.is_empty() {
@@ -139,6 +158,14 @@ impl<'a> Plan<'a> {
         plan.flags = if plan.groups.len() == 1 { flags } else { flags.not_in_place() };
         if plan.flags.is_in_place() {
             plan.fetched.clear();
+        }
+        if let Some(options) = options {
+            options.keys().try_for_each(|key| route(&plan.routes, key).map(drop))?;
+            plan.options = options;
+        }
+        if plan.options.replies_early {
+            plan.omits_answers = plan.verdict().is_some_and(is_whole_reply);
+            plan.votes_with_answers = plan.can_vote_with_answers(operands.len());
         }
         Some(plan)
     }
@@ -268,7 +295,8 @@ impl<'a> Plan<'a> {
 
     /// The key whose partition keeps the session. A retry may omit WATCH, so a step's key is first.
     pub(in crate::kv) fn first_key(&self) -> Option<&'a [u8]> {
-        self.steps.first().map(|step| step.key).or(self.watched.first().map(|(key, _)| *key))
+        let first = self.options.locator.or(self.steps.first().map(|step| step.key));
+        first.or(self.watched.first().map(|(key, _)| *key))
     }
 
     /// The index of the first key's group.
@@ -286,14 +314,18 @@ impl<'a> Plan<'a> {
     }
 
     /// The index of a key's group.
-    pub(in crate::kv) fn part_of(&self, key: &[u8]) -> usize {
+    pub(crate) fn part_of(&self, key: &[u8]) -> usize {
         route(&self.routes, key).unwrap_or_else(|| unreachable!("every key of a plan has a route"))
     }
 
     /// Whether the request has the effects of a script, which is run again after a conflict.
     pub(super) fn is_script(&self) -> bool {
-        matches!(self.commands[..], [(Merge::Known(reply), _), ..] if is_verdict(reply))
-            && !crate::plant::ScriptPlant::ConflictCached.is_enabled()
+        self.verdict().is_some() && !crate::plant::ScriptPlant::ConflictCached.is_enabled()
+    }
+
+    fn verdict(&self) -> Option<&'a [u8]> {
+        let [(Merge::Known(reply), _), ..] = self.commands[..] else { return None };
+        is_verdict(reply).then_some(reply)
     }
 
     pub(crate) fn has_session(&self) -> bool {
@@ -315,6 +347,7 @@ impl<'a> Plan<'a> {
 
     /// Visits each key, with the index of its group if its step has that.
     fn for_each_key(&self, visit: &mut impl FnMut(&'a [u8], Option<usize>)) {
+        self.options.keys().for_each(|key| visit(key, None));
         self.watched.iter().for_each(|(key, _)| visit(key, None));
         for step in &self.steps {
             match step.several {
@@ -350,7 +383,7 @@ impl<'a> Plan<'a> {
         }
         let fetched = self.fetched.iter().map(|(key, wanted)| (*key, *wanted));
         let probes = self.probes.iter().map(|(key, probe)| (*key, &probe[..]));
-        let (limits, trials) = (self.work_limits(), self.trials());
+        let (limits, trials) = (self.trial_limits(), self.trials());
         let trials = limits.iter().chain(&trials).map(|(key, trial)| (*key, &trial[..]));
         let place =
             self.first_key().filter(|_| self.flags.is_in_place()).map(|key| (key, ONE_PARTITION));

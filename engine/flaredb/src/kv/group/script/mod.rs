@@ -11,6 +11,7 @@
 //! and the request is run again.
 
 mod effects;
+mod guesses;
 mod leader;
 mod needs;
 mod replay;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use engine::NodeView;
 
+pub(crate) use self::guesses::Guesses;
 pub(crate) use self::needs::Needs;
 pub(super) use self::request::is_evaluated;
 pub(crate) use self::request::{KeyLimit, Request};

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::Guesses;
 use crate::kv::format::entry::{Presence, SetAnswer, Step};
 use crate::kv::format::{Query, Write};
 use crate::kv::partition::Partition;
@@ -185,13 +186,14 @@ pub(super) struct Parts {
     needs: Needs,
     step_bytes: usize,
     is_incomplete: bool,
+    guesses: Option<Guesses>,
 }
 
 impl Parts {
     pub(super) fn new(asked: &Needs) -> Self {
         let needs =
             Needs { is_cautious: asked.is_cautious, small: asked.small, ..Needs::default() };
-        Self { copied: BTreeMap::new(), needs, step_bytes: 0, is_incomplete: false }
+        Self { copied: BTreeMap::new(), needs, step_bytes: 0, is_incomplete: false, guesses: None }
     }
 
     /// Notes that the partition has a key's whole value because that is small or absent.
@@ -214,6 +216,15 @@ impl Parts {
         let names =
             asked.map(|it| it.by_key.get(key).map(|it| it.names.clone()).unwrap_or_default());
         self.copied.insert(key.to_vec(), Copied::Part(head.map(|head| head.hash), names));
+    }
+
+    pub(super) fn set_guesses(&mut self, guesses: Guesses) {
+        self.guesses = Some(guesses);
+    }
+
+    /// Call it at the first use of a key that was not copied.
+    pub(super) fn guess(&mut self, key: &[u8], partition: &mut Partition) {
+        self.guesses.as_mut().and_then(|guesses| guesses.load(key, partition));
     }
 
     pub(super) fn is_incomplete(&self) -> bool {

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use engine::NodeView;
 
-use super::Runner;
 use super::effects::{Effects, Versions};
 use super::needs::{Needs, Parts};
 use super::request::Request;
 use super::store::{Scope, Store};
+use super::{Guesses, Runner};
 use crate::kv::format::entry::{self, Step};
 use crate::kv::format::query::{self, LifeUnit};
 use crate::kv::format::{Answer, Query, Write};
@@ -37,6 +37,7 @@ pub(crate) struct Scratch {
     versions: Versions,
     /// Set if the copies are excerpts.
     parts: Option<Parts>,
+    numbers_messages: bool,
 }
 
 /// The result of an evaluation on copies.
@@ -104,7 +105,7 @@ impl Scratch {
                 parts.add_large(&mut partition, key, (omitted > 0).then_some(needs));
             }
         }
-        Some(Self { partition, versions, parts: Some(parts) })
+        Some(Self { partition, versions, parts: Some(parts), numbers_messages: false })
     }
 
     /// Encodes the transaction that reads the whole values of `keys`.
@@ -154,7 +155,7 @@ impl Scratch {
             partition.write_speculatively(&write, &mut answer);
             matches!(Answer::decode(&restored(answer.into()))?, Answer::Status(_)).then_some(())?;
         }
-        Some(Self { partition, versions, parts: None })
+        Some(Self { partition, versions, parts: None, numbers_messages: false })
     }
 
     /// Ends a request with an error, unless its session has the reply to an earlier attempt.
@@ -172,6 +173,19 @@ impl Scratch {
         }
     }
 
+    /// Makes each message say which script has published it. That needs command version 14.
+    pub(crate) fn with_numbered_messages(self, numbers_messages: bool) -> Self {
+        Self { numbers_messages, ..self }
+    }
+
+    /// Lets a run on excerpts continue past missing keys. It still counts as incomplete.
+    pub(crate) fn with_guesses(mut self, guesses: Guesses) -> Self {
+        if let Some(parts) = &mut self.parts {
+            parts.set_guesses(guesses);
+        }
+        self
+    }
+
     /// Runs a request. `first_key` is absent if no key of it is known yet. The effects entry may
     /// have checks if `has_checks`. Also returns what another run would need of the keys.
     pub(crate) fn evaluate(
@@ -185,6 +199,9 @@ impl Scratch {
         let scope = Scope::Copies(&self.versions);
         let mut store = Store::new(&mut self.partition, scope, ENTRY_BYTES_MAX)
             .with_parts(self.parts.as_mut(), has_checks);
+        if self.numbers_messages {
+            store.number_messages();
+        }
         first_key.into_iter().for_each(|key| store.locate_at(key));
         let (verdict, once) = (store.evaluate(request, runner, view), request.envelope().once());
         let (now, effects) = (store.unix_ms(), store.into_effects());

@@ -74,6 +74,8 @@ pub(crate) struct Store<'a> {
     /// The keys that were given an absolute expiry time.
     dated: BTreeSet<Vec<u8>>,
     messages: Vec<Message>,
+    /// The index of the running script, if its messages are to have it.
+    script: Option<usize>,
     /// An upper bound on the size of the effects entry so far.
     entry_bytes: usize,
     entry_bytes_max: usize,
@@ -99,6 +101,7 @@ impl<'a> Store<'a> {
             writes: Vec::new(),
             dated: BTreeSet::new(),
             messages: Vec::new(),
+            script: None,
             entry_bytes: 8 * ITEM_BYTES,
             entry_bytes_max: bytes_max,
             grown_bytes: 0,
@@ -214,10 +217,17 @@ impl<'a> Store<'a> {
     }
 
     /// Queues a message for delivery after the commit.
-    pub(crate) fn publish(&mut self, message: Message) {
-        if self.reserve(message.channel.len() + message.payload.len()) {
-            self.messages.push(message);
+    pub(crate) fn publish(&mut self, channel: &[u8], payload: &[u8], is_sharded: bool) {
+        if self.reserve(channel.len() + payload.len()) {
+            let (channel, payload, script) =
+                (channel.to_vec(), payload.to_vec(), self.script.unwrap_or(0));
+            self.messages.push(Message { is_sharded, channel, payload, script });
         }
+    }
+
+    /// Makes each message say which script has published it.
+    pub(super) fn number_messages(&mut self) {
+        self.script = Some(0);
     }
 
     fn apply(
@@ -318,6 +328,9 @@ impl<'a> Store<'a> {
             Scope::Copies(versions) => versions.get(key).copied(),
         };
         self.lacks_keys |= version.is_none();
+        if let (None, Some(parts)) = (version, &mut self.parts) {
+            parts.guess(key, self.partition);
+        }
         self.used.insert(key.to_vec(), version.unwrap_or(ABSENT));
     }
 
@@ -382,6 +395,7 @@ impl<'a> Store<'a> {
                 if !store.call(call, runner, &mut context, answer) {
                     aborted = Some(answer.clone());
                 }
+                store.script = store.script.map(|index| index + 1);
             }
             _ if store.is_independent(step) => {
                 put_reference(answer, HEAD_STEPS + store.writes.len());

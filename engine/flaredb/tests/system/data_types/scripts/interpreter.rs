@@ -95,7 +95,8 @@ fn scripts_refuse_only_flagged_and_keyspace_commands() {
     assert_eq!(
         refused.join(" "),
         "acl auth client config dbsize discard eval eval_ro evalsha evalsha_ro exec flare.admin \
-         flare.session flare.storedkeys flushall flushdb hello latency module monitor multi \
+         flare.order flare.session flare.storedkeys \
+         flushall flushdb hello latency module monitor multi \
          psubscribe punsubscribe quit randomkey reset role script ssubscribe subscribe \
          sunsubscribe unsubscribe unwatch watch"
     );

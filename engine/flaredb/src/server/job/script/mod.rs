@@ -7,10 +7,12 @@
 //! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
 //! Only a result that is not committed needs the second round.
 
-use std::cell::Cell;
+mod discovery;
+mod evaluation;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
@@ -18,22 +20,20 @@ use engine::{GroupId, Op, Outcome, RequestError};
 use super::attempt::Attempt;
 use super::contention::Contention;
 use super::listing::ListingJob;
-use super::{Cluster, KeyedJob, Next};
+use super::{Cluster, Delegates, KeyedJob, Next};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
 use crate::kv::script::{
     Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, is_reserved,
 };
-use crate::kv::{ANSWER_BYTES_MAX, Answer};
+use crate::kv::{ANSWER_BYTES_MAX, Answer, changed_reply};
 use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
 use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
-/// A shard may spend this long on scripts before it must attend to other work.
-const BURST: Duration = Duration::from_millis(20);
 /// A value of up to this many bytes is copied whole before the script has asked for it.
 const SMALL_BYTES: usize = 4 << 10;
 /// After this many incomplete runs in a row, the needs may depend on the time or on other clients.
@@ -41,6 +41,8 @@ const SMALL_BYTES: usize = 4 << 10;
 const UNSTABLE_RUNS: u64 = 2;
 /// After each further this many, larger values are copied whole.
 const WIDENING_RUNS: u64 = 6;
+/// After this many, a batch ends, so that its other scripts do not wait for the one at fault.
+const BATCH_RUNS_MAX: u64 = 16;
 
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
@@ -49,11 +51,6 @@ const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 12 MiB o
                               hash fields; nothing was changed. Give the keys one hash tag";
 const LARGE_LISTINGS: &str =
     "ERR the script lists more than 32 MiB of keys; nothing was changed. Use a narrower pattern";
-
-thread_local! {
-    /// When this shard will have spent as much time on other work as on evaluating copies.
-    static RESTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
-}
 
 /// A read of the keys.
 #[derive(Debug)]
@@ -75,6 +72,8 @@ enum Phase {
     Read(Read),
     /// Has the reply to that read, and pauses until this shard may run a script.
     Throttled(Read, Bytes),
+    /// Likewise, until the run on a thread has ended.
+    Discovering(Read, Bytes, JoinHandle<(Evaluated, Option<Needs>)>),
     /// The leader evaluates the request, or its effects entry commits.
     Commit(KeyedJob),
 }
@@ -85,6 +84,9 @@ pub(crate) struct ScriptJob {
     id: u64,
     /// It has several commands that the client sent separately.
     is_batch: bool,
+    /// With delegates, the job publishes nothing, and its reply is the whole verdict.
+    delegates: Delegates,
+    yields: bool,
     /// Locates the session. `None` while no key is known.
     first_key: Option<Vec<u8>>,
     /// The slots of all known keys.
@@ -97,7 +99,7 @@ pub(crate) struct ScriptJob {
     keys: Vec<Vec<u8>>,
     declared_keys: usize,
     needs: Needs,
-    runner: ScriptRunner,
+    runner: Arc<ScriptRunner>,
     phase: Phase,
     contention: Contention,
     /// The groups in which it may have reservations.
@@ -140,13 +142,24 @@ impl ScriptJob {
             entry,
             id,
             is_batch,
-            runner: ScriptRunner::new(server),
+            delegates: Vec::new(),
+            yields: false,
+            runner: Arc::new(ScriptRunner::new(server)),
             phase: Phase::Backoff(0),
             contention: Contention::new(id, unix_ms),
             reserved: BTreeSet::new(),
             incomplete_runs: 0,
             clock_ms: unix_ms,
         }
+    }
+
+    /// A leader's evaluation would not cache the replies of delegates, so they need copies.
+    pub(super) fn with_delegates(self, delegates: Delegates) -> Self {
+        Self { needs_copies: !delegates.is_empty(), delegates, ..self }
+    }
+
+    pub(super) fn set_yields(&mut self, yields: bool) {
+        self.yields = yields;
     }
 
     /// The slots of its declared keys, and of the others that it is known to use.
@@ -244,6 +257,8 @@ impl ScriptJob {
             Phase::List(job) => job.resume(outcomes, cluster),
             Phase::Read(read) => read.attempt.resume(outcomes, cluster),
             Phase::Throttled(_, reply) => Next::Finish(Ok(reply.clone())),
+            Phase::Discovering(.., thread) if !thread.is_finished() => Next::Pause,
+            Phase::Discovering(..) => Next::Finish(Ok(Bytes::new())),
             Phase::Commit(job) => job.resume(outcomes, cluster),
         };
         self.follow(phase, next, cluster)
@@ -252,6 +267,10 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
+            (Next::Finish(_), Phase::Discovering(read, reply, thread)) => {
+                let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                self.after_run(read, reply, result, cluster)
+            }
             (Next::Finish(Ok(reply)), Phase::Read(Read { unconfirmed: None, .. }))
                 if is_changed(&reply) && self.contention.is_eager(cluster) =>
             {
@@ -264,7 +283,7 @@ impl ScriptJob {
                 self.back_off(ticks, cluster)
             }
             (Next::Finish(Ok(reply)), Phase::Read(_)) if is_reserved(&reply) => {
-                let ticks = self.contention.note_reservation();
+                let ticks = self.contention.note_reservation(cluster);
                 self.incomplete_runs = 0;
                 self.back_off(ticks, cluster)
             }
@@ -288,49 +307,19 @@ impl ScriptJob {
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
+        if self.yields && cluster.report.is_contended.get() {
+            return Next::Finish(Ok(changed_reply()));
+        }
         let Some(left) = ticks.checked_sub(1) else { return self.start(cluster) };
         self.phase = Phase::Backoff(left);
         Next::Pause
     }
 
     fn commit(&mut self, op: Op, slots: Vec<u16>, cluster: Cluster<'_>) -> Next {
-        let mut job = KeyedJob::new(op, slots, true);
+        let mut job = KeyedJob::new(op, slots, true).with_delegates(self.delegates.clone());
+        job.set_yields(self.yields);
         let next = job.start(cluster);
         self.follow(Phase::Commit(job), next, cluster)
-    }
-
-    fn after_read(&mut self, mut read: Read, reply: Bytes, cluster: Cluster<'_>) -> Next {
-        match read.unconfirmed.take() {
-            Some((first, evaluated)) if first == reply => return self.settle(evaluated, cluster),
-            // The needs have changed since this read was encoded.
-            Some(_) => return self.start(cluster),
-            None => {}
-        }
-        if self.must_rest() {
-            self.phase = Phase::Throttled(read, reply);
-            return Next::Pause;
-        }
-        if self.incomplete_runs <= UNSTABLE_RUNS {
-            self.clock_ms = read.unix_ms;
-        }
-        let begun = Instant::now();
-        let scratch = match read.has_dumps {
-            true => {
-                Scratch::load_dumps(&self.keys, &reply, self.clock_ms, |key, expiry, payload| {
-                    self.runner.restore(key, expiry, payload, cluster.view)
-                })
-            }
-            false => Scratch::load(&self.keys, &self.needs, &reply, self.clock_ms),
-        };
-        let Some(evaluated) = self.evaluate(scratch, begun, cluster) else {
-            return self.after_large_read(&read, cluster);
-        };
-        let confirms = evaluated.needs_atomic_read();
-        let Some(next) = confirms.then(|| read.attempt.confirm(cluster)).flatten() else {
-            return self.settle(evaluated, cluster);
-        };
-        self.phase = Phase::Read(Read { unconfirmed: Some((reply, evaluated)), ..read });
-        next
     }
 
     fn after_large_read(&mut self, read: &Read, cluster: Cluster<'_>) -> Next {
@@ -341,40 +330,6 @@ impl ScriptJob {
         } else {
             self.abort(LARGE_EXCERPTS, cluster)
         }
-    }
-
-    fn evaluate_without_keys(&mut self, cluster: Cluster<'_>) -> Next {
-        if self.must_rest() {
-            return self.back_off(1, cluster);
-        }
-        let scratch = Scratch::load(&[], &self.needs, &[], cluster.unix_ms);
-        let evaluated = self.evaluate(scratch, Instant::now(), cluster);
-        self.settle(evaluated.unwrap_or_else(|| unreachable!("nothing is copied")), cluster)
-    }
-
-    /// Whether this shard must attend to other work before it runs a script.
-    fn must_rest(&self) -> bool {
-        RESTED_AT.get().is_some_and(|at| at > Instant::now() + BURST)
-            && self.runner.server().scripts().is_timed()
-    }
-
-    /// Evaluates the request on copies, if there are any. Loading them has `begun` at this time.
-    fn evaluate(
-        &mut self,
-        scratch: Option<Scratch>,
-        begun: Instant,
-        Cluster { server, view, .. }: Cluster<'_>,
-    ) -> Option<Evaluated> {
-        let (first_key, checks) = (self.first_key.as_deref(), server.supports_0_1_1(view));
-        let result = scratch
-            .map(|copy| copy.evaluate(self.request(), first_key, checks, &self.runner, view));
-        let rested_at = RESTED_AT.get().map_or(begun, |at| at.max(begun));
-        RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
-        let (evaluated, needs) = result?;
-        if let Some(needs) = needs {
-            self.needs = needs;
-        }
-        Some(evaluated)
     }
 
     /// Fails the request because of a limit that another attempt would exceed too.
@@ -419,18 +374,22 @@ impl ScriptJob {
 
     fn conclude(&mut self, verdict: Verdict, cluster: Cluster<'_>) -> Next {
         match verdict {
+            Verdict::Done { .. } if !self.delegates.is_empty() => {
+                Next::Finish(Ok(verdict.to_reply().into()))
+            }
             Verdict::Done { id, answer, messages } => {
                 // Otherwise the reply is from a session, and an earlier attempt has published.
                 if id == self.id {
-                    for Message { is_sharded, channel, payload } in messages {
-                        self.runner.server().publish(&channel, &payload, is_sharded);
-                    }
+                    publish_messages(cluster.server, messages);
                 }
                 Next::Finish(Ok(answer.into()))
             }
             // The connection then runs the commands one at a time.
             Verdict::Aborted { .. } if self.is_batch => Next::Finish(Err(RequestError::TooLarge)),
             Verdict::Aborted { answer } => Next::Finish(Ok(answer.into())),
+            Verdict::NeedsKeys(_) if self.is_batch && self.incomplete_runs >= BATCH_RUNS_MAX => {
+                Next::Finish(Err(RequestError::TooLarge))
+            }
             Verdict::NeedsKeys(more) => {
                 self.first_key = self.first_key.take().or_else(|| more.first().cloned());
                 self.slots.extend(more.iter().map(|key| slot_of(key)));
@@ -444,7 +403,13 @@ impl ScriptJob {
     }
 }
 
-fn is_changed(reply: &[u8]) -> bool {
+pub(crate) fn publish_messages(server: &Server, messages: Vec<Message>) {
+    for Message { is_sharded, channel, payload, .. } in messages {
+        server.publish(&channel, &payload, is_sharded);
+    }
+}
+
+pub(crate) fn is_changed(reply: &[u8]) -> bool {
     Answer::decode(reply) == Some(Answer::Changed)
 }
 
