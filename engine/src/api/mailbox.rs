@@ -41,17 +41,20 @@ pub struct Mailbox {
     channels: BTreeMap<GroupId, Channel>,
     /// The total length of all outboxes.
     pending_bytes: usize,
-    datagrams: Datagrams,
+    local: Local,
 }
 
-/// On a leader: a proposed entry, and the packets to send for it. They are not replicated, so they
-/// do not count in a comparison.
+/// State that is not replicated, and so does not count in comparisons.
 #[derive(Clone, Debug, Default, Eq)]
-struct Datagrams(Option<Box<(LogId, Packets)>>);
+struct Local {
+    /// On a leader: a proposed entry, and the packets to send for it.
+    datagrams: Option<Box<(LogId, Packets)>>,
+    is_pipelined: bool,
+}
 
 type Packets = Vec<(GroupId, Bytes)>;
 
-impl PartialEq for Datagrams {
+impl PartialEq for Local {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -122,13 +125,7 @@ impl Mailbox {
     #[must_use]
     pub fn new(group: GroupId, prefix: &'static [u8]) -> Self {
         assert!(!prefix.is_empty(), "a mailbox needs a prefix to recognize its packets");
-        Self {
-            group,
-            prefix,
-            channels: BTreeMap::new(),
-            pending_bytes: 0,
-            datagrams: Datagrams::default(),
-        }
+        Self { group, prefix, channels: BTreeMap::new(), pending_bytes: 0, local: Local::default() }
     }
 
     /// Queues a message for exactly this generation of the group `to`, which may be this group.
@@ -214,16 +211,25 @@ impl Mailbox {
                     .into(),
             )
         });
-        self.datagrams = Datagrams(Some(Box::new((entry, packets.collect()))));
+        self.local.datagrams = Some(Box::new((entry, packets.collect())));
     }
 
     pub(crate) fn clear_datagrams(&mut self) {
-        self.datagrams = Datagrams::default();
+        self.local.datagrams = None;
     }
 
     #[inline]
     pub(crate) fn datagrams_of(&self, entry: LogId) -> Option<&[(GroupId, Bytes)]> {
-        self.datagrams.0.as_deref().filter(|(of, _)| *of == entry).map(|(_, all)| &all[..])
+        self.local.datagrams.as_deref().filter(|(of, _)| *of == entry).map(|(_, all)| &all[..])
+    }
+
+    /// Allows several packets in flight per outbox. That saves round trips and costs log space.
+    pub(crate) fn enable_pipelining(&mut self) {
+        self.local.is_pipelined = true;
+    }
+
+    pub(crate) fn is_pipelined(&self) -> bool {
+        self.local.is_pipelined
     }
 
     fn accept(&mut self, packet: &[u8], reply: &mut Vec<u8>) -> Option<Messages> {

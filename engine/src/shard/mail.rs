@@ -20,7 +20,7 @@ use crate::api::state_machine::StateMachine;
 
 /// The largest packet, unless the entry size limit is lower.
 const PACKET_BYTES_MAX: usize = 256 << 10;
-/// The packets in flight for one outbox.
+/// The packets in flight for one outbox of a pipelined mailbox. Any other has one.
 const WINDOW: u8 = 4;
 /// While more bytes than this are in flight, the next packet waits instead of repeating them.
 const REPEATED_BYTES_MAX: u64 = 16 << 10;
@@ -164,7 +164,8 @@ impl<S: Storage> Shard<S> {
         let mut progress = Progress { timer: None, ..self.mail.progress.remove(&pair)? };
         if progress.in_flight > 0 {
             self.mail.progress.insert(pair, progress);
-            if progress.in_flight == WINDOW || progress.failures > 0 {
+            let window = if self.led_mailbox(from)?.is_pipelined() { WINDOW } else { 1 };
+            if progress.in_flight >= window || progress.failures > 0 {
                 return None;
             }
         }

@@ -451,6 +451,7 @@ impl Transactions {
         if to == self.group {
             return self.local.push_back(Message { id, body });
         }
+        state.mailbox().enable_pipelining();
         // Only a closed channel refuses it, and `forget` ends what waits for that group.
         let _ = state.mailbox().send(to, &self.encode_message(id, body));
     }
