@@ -58,16 +58,21 @@ fn beside<T>(disturb: impl Fn() + Sync, run: impl FnOnce() -> T) -> T {
     })
 }
 
+/// Counts on all nodes, because contended requests are delegated.
+fn shared_batches(cluster: &Cluster) -> u64 {
+    (1..=3).map(|node| info_number(cluster.standalone_addr(node), "shared_batches")).sum()
+}
+
 #[test]
 fn contending_transactions_and_scripts_share_batches() {
     let cluster = start("shared");
     let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
     let all = BTreeSet::from_iter(1..=(CLIENTS * ROUNDS) as i64);
     assert_eq!(contend(addr, &transfer(&keys[0], &keys[1]), transferred), all);
-    let batches = info_number(addr, "shared_batches");
+    let batches = shared_batches(&cluster);
     let script = [format!("EVAL {SCRIPT} 2 {} {}", keys[2], keys[3])];
     assert_eq!(contend(addr, &script, |replies| replies[0].integer()), all);
-    assert!(batches > 0 && info_number(addr, "shared_batches") > batches);
+    assert!(batches > 0 && shared_batches(&cluster) > batches);
 }
 
 /// dramatiq declares only a prefix, from which its script derives the keys.
@@ -77,10 +82,10 @@ fn contending_scripts_with_undeclared_keys_share_batches() {
     let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
     let (script, all) = (SCRIPT.replace("KEYS", "ARGV"), 1..=(CLIENTS * ROUNDS) as i64);
     for (declared, keys) in ["1 prefix", "0"].into_iter().zip(keys.chunks(2)) {
-        let before = info_number(addr, "shared_batches");
+        let before = shared_batches(&cluster);
         let line = [format!("EVAL {script} {declared} {} {}", keys[0], keys[1])];
         assert_eq!(contend(addr, &line, |it| it[0].integer()), all.clone().collect());
-        assert!(info_number(addr, "shared_batches") > before, "with the keys {declared}");
+        assert!(shared_batches(&cluster) > before, "with the keys {declared}");
     }
 }
 
