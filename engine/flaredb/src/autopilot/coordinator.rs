@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::{GroupId, NodeId, NodeView, Op};
+use engine::{ConfStep, GroupId, NodeId, NodeView, Op, Term};
 
 use super::backoff::Backoffs;
 use super::message::{Command, Orders, Report};
@@ -19,6 +19,7 @@ use crate::placement::goals::Goals;
 use crate::placement::plan::{Seen, Step};
 use crate::placement::split::SlotBytesPage;
 use crate::plant::AutopilotPlant;
+use crate::register::home;
 
 /// The most moves that run at once. The conductor limits how many of them transfer state.
 const MOVES_MAX: usize = 16;
@@ -26,6 +27,8 @@ const MOVES_MAX: usize = 16;
 const PLAN_INTERVAL_MS: u64 = 400;
 /// A move ends when it has looked finished for this long, so that no report predates that.
 const CONFIRM_MS: u64 = 200;
+/// The ordered removal of a move's new replica may take effect for this long.
+const LATE_REMOVAL_MS: u64 = 10_000;
 /// A hold ends when no admin command has renewed it for this long.
 const HOLD_MS: u64 = 5000;
 
@@ -109,9 +112,19 @@ impl Context<'_> {
                 goal.with.clear();
             }
             let works = |node| seen.reports.get(node).is_some_and(|report| !report.stopped);
-            if seen.towards(&goal) != Step::Done || !goal.with.iter().all(works) {
+            let (step, epoch) = (seen.towards(&goal), seen.leader().map(|(_, it)| it.epoch.0));
+            let may_remove = epoch <= change.removal_epoch;
+            if !may_remove && change.add.is_some_and(|node| is_removal(&step, NodeId(node))) {
+                // This write fences an earlier one that ends the move and is still in flight. That
+                // would leave the group with a voter too few.
+                self.next.moves.insert(id, Move { removal_epoch: epoch, ..change });
+            } else if step != Step::Done || !goal.with.iter().all(works) {
                 goals.insert(group, goal);
                 all.insert(group, seen);
+            } else if may_remove {
+                if self.has_lasted(Condition::MoveDone(id), LATE_REMOVAL_MS) {
+                    self.next.moves.insert(id, Move { removal_epoch: None, ..change });
+                }
             } else if self.has_lasted(Condition::MoveDone(id), CONFIRM_MS) {
                 self.next.moves_done += 1;
                 self.end_move(id, "finished");
@@ -140,6 +153,10 @@ impl Context<'_> {
     }
 }
 
+fn is_removal(step: &Step, node: NodeId) -> bool {
+    matches!(step, Step::Change(_, _, steps) if steps.contains(&ConfStep::Remove(node)))
+}
+
 /// The result of one round.
 pub(super) struct Round {
     pub(super) orders: BTreeMap<NodeId, Orders>,
@@ -157,8 +174,10 @@ pub(super) struct Coordinator {
     started: u64,
     last_round: u64,
     next_plan: u64,
-    /// When each node reported last, or was first known.
+    /// When each node reported last, or was first known, in the current `term`.
     last_seen: BTreeMap<u64, u64>,
+    /// The term in which this node leads the home group.
+    term: Option<Term>,
     /// The log messages of the record that is being stored.
     events: Vec<String>,
     /// The problems that the last plan reported.
@@ -195,6 +214,16 @@ impl Coordinator {
         self.resharder.read(page);
     }
 
+    /// Restarts the grace periods if another leader may have received heartbeats. Returns the time
+    /// until which this node is known to have led.
+    fn note_leadership(&mut self, view: &NodeView) -> u64 {
+        let term = home(view).and_then(|home| self.observer.leading_term(view.node(), home));
+        if std::mem::replace(&mut self.term, term) != term || term.is_none() {
+            self.last_seen.clear();
+        }
+        self.observer.stamp(view.node()).map_or(0, |stamp| stamp.at_ms)
+    }
+
     /// Returns the orders for `record`, and its successor if `can_store` is set.
     pub(super) fn round(
         &mut self,
@@ -206,6 +235,7 @@ impl Coordinator {
     ) -> Round {
         self.last_round = now_ms;
         self.observer.expire(now_ms);
+        let leading_until = self.note_leadership(view);
         self.timers.earlier = std::mem::take(&mut self.timers.current);
         let members = Vec::from_iter(view.nodes().iter().map(|node| node.id));
         let all_accounted_for = members
@@ -230,7 +260,7 @@ impl Coordinator {
         let running = context.conduct_moves(all_accounted_for);
         self.resharder.conduct(&mut context, all_accounted_for);
         if let Some(mut observation) = observation {
-            note_nodes(&mut context, &observation, &mut self.last_seen);
+            note_nodes(&mut context, &observation, &mut self.last_seen, leading_until);
             self.backoffs.apply(&mut observation, record, now_ms);
             let mut warnings = Vec::from_iter(outdated_node(view));
             if warnings.is_empty() {
@@ -264,13 +294,14 @@ fn note_nodes(
     context: &mut Context<'_>,
     observation: &Observation,
     last_seen: &mut BTreeMap<u64, u64>,
+    leading_until: u64,
 ) {
     let Context { next, events, now_ms, .. } = context;
     let was_dead = std::mem::take(&mut next.dead);
     next.zones.clear();
     for node in &observation.nodes {
         next.zones.extend(node.zone.clone().map(|zone| (node.id, zone)));
-        let absent_ms = *now_ms - *last_seen.entry(node.id).or_insert(*now_ms);
+        let absent_ms = leading_until.saturating_sub(*last_seen.entry(node.id).or_insert(*now_ms));
         let is_overdue = absent_ms >= next.policy.grace_ms.max(ABSENT_MS)
             || AutopilotPlant::GraceIgnored.is_enabled();
         let is_dead = node.status == Status::Dead || node.status == Status::Absent && is_overdue;
@@ -288,4 +319,68 @@ fn outdated_node(view: &NodeView) -> Option<String> {
     let node =
         view.nodes().iter().map(|n| n.id).find(|id| view.is_connected(*id) && is_old(*id))?;
     Some(format!("paused: node {node} runs an older version; upgrade it"))
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::GroupSpec;
+
+    use super::*;
+    use crate::autopilot::message::{Role, Stamp};
+    use crate::autopilot::{Policy, Reason};
+
+    /// Runs a round on node 1, which leads group 1 in `term`. The first nodes of three report, each
+    /// with whether its replica has stopped.
+    fn round(
+        coordinator: &mut Coordinator,
+        record: &Record,
+        term: u64,
+        stopped: &[u8],
+        at_ms: u64,
+    ) -> Round {
+        for (node, stopped) in (1..).zip(stopped) {
+            let leads = u8::from(node == 1);
+            let replicas = format!(
+                "group=1 leads={leads} leader=1 established=1 stopped={stopped} term={term} \
+                 commit=9 applied=9 last=9 epoch=7 voters=1,2,3 outgoing= learners= demoted= \
+                 leaving=0 peers=2:9:1:1,3:9:1:1"
+            );
+            let mut report =
+                Report { stamp: Stamp { process: 1, at_ms }, replicas, ..Report::default() };
+            report.usage.groups.entry(1).or_default();
+            coordinator.receive(NodeId(node), report, at_ms);
+        }
+        let group = GroupSpec { id: GroupId(1), replicas: [1, 2, 3].map(NodeId).into() };
+        let view = NodeView::new(NodeId(1), 1, Vec::new(), vec![group], 1, None);
+        coordinator.round(record, &view, 1, true, at_ms)
+    }
+
+    #[test]
+    fn the_removal_of_a_new_voter_is_recorded_first_and_keeps_its_move_running() {
+        let (coordinator, mut record) = (&mut Coordinator::new(0), Record::default());
+        record.moves.insert(1, Move::new(Some(3), [].into(), 3, Reason::Repair));
+        let first = round(coordinator, &record, 1, &[0, 0, 1], 0);
+        assert_eq!(first.orders[&NodeId(1)].commands, []);
+        let (original, record) = (record, first.record.unwrap());
+        let second = round(coordinator, &record, 1, &[0, 0, 1], 1);
+        let removal = Command::Change { epoch: 7, steps: vec![(Role::Removed, 3)] };
+        assert_eq!(second.orders[&NodeId(1)].commands, [(1, removal)]);
+        // The replica works again, and the removal may be in flight.
+        let times = [2, 2 + CONFIRM_MS, 2 + LATE_REMOVAL_MS];
+        let writes = times.map(|now| round(coordinator, &record, 1, &[0; 3], now).record);
+        assert_eq!(writes, [None, None, Some(original)]);
+    }
+
+    #[test]
+    fn a_grace_period_restarts_after_the_term_of_another_leader() {
+        let policy = Policy { grace_ms: 5000, ..Policy::default() };
+        let (coordinator, record) =
+            (&mut Coordinator::new(0), Record { policy, ..Record::default() });
+        let dead_at = (0..20).find(|second| {
+            let term = if *second < 4 { 1 } else { 3 };
+            let next = round(coordinator, &record, term, &[0, 0], 1000 * second).record;
+            next.is_some_and(|next| next.dead.contains(&3))
+        });
+        assert_eq!(dead_at, Some(9));
+    }
 }

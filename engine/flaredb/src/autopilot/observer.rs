@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{AdminStep, GroupId, GroupReport, NodeId};
+use engine::{AdminStep, GroupId, GroupReport, NodeId, Term};
 
 use super::message::{GroupUsage, Report, Stamp, Usage};
 use super::planner::{GroupState, NodeState, Observation, Status};
@@ -62,6 +62,12 @@ impl Observer {
 
     pub(super) fn stamp(&self, node: NodeId) -> Option<Stamp> {
         Some(self.present.get(&node)?.stamp)
+    }
+
+    /// Returns the term in which `node` led `group` at its latest report.
+    pub(super) fn leading_term(&self, node: NodeId, group: GroupId) -> Option<Term> {
+        let report = self.present.get(&node)?.replicas.get(&group)?;
+        report.leads.then_some(report.term)
     }
 
     /// Returns the ID for a new group with this number, once every present node has been asked.

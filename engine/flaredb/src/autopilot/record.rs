@@ -88,9 +88,21 @@ pub struct Move {
     pub voters: usize,
     /// The cause.
     pub reason: Reason,
+    /// The index of the configuration from which `add` may be removed, to rebuild its replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) removal_epoch: Option<u64>,
 }
 
 impl Move {
+    pub(super) fn new(
+        add: Option<u64>,
+        remove: BTreeSet<u64>,
+        voters: usize,
+        reason: Reason,
+    ) -> Self {
+        Self { add, remove, voters, reason, removal_epoch: None }
+    }
+
     pub(crate) fn goal(&self) -> Goal {
         let without = self.remove.iter().copied().map(NodeId).collect();
         Goal { with: self.add.into_iter().map(NodeId).collect(), without }
@@ -209,12 +221,14 @@ mod tests {
     #[test]
     fn a_stored_record_keeps_parsing() {
         let text = r#"{"enabled":true,"policy":{"grace_ms":5000},"dead":[1],"later":0,
-            "moves":{"7":{"add":4,"remove":[1],"voters":3,"reason":"DeadNode"}},
+            "moves":{"7":{"add":4,"remove":[1],"voters":3,"reason":"DeadNode"},
+            "8":{"add":4,"remove":[],"voters":3,"reason":"Repair","removal_epoch":6}},
             "reshard":{"from":2,"to":9,"split":[100,[2,3,4]]}}"#;
         let record = Record::parse(text).unwrap();
         assert_eq!(record.policy, Policy { grace_ms: 5000, ..Policy::default() });
+        assert_eq!([7, 8].map(|id| record.moves[&id].removal_epoch), [None, Some(6)]);
         let change = record.moves[&7].to_string();
         assert_eq!(change, "move the replica from node 1 to node 4 (dead node)");
-        assert_eq!((record.running(), Record::parse(&record.encode())), (2, Ok(record)));
+        assert_eq!((record.running(), Record::parse(&record.encode())), (3, Ok(record)));
     }
 }

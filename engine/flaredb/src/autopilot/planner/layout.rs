@@ -123,7 +123,7 @@ impl<'a> Layout<'a> {
     fn plan_move(&mut self, group: usize, from: usize, to: usize, reason: Reason) {
         let (id, nodes) = (self.observation.groups[group].id, &self.observation.nodes);
         let voters = self.voters[group].len();
-        let new = Move { add: None, remove: BTreeSet::new(), voters, reason };
+        let new = Move::new(None, BTreeSet::new(), voters, reason);
         let mut change = self.record.moves.get(&id).cloned().unwrap_or(new);
         change.remove.insert(nodes[from].id);
         change.remove.remove(&nodes[to].id);
@@ -225,8 +225,7 @@ impl<'a> Layout<'a> {
         }
         for state in untidy.into_iter().take(limit.saturating_sub(self.moves.len())) {
             let (remove, voters) = (state.strays.iter().copied().collect(), state.voters.len());
-            self.moves
-                .push((state.id, Move { add: None, remove, voters, reason: Reason::Cleanup }));
+            self.moves.push((state.id, Move::new(None, remove, voters, Reason::Cleanup)));
         }
     }
 

@@ -136,7 +136,7 @@ fn broken_and_stray_replicas_are_handled_once_they_have_lasted() {
 fn a_move_whose_target_fails_is_reversed_even_while_it_is_off() {
     let mut observation = cluster(4, 1);
     observation.nodes[3].status = Status::Absent;
-    let change = Move { add: Some(4), remove: [1].into(), voters: 3, reason: Reason::Balance };
+    let change = Move::new(Some(4), [1].into(), 3, Reason::Balance);
     let record = Record { moves: [(1, change)].into(), ..Record::default() };
     assert_eq!(
         moves(&observation, &record),
@@ -146,7 +146,7 @@ fn a_move_whose_target_fails_is_reversed_even_while_it_is_off() {
 
 #[test]
 fn a_target_that_has_left_the_cluster_is_observed_as_absent() {
-    let change = Move { add: Some(4), remove: [1].into(), voters: 3, reason: Reason::DeadNode };
+    let change = Move::new(Some(4), [1].into(), 3, Reason::DeadNode);
     let record = Record { moves: [(1, change)].into(), ..enabled() };
     let nodes = Observer::default().observe(std::iter::empty(), &record, 1, 0).nodes;
     assert!(matches!(nodes[..], [NodeState { id: 4, status: Status::Absent, .. }]), "{nodes:?}");
@@ -154,7 +154,7 @@ fn a_target_that_has_left_the_cluster_is_observed_as_absent() {
 
 #[test]
 fn a_target_that_keeps_failing_waits_longer_each_time() {
-    let change = Move { add: Some(4), remove: [1].into(), voters: 3, reason: Reason::Balance };
+    let change = Move::new(Some(4), [1].into(), 3, Reason::Balance);
     let moving = Record { moves: [(1, change)].into(), ..enabled() };
     let (mut backoffs, mut now_ms) = (Backoffs::default(), 0);
     for wait_ms in [5000, 10_000, 20_000] {
