@@ -12,7 +12,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use net::TlsError;
 use raft_core::GroupId;
 use server_common::address::{is_unresolved, wait_for_names};
-use server_common::{atomic_file, data_dir, files, systemd};
+use server_common::{atomic_file, data_dir, files, print_line, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, ConfigError, NodeEntry};
@@ -171,9 +171,9 @@ async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> 
     log_to_stderr(&config.log);
     crate::etcd_variables::warn();
     let server = Server::start_with(config, options).await?;
-    println!("node {} of cluster {} is up", config.node, config.cluster);
+    print_line!("node {} of cluster {} is up", config.node, config.cluster);
     let tls = if config.client_tls.is_some() { "https://" } else { "" };
-    println!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
+    print_line!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
     run_until_signal(vec![server]).await
 }
 
@@ -192,8 +192,12 @@ fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
         return Err(text.into());
     }
     let index = crate::node::bootstrap_from_snapshot(&config.node()?, snapshot, forget_members)?;
-    println!("restored node {} of cluster {} up to log index {index}", config.node, config.cluster);
-    println!("restore the same file on the other nodes, then start them all");
+    print_line!(
+        "restored node {} of cluster {} up to log index {index}",
+        config.node,
+        config.cluster
+    );
+    print_line!("restore the same file on the other nodes, then start them all");
     Ok(())
 }
 
@@ -201,11 +205,11 @@ fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Res
     let etcd_snapshot::Imported { snapshot, revision, users } = imported;
     crate::node::bootstrap_from_snapshot(&config.node()?, &snapshot[..], |_| Ok(()))?;
     let (node, cluster) = (config.node, &config.cluster);
-    println!("restored node {node} of cluster {cluster} from etcd at revision {revision}");
+    print_line!("restored node {node} of cluster {cluster} from etcd at revision {revision}");
     if let Some(users) = users {
-        println!("{users}");
+        print_line!("{users}");
     }
-    println!("restore the same file on the other nodes, then start them all");
+    print_line!("restore the same file on the other nodes, then start them all");
     Ok(())
 }
 
@@ -225,7 +229,7 @@ fn salvage(file: &Path, dirs: &[PathBuf]) -> Result<(), Failure> {
         let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
         format!("cannot salvage {} into {}: {error}", dirs.join(", "), file.display())
     })?;
-    println!("wrote {} with the state up to log index {}", file.display(), last.index);
+    print_line!("wrote {} with the state up to log index {}", file.display(), last.index);
     error.map_or(Ok(()), |error| Err(format!("later entries were not recovered: {error}").into()))
 }
 
@@ -248,14 +252,17 @@ async fn dev(options: &DevOptions) -> Result<(), Failure> {
     for id in nodes.iter().map(|node| node.id) {
         servers.push(Server::start(&Config::new(id, "dev", data(id), nodes.clone())).await?);
     }
-    println!("{} nodes are up:", servers.len());
+    print_line!("{} nodes are up:", servers.len());
     for server in &servers {
-        println!("  node {}  {}", server.status().node, server.client_address());
+        print_line!("  node {}  {}", server.status().node, server.client_address());
     }
     let kept = if dir.temporary { ", removed on exit" } else { "" };
-    println!("data: {}{kept}", dir.path.display());
-    println!("connect: ETCDCTL_API=3 etcdctl --endpoints {} put greeting hello", nodes[0].client);
-    println!("press Ctrl-C to stop");
+    print_line!("data: {}{kept}", dir.path.display());
+    print_line!(
+        "connect: ETCDCTL_API=3 etcdctl --endpoints {} put greeting hello",
+        nodes[0].client
+    );
+    print_line!("press Ctrl-C to stop");
     run_until_signal(servers).await
 }
 
@@ -284,7 +291,7 @@ async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
         _ = terminate.recv() => false,
         _ = failed => true,
     };
-    println!("shutting down");
+    print_line!("shutting down");
     // Stop concurrently, or each node would transfer leadership to the next one to stop.
     let ends: Vec<_> = servers.into_iter().map(|s| tokio::spawn(s.shutdown())).collect();
     for end in ends {

@@ -17,6 +17,7 @@ pub mod connections;
 pub mod data_dir;
 pub mod files;
 pub mod log;
+mod output;
 pub mod ports;
 pub mod systemd;
 pub mod values;

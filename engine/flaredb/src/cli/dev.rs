@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use engine::{ForeignDirectory, check_data_directory};
+use server_common::print_line;
 
 use crate::cli::load::{self, LoadError};
 use crate::config::{Config, ConfigError, NodeEntry, NumberOrWord, Partial};
@@ -173,7 +174,7 @@ pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
             .and_then(|()| check_running(&nodes)),
         None => wait(&nodes, stop),
     };
-    println!("shutting down");
+    print_line!("shutting down");
     // All at once: a node that ends alone would hand its groups to one that ends next.
     std::thread::scope(|scope| {
         for node in nodes {
@@ -238,7 +239,11 @@ fn wait_until_ready(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {
 }
 
 fn announce(options: &DevOptions, nodes: &[Node], dir: &DataDir) {
-    println!("cluster is up: {} node(s), {} core(s) each", nodes.len(), options.cores_per_node());
+    print_line!(
+        "cluster is up: {} node(s), {} core(s) each",
+        nodes.len(),
+        options.cores_per_node()
+    );
     for node in nodes {
         let view = node.view();
         let Some(addr) = view.node_spec(view.node()).and_then(|spec| spec.client_addr) else {
@@ -246,21 +251,24 @@ fn announce(options: &DevOptions, nodes: &[Node], dir: &DataDir) {
         };
         let led = node.server().led(&view).count();
         let fsync = node.fsync_text();
-        println!("  node {}  {addr}  leads {led} groups, fsync {fsync}", view.node());
+        print_line!("  node {}  {addr}  leads {led} groups, fsync {fsync}", view.node());
     }
     let kept = if dir.temporary { " (removed on exit)" } else { "" };
-    println!("data:    {}{kept}", dir.path.display());
-    println!("connect: redis-cli -c -p {}", options.port);
+    print_line!("data:    {}{kept}", dir.path.display());
+    print_line!("connect: redis-cli -c -p {}", options.port);
     if let Some(addr) = nodes.first().and_then(Node::standalone_addr) {
-        println!("         redis-cli -p {}  (standalone port, for any Redis client)", addr.port());
+        print_line!(
+            "         redis-cli -p {}  (standalone port, for any Redis client)",
+            addr.port()
+        );
     }
     if let Some(addr) = nodes.first().and_then(Node::http_addr) {
-        println!("status:  http://{addr}/");
+        print_line!("status:  http://{addr}/");
     }
 }
 
 fn wait(nodes: &[Node], stop: &AtomicBool) -> Result<(), DevError> {
-    println!("press Ctrl-C to stop");
+    print_line!("press Ctrl-C to stop");
     while !stop.load(Ordering::Relaxed) {
         check_running(nodes)?;
         std::thread::sleep(POLL_INTERVAL);

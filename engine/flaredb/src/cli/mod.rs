@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use server_common::address::wait_for_names;
-use server_common::{data_dir, systemd};
+use server_common::{data_dir, print_line, systemd};
 use signal_hook::consts::SIGPIPE;
 
 use self::admin::AdminOptions;
@@ -323,13 +323,13 @@ fn start(mut config: Config) -> ExitCode {
         tracing::warn!(%error, "failed to notify the service manager");
     }
     let fsync = node.fsync_text();
-    println!("node {} of cluster {} is up; fsync latency: {fsync}", config.node, config.cluster);
+    print_line!("node {} of cluster {} is up; fsync latency: {fsync}", config.node, config.cluster);
     if let Some(addr) = node.standalone_addr() {
-        println!("standalone port: {addr}");
+        print_line!("standalone port: {addr}");
     }
     if let Some(addr) = node.http_addr() {
         let scheme = if config.values().http_tls.is_some() { "https" } else { "http" };
-        println!("status page, metrics and health: {scheme}://{addr}/");
+        print_line!("status page, metrics and health: {scheme}://{addr}/");
     }
     while !stop.load(Ordering::Relaxed) && node.is_running() {
         std::thread::sleep(POLL_INTERVAL);
@@ -341,7 +341,7 @@ fn start(mut config: Config) -> ExitCode {
         );
         return ExitCode::FAILURE;
     }
-    println!("shutting down");
+    print_line!("shutting down");
     drop(backups);
     node.shutdown();
     ExitCode::SUCCESS

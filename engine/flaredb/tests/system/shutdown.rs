@@ -83,3 +83,12 @@ fn a_load_ends_with_a_table_and_an_interrupt_ends_it_at_once() {
     assert!(process.wait().success() && process.output().contains("shutting down"));
     assert!(intervals(&process) <= before + 2, "the load went on: {}", process.output());
 }
+
+#[test]
+fn a_load_finishes_although_its_output_is_closed() {
+    let mut command = Command::new(PROGRAM);
+    command.args(["dev", "--nodes", "1", "--load", "1s", "--port", &dev_port().to_string()]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    drop(child.stdout.take());
+    assert!(child.wait().unwrap().success());
+}

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 
 mod report;
+use server_common::print_line;
 
 use crate::resp::reply::{Reply, put_command};
 use crate::server::node::Node;
@@ -91,10 +92,10 @@ pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<()
     });
     let elapsed = started.elapsed();
     report::print(nodes, &before, &latencies, elapsed);
-    println!("errors        {}", counters.errors.load(Ordering::Relaxed));
+    print_line!("errors        {}", counters.errors.load(Ordering::Relaxed));
     match counters.redirected.load(Ordering::Relaxed) {
         0 => {}
-        redirected => println!("redirected    {redirected} (leader changes or handoffs)"),
+        redirected => print_line!("redirected    {redirected} (leader changes or handoffs)"),
     }
     failed.map_or(Ok(()), Err)
 }
@@ -123,7 +124,7 @@ fn watch(nodes: &[Node], duration: Duration, stop: &AtomicBool, counters: &Count
         let errors = counters.errors.load(Ordering::Relaxed);
         let seconds = (now.0 - before.0).as_secs_f64().max(1e-9);
         let rate = |now: u64, before: u64| (now - before) as f64 / seconds;
-        println!(
+        print_line!(
             "{:>6.1} s  {:>9.0} ops/s  {:>7.0} wal writes/s  {errors} errors",
             started.elapsed().as_secs_f64(),
             rate(now.1, before.1),

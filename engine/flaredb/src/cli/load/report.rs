@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use engine::NodeId;
 use hdrhistogram::Histogram;
+use server_common::print_line;
 
 use super::{PIPELINE, histogram};
 use crate::server::node::Node;
@@ -58,22 +59,24 @@ pub(super) fn print(
 ) {
     let seconds = elapsed.as_secs_f64().max(1e-9);
     let rate = |count: u64| count as f64 / seconds;
-    println!();
-    println!("{:>5} {:>10} {:>9} {:>9}", "node", "ops/s", "p50 ms", "p99 ms");
+    print_line!();
+    print_line!("{:>5} {:>10} {:>9} {:>9}", "node", "ops/s", "p50 ms", "p99 ms");
     let line = |name: &str, of: Option<NodeId>| {
         let all = sum(latencies.iter().filter(|(node, _)| of.is_none_or(|only| only == *node)));
         let quantile = |q| all.as_ref().map_or(0, |h| h.value_at_quantile(q)) as f64 / 1000.0;
         let rate = rate(all.as_ref().map_or(0, Histogram::len));
-        println!("{name:>5} {rate:>10.0} {:>9.2} {:>9.2}", quantile(0.5), quantile(0.99));
+        print_line!("{name:>5} {rate:>10.0} {:>9.2} {:>9.2}", quantile(0.5), quantile(0.99));
     };
     for node in nodes {
         let id = node.view().node();
         line(&id.to_string(), Some(id));
     }
     line("all", None);
-    println!("(latency is per pipeline of {PIPELINE} commands, from sending it to its last reply)");
-    println!();
-    println!(
+    print_line!(
+        "(latency is per pipeline of {PIPELINE} commands, from sending it to its last reply)"
+    );
+    print_line!();
+    print_line!(
         "{:>5} {:>4} {:>5} {:>10} {:>10} {:>10} {:>10} {:>12} {:>13}",
         "node",
         "core",
@@ -88,7 +91,7 @@ pub(super) fn print(
     for (now, then) in CoreStats::of(nodes).iter().zip(before) {
         let writes = now.wal_writes - then.wal_writes;
         let entries = now.wal_entries - then.wal_entries;
-        println!(
+        print_line!(
             "{:>5} {:>4} {:>5} {:>10.0} {:>10.0} {:>10.0} {:>10.0} {:>12.0} {:>13.1}",
             now.node,
             now.core,
@@ -101,7 +104,7 @@ pub(super) fn print(
             entries as f64 / writes.max(1) as f64,
         );
     }
-    println!();
+    print_line!();
 }
 
 fn sum<'a>(latencies: impl Iterator<Item = &'a Latencies>) -> Option<Histogram<u64>> {
