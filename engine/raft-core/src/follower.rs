@@ -91,7 +91,12 @@ impl<S: Storage> RaftCore<S> {
         // The logs match up to the commit index, even if a delayed message ends below it.
         let matched = end.max(commit);
         self.advance_commit(m.commit.min(matched));
-        self.accept(from, matched);
+        // A commit notice needs no reply. If it was also a probe for a lost acknowledgement, the
+        // leader repeats it after a heartbeat, and the repetition commits nothing.
+        let is_notice = end == prev.index && self.log.commit > commit;
+        if !(is_notice && self.quiet.may_quiesce) {
+            self.accept(from, matched);
+        }
     }
 
     /// Appends the entries that the log lacks. Returns false if the replica stopped.

@@ -179,13 +179,13 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Whether every follower has acknowledged new entries since the last heartbeat was due, on a
-    /// crowded host. Only heartbeats renew a lease.
+    /// host with many groups. Only heartbeats renew a lease.
     fn entries_replace_heartbeat(&self) -> bool {
         let (config, since) = (&*self.config, self.lead.last_at_heartbeat);
         let has_acknowledged = |(position, progress): (usize, &Progress)| {
             Some(position) == self.position || progress.matched > since && progress.keeps_up(config)
         };
-        self.quiet.is_crowded
+        (self.quiet.is_crowded || self.quiet.may_quiesce)
             && config.lease_ticks == 0
             && config.heartbeat_interval_ticks <= config.election_timeout_ticks / 4
             && self.lead.progress.iter().enumerate().all(has_acknowledged)
@@ -294,12 +294,22 @@ impl<S: Storage> RaftCore<S> {
             self.events.push(Event::Established { term: self.term });
         }
         if !self.quiet.is_crowded && self.has_peers() {
-            // AppendEntries carry the commit index. If none is sent by the next tick, an empty one
-            // is, so a busy group needs no extra message.
-            self.timers.set_earlier(Timer::CommitNotice, self.timers.after(1));
+            self.schedule_commit_notice(old);
         }
         if is_first || self.conf.newest_index() > old {
             self.finish_conf_change();
+        }
+    }
+
+    /// AppendEntries carry the commit index. If none is sent by the next tick, an empty one is. A
+    /// host with many groups waits longer for the next entries of a group that keeps committing.
+    #[inline]
+    fn schedule_commit_notice(&mut self, old_commit: Index) {
+        if self.quiet.may_quiesce && old_commit > self.lead.last_at_heartbeat {
+            let ticks = self.config.heartbeat_interval_ticks.div_ceil(3);
+            self.timers.set(Timer::CommitNotice, self.timers.after(ticks));
+        } else {
+            self.timers.set_earlier(Timer::CommitNotice, self.timers.after(1));
         }
     }
 

@@ -35,6 +35,10 @@ pub struct Seen {
 impl<S: Storage> RaftCore<S> {
     /// Allows this replica to quiesce as a leader ([`RaftCore::try_sleep`]). Heartbeats are then
     /// numbered so that replies show which followers know the commit index.
+    ///
+    /// It also saves messages while the group is active. Acknowledged entries replace heartbeats.
+    /// The commit index waits for further entries for up to a third of the heartbeat interval, and
+    /// an empty AppendEntries that advances it gets no reply.
     pub fn allow_sleep(&mut self) {
         self.quiet.may_quiesce = true;
     }

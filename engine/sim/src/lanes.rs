@@ -223,7 +223,8 @@ impl Lanes {
 
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) {
         if let Some(lane) = self.lanes.iter_mut().find(|l| l.peer.serves(to, group) && l.is_up()) {
-            lane.asking |= matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
+            lane.asking |= matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
+                || matches!(message, Message::Heartbeat(_));
             lane.outbox.push(group, message);
         }
     }

@@ -30,6 +30,9 @@ const HEADROOM_BYTES: usize = 16;
 pub(super) const UNTRACKED: u64 = 0;
 /// How long to wait for return mail before an acknowledgement gets a log entry of its own.
 const ACK_DELAY_TICKS: u64 = 5;
+/// The same for a pipelined mailbox. Its return mail comes with the next transaction, which may be
+/// several round trips away.
+const PIPELINED_ACK_DELAY_TICKS: u64 = 25;
 /// The pause after a failure doubles this many times, from one tick.
 const BACKOFF_DOUBLINGS: u32 = 7;
 
@@ -174,7 +177,9 @@ impl<S: Storage> Shard<S> {
         // A new leader may not have applied everything that its predecessor delivered.
         let offset = progress.delivered.clamp(pending.start, pending.end);
         let earlier = progress.ack_due.filter(|(due, _)| *due > pending.start);
-        let delayed = (offset, Tick(self.now.0 + ACK_DELAY_TICKS));
+        let delay =
+            if mailbox.is_pipelined() { PIPELINED_ACK_DELAY_TICKS } else { ACK_DELAY_TICKS };
+        let delayed = (offset, Tick(self.now.0 + delay));
         progress.ack_due = earlier.or((offset > pending.start).then_some(delayed));
         let ack_at = progress.ack_due.filter(|_| !progress.is_acknowledging).map(|(_, at)| at);
         let bytes_max = self.limits.packet_bytes_max;

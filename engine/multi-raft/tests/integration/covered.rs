@@ -413,7 +413,7 @@ fn a_proposal_wakes_only_its_group() {
 
 #[test]
 fn a_write_takes_four_messages_while_many_groups_are_active() {
-    for (groups, expected) in [(6, 8..=12), (180, 4..=4)] {
+    for (groups, expected) in [(6, 6..=6), (180, 4..=4)] {
         let mut run = Run::new(1, 3, groups, false);
         run.await_quiescence(None);
         let (terms, mut before) = (run.leaders.len(), 0);

@@ -143,14 +143,16 @@ impl PeerConnection {
     /// Queues a message. Returns false if it was dropped.
     #[inline]
     pub(super) fn push(&mut self, group: GroupId, message: &Message) -> bool {
-        if matches!(message, Message::AppendEntries(m) if !m.entries.is_empty()) {
+        let has_entries = matches!(message, Message::AppendEntries(m) if !m.entries.is_empty());
+        if has_entries {
             // Record it even while disconnected, so that the loss is reported on reconnect.
             self.recent_appends.note(group);
         }
         if !matches!(self.state, State::Up { .. }) {
             return false;
         }
-        self.asking |= matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
+        // An empty AppendEntries may get no reply.
+        self.asking |= has_entries || matches!(message, Message::Heartbeat(_));
         self.outbox.push(group, message)
     }
 

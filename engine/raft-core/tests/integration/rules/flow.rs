@@ -50,6 +50,49 @@ fn an_awaited_commit_index_is_sent_at_once() {
     assert_eq!(s.take_for(2), [], "once is enough");
 }
 
+#[test]
+fn a_commit_notice_gets_a_reply_only_if_it_is_repeated() {
+    let mut f = Solo::on(config(), disk_with(&[1, 2, 3], &[1, 1, 1], 2));
+    f.core.allow_sleep();
+    for expected in [vec![], vec![(2, accepted(1, 3))]] {
+        f.step(2, append(1, id(1, 3), 3, &[]));
+        assert_eq!((f.core.commit(), f.take()), (Index(3), expected));
+    }
+}
+
+#[test]
+fn only_the_first_commit_since_a_heartbeat_is_announced_at_the_next_tick() {
+    let mut s =
+        leading(Config { election_timeout_ticks: 100, heartbeat_interval_ticks: 12, ..config() });
+    s.core.allow_sleep();
+    s.ticks(12);
+    for (index, ticks) in [(2, 1), (3, 4)] {
+        s.propose("a");
+        s.take();
+        s.step(2, accepted(1, index));
+        s.ticks(ticks - 1);
+        assert_eq!(s.take_for(2), []);
+        s.ticks(1);
+        assert_eq!(s.take_for(2), [append(1, id(1, index), index, &[])]);
+    }
+}
+
+#[test]
+fn entries_replace_a_heartbeat_if_every_follower_has_acknowledged_them() {
+    for (followers, expected) in [(&[2, 3][..], [false, true]), (&[2], [true, true])] {
+        let mut s = leading(config());
+        s.core.allow_sleep();
+        s.propose("a");
+        followers.iter().for_each(|from| s.step(*from, accepted(1, 2)));
+        s.take();
+        let heartbeats = [(); 2].map(|()| {
+            s.ticks(config().heartbeat_interval_ticks);
+            s.take_for(2).iter().any(|it| matches!(it, Message::Heartbeat(_)))
+        });
+        assert_eq!(heartbeats, expected);
+    }
+}
+
 /// Rule 5: stale rejections change nothing.
 #[test]
 fn stale_rejections_are_ignored() {
