@@ -252,6 +252,7 @@ pub trait StateMachine: 'static {
 pub struct Admission {
     pub(crate) may_wait: bool,
     pub(crate) evaluates: bool,
+    pub(crate) may_be_stale: bool,
     pub(crate) command: Option<Bytes>,
     pub(crate) query: Option<Bytes>,
 }
@@ -270,6 +271,13 @@ impl Admission {
     #[must_use]
     pub fn evaluate(self) -> Self {
         Self { evaluates: true, ..self }
+    }
+
+    /// Serves this read without confirming the leadership, which can save a round trip. It may miss
+    /// the writes of a later leader and overtake earlier reads, so its caller must validate it.
+    #[must_use]
+    pub fn may_be_stale(self) -> Self {
+        Self { may_be_stale: true, ..self }
     }
 
     /// Proposes `command` in place of the write or read.

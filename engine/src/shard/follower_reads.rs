@@ -73,7 +73,13 @@ impl<S: Storage> Shard<S> {
         {
             return self.forward(group, Op::Read(query), reply_to, io);
         }
-        let read = WaitingRead { query, reply_to, floor: LogId::default(), awaits_floor: false };
+        let read = WaitingRead {
+            query,
+            reply_to,
+            floor: LogId::default(),
+            awaits_floor: false,
+            may_be_stale: false,
+        };
         self.follower_reads.bytes += memory_of(&read);
         let reads = self.follower_reads.groups.entry(self.resolve(group)).or_default();
         if Plant::FollowerReadJoinsRound.is_enabled() && !reads.asked.is_empty() {

@@ -89,7 +89,8 @@ impl<S: Storage> Shard<S> {
                 Admission { command: admission.command.or(Some(command)), ..admission }
             }
         });
-        let Some(Admission { may_wait, evaluates, command, query }) = admission else {
+        let Some(Admission { may_wait, evaluates, may_be_stale, command, query }) = admission
+        else {
             return self.reject(group, to, RequestError::Stopped, io);
         };
         if evaluates {
@@ -99,7 +100,7 @@ impl<S: Storage> Shard<S> {
             self.deferred.hold(group, &to);
         }
         if let Some(query) = query {
-            return self.queue_read(group, query, to);
+            return self.queue_read(group, query, to, may_be_stale);
         }
         let postponed = match (&command, op) {
             // A stream of logged reads would keep the log from draining.
@@ -108,7 +109,7 @@ impl<S: Storage> Shard<S> {
             (None, Op::Write(data)) => {
                 self.propose(group, &data, to, io).map(|to| (Op::Write(data), to))
             }
-            (None, Op::Read(query)) => return self.queue_read(group, query, to),
+            (None, Op::Read(query)) => return self.queue_read(group, query, to, may_be_stale),
             // Unreachable: both are handled before this point.
             (None, Op::Admin(_) | Op::ReadHere(_)) => {
                 return self.refuse(group, to, BUSY_RETRY, io);
@@ -119,10 +120,11 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo) {
+    fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo, may_be_stale: bool) {
         let Some(replica) = self.replica(group) else { return };
         let floor = replica.newest;
-        replica.reads_open.push_back(WaitingRead { query, reply_to, floor, awaits_floor: false });
+        let read = WaitingRead { query, reply_to, floor, awaits_floor: false, may_be_stale };
+        replica.reads_open.push_back(read);
         if replica.reads_open.len() == 1 {
             self.reads_open.push(group);
         }

@@ -44,14 +44,15 @@ impl<S: Storage> Shard<S> {
         for group in std::mem::take(&mut self.reads_open) {
             let Some(replica) = self.replica(group) else { continue };
             let mut reads = std::mem::take(&mut replica.reads_open);
-            while let Some(origin) = reads.front().map(origin_of) {
+            while let Some(kind) = reads.front().map(kind_of) {
                 let id = self.new_read();
                 let started = match reads[0].reply_to {
                     ReplyTo::Forwarded(from) if from.access == Access::ConfirmedRead => {
                         self.confirm_reads(group, from, id)
                     }
-                    _ if Plant::TermReadTooEarly.is_enabled()
-                        && self.forwarding.has_confirmed() =>
+                    _ if reads[0].may_be_stale
+                        || Plant::TermReadTooEarly.is_enabled()
+                            && self.forwarding.has_confirmed() =>
                     {
                         self.raft.confirmed_read(group, id).map(|()| false)
                     }
@@ -61,7 +62,7 @@ impl<S: Storage> Shard<S> {
                     self.reroute(group, reads, io);
                     break;
                 };
-                let reads = match reads.iter().position(|read| origin_of(read) != origin) {
+                let reads = match reads.iter().position(|read| kind_of(read) != kind) {
                     Some(end) => reads.drain(..end).collect(),
                     None => std::mem::take(&mut reads),
                 };
@@ -374,10 +375,11 @@ impl<S: Storage> Shard<S> {
     }
 }
 
-/// The connection and the kind of a read from another node. They are the same throughout a batch.
-fn origin_of(read: &WaitingRead) -> Option<(u32, Access)> {
-    let ReplyTo::Forwarded(from) = &read.reply_to else { return None };
-    (from.session != LOCAL_SESSION).then_some((from.session, from.access))
+/// What the reads of a batch have in common: the connection and the access if they are from another
+/// node, and whether they may be stale.
+fn kind_of(read: &WaitingRead) -> (Option<(u32, Access)>, bool) {
+    let ReplyTo::Forwarded(from) = &read.reply_to else { return (None, read.may_be_stale) };
+    ((from.session != LOCAL_SESSION).then_some((from.session, from.access)), read.may_be_stale)
 }
 
 /// Whether `entry` was proposed after `floor` in the same term.

@@ -28,6 +28,8 @@ pub(crate) struct WaitingRead {
     pub(super) floor: LogId,
     /// Its reply was not final before `floor` was applied.
     pub(super) awaits_floor: bool,
+    /// It needs no confirmation of the leadership.
+    pub(super) may_be_stale: bool,
 }
 
 /// The reads that share one confirmation.

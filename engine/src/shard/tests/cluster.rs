@@ -119,6 +119,7 @@ impl StateMachine for Journal {
         match op {
             Op::Write(command) if command[..] == [EVALUATED] => Admission::default().evaluate(),
             Op::Read(query) if query == "logged" => Admission::default().propose(vec![60].into()),
+            Op::Read(query) if query == "stale" => Admission::default().may_be_stale(),
             _ => Admission::default(),
         }
     }

@@ -390,6 +390,17 @@ fn an_isolated_leader_serves_no_read_with_the_term_of_an_earlier_read() {
 }
 
 #[test]
+fn a_read_that_may_be_stale_confirms_no_other_read() {
+    let mut cluster = connected();
+    cluster.disconnect = Some(0);
+    for (ticket, query) in (1..).zip(["stale", "", "stale", ""]) {
+        cluster.ask_as(0, ticket, Op::Read(query.into()), false);
+    }
+    cluster.settle();
+    assert_eq!([1, 2, 3, 4].map(|it| cluster.outcome(0, it).is_some()), [true, false, true, false]);
+}
+
+#[test]
 fn only_a_voter_in_the_term_of_the_leader_confirms_it() {
     let cluster = connected();
     let [leader, follower] =
