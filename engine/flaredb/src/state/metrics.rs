@@ -77,7 +77,7 @@ metrics! {
     /// Transactions across groups that this node has begun. A batch counts once.
     cross_group_transactions: Counter,
         INFO "cross_group_transactions" after "cross_group_commands";
-    /// Transactions across groups that met a lock, and waited or yielded.
+    /// Transactions across groups that had a lock conflict, and waited or yielded.
     lock_waits: Counter, INFO "lock_waits" after "cross_group_transactions";
     /// Time of those transactions from the start of the wait to the reply, in milliseconds.
     lock_wait_milliseconds: Counter, INFO "lock_wait_milliseconds" after "lock_waits";

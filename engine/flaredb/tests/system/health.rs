@@ -168,3 +168,15 @@ fn error_of(client: SocketAddr, words: &[&str]) -> String {
         _ => String::new(),
     }
 }
+
+#[test]
+fn status_shows_the_work_across_groups() {
+    let nodes = Monitored::start(Cluster::prepare("crossing").with_standalone(), &[]);
+    let mset = ["MSET", &nodes.key_of(1), "1", &nodes.key_of(2), "2"];
+    assert_eq!(ask(nodes.cluster.standalone_addr(2), &mset).unwrap(), Reply::Text("OK".into()));
+    let status = nodes.console(&["status"]).unwrap_or_else(|output| output);
+    let (_, work) = status.split_once("work across groups").expect(&status);
+    let line = work.lines().nth(1).unwrap();
+    assert!(line.starts_with("  node 2: ") && !line.contains(" 0.0% of commands"), "{status}");
+    assert!(line.ends_with(" 0.0% of transactions had a lock conflict"), "{status}");
+}

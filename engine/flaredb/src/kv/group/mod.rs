@@ -316,6 +316,9 @@ impl StateMachine for Kv {
             Op::Read(query) if query::is_watch(query) => {
                 self.admission(op, unix_ms).propose(distributed::logged_read(query, unix_ms))
             }
+            Op::Read(query) if query.get(1) == Some(&query::READ_KEYS_UNCONFIRMED) => {
+                Admission::default().may_be_stale()
+            }
             _ => self.admission(op, unix_ms),
         }
     }

@@ -6,8 +6,8 @@
 //! [other connections](super::batches). Scripts take this path on both ports, because they may have
 //! to be run again.
 //!
-//! With order per key, consecutive commands that each stay in one group form one run per group.
-//! These runs are in flight together, and take no locks.
+//! With order per key, consecutive commands that each stay in one group form separate runs for
+//! each group. These are in flight together, and take no locks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,6 +28,8 @@ const COMMANDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 << 10;
 /// A shorter run is faster one command at a time, unless all its keys are in one group.
 const BATCH_COMMANDS_MIN: usize = 4;
+/// With order per key, this many writes to different slots of a group are sent separately.
+const SEPARATE_WRITES_MAX: usize = 4;
 
 /// A command that has no outcome yet.
 #[derive(Debug)]
@@ -129,7 +131,7 @@ impl Connection {
                 let commands = self.forwarded.waiting.drain(..length).collect();
                 self.start_run(commands, true, context);
             }
-            by_group.into_values().for_each(|commands| self.start_run(commands, false, context));
+            by_group.into_values().for_each(|commands| self.start_runs_in_group(commands, context));
         }
     }
 
@@ -159,6 +161,28 @@ impl Connection {
             runs.entry(group).or_default().extend(waiting.pop_front());
         }
         runs
+    }
+
+    /// With order per key, starts the commands of one group. A batch across slots costs more than a
+    /// few separate writes.
+    fn start_runs_in_group(
+        &mut self,
+        mut commands: Vec<Command>,
+        context: &mut ProtocolContext<'_>,
+    ) {
+        let is_apart = |last: &Command, others: &[Command]| {
+            matches!(last.op, Op::Write(_))
+                && others
+                    .iter()
+                    .flat_map(|it| &it.slots)
+                    .all(|slot| last.slots.binary_search(slot).is_err())
+        };
+        while (2..=SEPARATE_WRITES_MAX).contains(&commands.len())
+            && commands.split_last().is_some_and(|(last, others)| is_apart(last, others))
+        {
+            self.start_run(Vec::from_iter(commands.pop()), false, context);
+        }
+        self.start_run(commands, false, context);
     }
 
     /// Counts the first command, and those after it that form a batch with it.
@@ -240,11 +264,11 @@ impl Connection {
     fn settle_flight(
         &mut self,
         Flight { commands, layout }: Flight,
-        Settled { outcome, script_slots }: Settled,
+        Settled { outcome, scripts }: Settled,
         spans_groups: bool,
         context: &mut ProtocolContext<'_>,
     ) {
-        if let Some(used) = script_slots {
+        if let Some(used) = scripts.slots {
             self.membership.note_script(commands[0].slots[0], used);
         }
         self.membership.set_excluded(outcome.is_none());
@@ -254,7 +278,7 @@ impl Connection {
         let is_too_large = layout.is_some()
             && replies.is_none()
             && matches!(outcome, Ok(_) | Err(RequestError::TooLarge | RequestError::TooNew { .. }));
-        if is_too_large || outcome.is_err() {
+        if is_too_large || outcome.is_err() || scripts.is_slow {
             self.membership.note_failure(context.unix_ms());
         }
         if is_too_large {

@@ -3,8 +3,6 @@
 //! A blocking command and an exclusive fan-out run alone. Otherwise one job runs for each run of
 //! forwarded commands, and one for each admin step.
 
-use std::sync::Arc;
-
 use engine::{GroupId, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
@@ -51,17 +49,15 @@ impl Connection {
         else {
             return;
         };
-        let script_slots = match job {
-            Job::Keyed(_) | Job::Fence(_) => None,
-            Job::Script(job) => Some(Arc::new(job.slots().clone())),
-            Job::Blocking(job) => return self.finish_blocking(&job, &round, outcome, context),
-            Job::FanOut(fan_out) => return self.finish_fan_out(fan_out, owner, context),
-        };
-        if report.is_slow.get() {
-            self.membership.note_failure(context.unix_ms());
+        match job {
+            Job::Blocking(job) => self.finish_blocking(&job, &round, outcome, context),
+            Job::FanOut(fan_out) => self.finish_fan_out(fan_out, owner, context),
+            Job::Keyed(_) | Job::Fence(_) | Job::Script(_) => {
+                let settled =
+                    Settled { outcome: Some(outcome), scripts: job.script_usage(&report) };
+                self.finish_run(owner, settled, report.spans_groups.get(), context);
+            }
         }
-        let settled = Settled { outcome: Some(outcome), script_slots };
-        self.finish_run(owner, settled, report.spans_groups.get(), context);
     }
 
     /// Refuses the current command if an earlier refusal has fenced one of its groups.

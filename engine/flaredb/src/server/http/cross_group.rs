@@ -40,12 +40,13 @@ impl fmt::Display for CrossGroupWork {
             |part: u64, whole: u64| (100.0 * part as f64 / whole.max(1) as f64).min(100.0);
         write!(
             f,
-            "{:.1}% of commands, {:.1}% of those contended; {:.1}% of transactions met a lock",
+            "{:.1}% of commands, {:.1}% of those contended; {:.1}% of transactions had a lock \
+             conflict",
             percent(self.commands, self.all_commands),
             percent(self.contended_commands, self.commands),
             percent(self.lock_waits, self.transactions),
         )?;
         let mean = self.lock_wait_ms.checked_div(self.lock_waits);
-        mean.map_or(Ok(()), |millis| write!(f, " and took {millis} ms from then on average"))
+        mean.map_or(Ok(()), |millis| write!(f, ", with a mean wait of {millis} ms"))
     }
 }

@@ -10,7 +10,7 @@ use crate::kv::distributed::{
 };
 use crate::kv::handoff::Inspect;
 use crate::kv::script::is_reserved;
-use crate::kv::{Answer, Query, Write, changed_reply, failure, query, routing};
+use crate::kv::{Answer, Query, WATCH_VERSION, Write, changed_reply, failure, query, routing};
 
 /// A lock request is at most this many times as long as its transaction's request.
 const LOCK_GROWTH_MAX: usize = 16;
@@ -45,6 +45,8 @@ pub(super) struct Attempt {
     avoids_locks: bool,
     /// A read replies after one round, which [`Attempt::confirm`] can confirm.
     is_unconfirmed: bool,
+    /// A deposed leader may serve the first round of a read.
+    may_be_stale: bool,
     /// The request has a session that the node has added, so no reply is cached for it yet.
     has_own_session: bool,
     /// The key that locates the coordinator and the session, unless that is the first.
@@ -76,6 +78,7 @@ impl Attempt {
             writes,
             avoids_locks,
             is_unconfirmed: false,
+            may_be_stale: true,
             has_own_session: false,
             locator: None,
             delegates: Vec::new(),
@@ -101,8 +104,13 @@ impl Attempt {
     }
 
     /// Makes a read without locks reply after one round, with values from different times.
-    pub(super) fn unconfirmed(self) -> Self {
-        Self { is_unconfirmed: true, ..self }
+    pub(super) fn unconfirmed(self, may_be_stale: bool) -> Self {
+        Self { is_unconfirmed: true, may_be_stale, ..self }
+    }
+
+    /// Whether such a reply may have missed writes that had ended before the read began.
+    pub(super) fn may_be_stale(&self) -> bool {
+        self.may_be_stale && matches!(self.phase, Phase::Read(Some(_)))
     }
 
     /// After such a reply, sends the second round, unless the reply is atomic. The next reply is
@@ -110,7 +118,7 @@ impl Attempt {
     pub(super) fn confirm(&mut self, cluster: Cluster<'_>) -> Option<Next> {
         let Phase::Read(Some(_)) = self.phase else { return None };
         self.is_unconfirmed = false;
-        Some(Next::Send(queries(&self.plan(), &self.budget, cluster)))
+        Some(Next::Send(queries(&self.plan(), &self.budget, false, cluster)))
     }
 
     /// Sends the request on the current routes. No earlier round has had any effect.
@@ -151,8 +159,12 @@ impl Attempt {
             return Next::Send(requests);
         } else if plan.is_read_only() {
             let budget = ReadBudget::new(&plan);
-            let requests = queries(&plan, &budget, cluster);
-            self.budget = budget;
+            // A read of one group has no second round.
+            let may_be_stale = self.may_be_stale
+                && plan.groups().len() > 1
+                && cluster.server.supports_extended_begin(cluster.view);
+            let requests = queries(&plan, &budget, may_be_stale, cluster);
+            (self.budget, self.may_be_stale) = (budget, may_be_stale);
             return self.read(requests, None);
         }
         // A client's retry must get its cached reply, whatever the keys hold now.
@@ -239,18 +251,19 @@ impl Attempt {
         replies: Vec<Bytes>,
         cluster: Cluster<'_>,
     ) -> Next {
-        let is_refusal = |reply: &&Bytes| {
-            self.avoids_locks && is_reserved(reply) || ReadRound::is_refusal(reply)
-        };
-        if let Some(refusal) = replies.iter().find(is_refusal) {
+        if let Some(refusal) = replies.iter().find(|it| self.avoids_locks && is_reserved(it)) {
             return Next::Finish(Ok(refusal.clone()));
+        } else if let Some(refusal) = replies.iter().find(|it| ReadRound::is_refusal(it)) {
+            return self.exceed_limit(refusal.clone(), cluster);
         }
         match self.budget.check(&replies) {
             BudgetCheck::Proceed => {}
             BudgetCheck::Repeat => {
-                return self.read(queries(&self.plan(), &self.budget, cluster), None);
+                return self.read(queries(&self.plan(), &self.budget, false, cluster), None);
             }
-            BudgetCheck::TooLong => return Next::Finish(Ok(failure(self.plan().too_long()))),
+            BudgetCheck::TooLong => {
+                return self.exceed_limit(failure(self.plan().too_long()), cluster);
+            }
         }
         match (ReadRound::new(replies), earlier) {
             (Some(round), None) if !round.is_atomic() && self.is_unconfirmed => {
@@ -259,7 +272,7 @@ impl Attempt {
                 Next::Finish(Ok(reply))
             }
             (Some(round), None) if !round.is_atomic() => {
-                self.read(queries(&self.plan(), &self.budget, cluster), Some(round))
+                self.read(queries(&self.plan(), &self.budget, false, cluster), Some(round))
             }
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
                 drop(earlier);
@@ -268,6 +281,15 @@ impl Attempt {
             _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
             _ => self.begin(self.begin_request(&self.plan(), cluster)),
         }
+    }
+
+    /// Ends a read with the error of a limit, or repeats it if its values may be stale.
+    fn exceed_limit(&mut self, error: Bytes, cluster: Cluster<'_>) -> Next {
+        if !std::mem::take(&mut self.may_be_stale) {
+            return Next::Finish(Ok(error));
+        }
+        self.budget = ReadBudget::new(&self.plan());
+        self.read(queries(&self.plan(), &self.budget, false, cluster), None)
     }
 
     fn plan(&self) -> Plan<'_> {
@@ -303,7 +325,11 @@ impl Attempt {
         });
         let mut entry = Plan::begin_with(options.as_ref(), &self.op, &self.routes, unix_ms);
         if plan.fetches() {
-            entry = CopyFlags::new(server.command_version(view), !spans_groups).append(&entry);
+            // WATCH makes the same test, and relies on these flags.
+            let version = server
+                .node_without(WATCH_VERSION, view)
+                .map_or(WATCH_VERSION, |_| server.command_version(view));
+            entry = CopyFlags::new(version, !spans_groups).append(&entry);
         }
         server.counters(shard).cross_group_transactions.add(spans_groups.into());
         (coordinator, entry)
@@ -341,8 +367,13 @@ impl Attempt {
 }
 
 /// The requests of one round of reads.
-fn queries(plan: &Plan<'_>, budget: &ReadBudget, cluster: Cluster<'_>) -> Vec<(GroupId, Op)> {
-    to_groups(plan, ReadRound::queries(plan, budget, cluster.unix_ms))
+fn queries(
+    plan: &Plan<'_>,
+    budget: &ReadBudget,
+    may_be_stale: bool,
+    cluster: Cluster<'_>,
+) -> Vec<(GroupId, Op)> {
+    to_groups(plan, ReadRound::queries(plan, budget, may_be_stale, cluster.unix_ms))
 }
 
 fn to_groups(plan: &Plan<'_>, queries: Vec<Bytes>) -> Vec<(GroupId, Op)> {

@@ -83,7 +83,7 @@ impl<T> Jobs<T> {
         (self.running.len() - 1, Event::Start)
     }
 
-    /// Likewise for the outcome of a request, unless its round was abandoned.
+    /// Returns the position and the event for a request's outcome, unless its round was abandoned.
     pub(in crate::server) fn find(
         &self,
         ticket: Ticket,

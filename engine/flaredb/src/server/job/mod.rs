@@ -27,7 +27,7 @@ use crate::kv::hash;
 use crate::kv::request::Envelope;
 use crate::slots::SlotTable;
 use crate::state::Server;
-use crate::state::sequencing::Run;
+use crate::state::sequencing::{Run, ScriptUsage};
 
 /// The error of a write whose outcome was lost before its entry was known.
 pub(super) const LOST: RequestError = RequestError::Uncertain { id: LogId::new(Term(0), Index(0)) };
@@ -53,7 +53,7 @@ pub(super) struct Cluster<'a> {
     pub(super) report: &'a Report,
 }
 
-/// What a job has met on its way.
+/// The events of a job that decide how later work is routed.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) spans_groups: Cell<bool>,
@@ -137,6 +137,11 @@ impl Job {
             Self::Script(job) => job.set_yields(yields),
             Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => {}
         }
+    }
+
+    pub(super) fn script_usage(&self, report: &Report) -> ScriptUsage {
+        let Self::Script(job) = self else { return ScriptUsage::default() };
+        ScriptUsage { slots: Some(Arc::new(job.slots().clone())), is_slow: report.is_slow.get() }
     }
 
     /// Handles an event. `round` collects the outcomes for this job.

@@ -1,7 +1,6 @@
 //! Merges the members of a batch into one job, and divides its outcome.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
 use bytes::Bytes;
 use engine::{NodeId, Op, Outcome, ProtocolContext, RequestError};
@@ -14,13 +13,13 @@ use crate::kv::resend::Sequence;
 use crate::kv::script::Verdict;
 use crate::plant::Plant;
 use crate::server::job::{Job, publish_messages};
-use crate::state::sequencing::{Header, QueueId, Run, Settled, Status, Waiter};
+use crate::state::sequencing::{Header, QueueId, Run, ScriptUsage, Settled, Status, Waiter};
 
 /// A run that has yielded so often causes a hint, and then waits for its locks.
 pub(super) const YIELDS_MAX: u8 = 3;
 /// How long the next batch may wait for the clients of this node, in microseconds.
 const LOCAL_GATHER_MAX: u64 = 2000;
-/// Likewise if some are on other nodes.
+/// How long it may wait if some clients are on other nodes.
 const REMOTE_GATHER_MAX: u64 = 100_000;
 
 #[derive(Debug)]
@@ -52,14 +51,14 @@ impl Member {
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) id: BatchId,
-    /// Those of other nodes come first.
+    /// The members from other nodes come first.
     pub(super) members: Vec<Member>,
     /// `None` if the job is the run of its only member.
     layout: Option<Layout>,
 }
 
 /// Returns the distinct slots of the members' declared keys, in ascending order.
-pub(super) fn slots_of(members: &[Member]) -> Vec<u16> {
+fn slots_of(members: &[Member]) -> Vec<u16> {
     let mut slots = Vec::from_iter(members.iter().flat_map(|it| &it.run.slots).copied());
     slots.sort_unstable();
     slots.dedup();
@@ -121,7 +120,7 @@ impl Sequencer {
     pub(super) fn finish_batch(
         &mut self,
         batch: Batch,
-        job: &Job,
+        mut scripts: ScriptUsage,
         outcome: Outcome,
         rounds: u64,
         now: u64,
@@ -135,17 +134,18 @@ impl Sequencer {
             false => REMOTE_GATHER_MAX.min(duration / (rounds + 2) * 3 / 2),
         };
         self.queues.finish(id, members.len(), now, gather);
-        let script_slots =
-            if let Job::Script(job) = job { Some(Arc::new(job.slots().clone())) } else { None };
+        // Among several members, the slow one is unknown.
+        scripts.is_slow &= members.len() == 1;
         let shares = divide(layout.as_ref(), outcome);
         if Plant::BatchRepliesSwapped.is_enabled() {
             members.reverse();
         }
         for (Member { origin, .. }, share) in members.into_iter().zip(shares) {
             match origin {
-                Origin::Connection(waiter) => self.settle(&waiter, share, script_slots.clone()),
+                Origin::Connection(waiter) => self.settle(&waiter, share, scripts.clone()),
                 Origin::Node { node, core, sequence, .. } => {
                     let (status, reply) = match share {
+                        Some(Ok(reply)) if scripts.is_slow => (Status::Slow, reply),
                         Some(Ok(reply)) => (Status::Done, reply),
                         Some(Err(_)) => (Status::Uncertain, Bytes::new()),
                         None => (Status::Excluded, Bytes::new()),
@@ -167,7 +167,7 @@ impl Sequencer {
         &self,
         waiter: &Weak<Waiter>,
         mut outcome: Option<Outcome>,
-        script_slots: Option<Arc<BTreeSet<u16>>>,
+        scripts: ScriptUsage,
     ) {
         if let Some(Ok(reply)) = &mut outcome {
             if let Some(Verdict::Done { answer, messages, .. }) = Verdict::of_reply(reply) {
@@ -176,7 +176,7 @@ impl Sequencer {
             }
         }
         if let Some(waiter) = waiter.upgrade() {
-            waiter.settle(Settled { outcome, script_slots });
+            waiter.settle(Settled { outcome, scripts });
         }
     }
 }

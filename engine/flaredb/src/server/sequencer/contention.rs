@@ -1,26 +1,17 @@
-//! Turns the conflicts of batches into hints, and follows them.
-//!
-//! A core whose own batches often meet conflicts marks their slots. From then on the contended
-//! queue sees the conflicts as keys that several members share, and renews the hints of only those.
-//!
-//! Runs with many keys also conflict without any hot key, on a different one each time. Such
-//! *diffuse* contention needs hints for all their slots, and one anchor for all cores.
+//! Decides when the conflicts of batches call for hints, sends these, and follows them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine::{GroupId, ProtocolContext};
 
 use super::Sequencer;
-use super::batch::{Batch, Member, YIELDS_MAX, slots_of};
-use crate::kv::request::Envelope;
+use super::batch::{Batch, YIELDS_MAX};
+use super::conflicts::{ConflictSet, Footprint};
 use crate::server::job::{Job, Report};
-use crate::slots::slot_of;
-use crate::state::sequencing::{Anchor, Header, QueueId, Run};
+use crate::state::sequencing::{Anchor, Header, Hint, QueueId, Run, Subject};
 
 /// A batch's weight in [`WaitShare`] falls by one part in this many with each later one.
 const DECAY: u64 = 32;
-/// Runs of commands with this many slots on average may have diffuse contention.
-const WIDE_SLOTS: usize = 8;
 
 /// The duration of the core's recent batches, and of those among them that were contended.
 #[derive(Debug, Default)]
@@ -49,17 +40,20 @@ impl Sequencer {
     ) -> Option<(Anchor, Option<u64>)> {
         let QueueId::Local { replica_sets, .. } = local else { return None };
         let (view, table) = (context.view(), self.server.slot_table());
-        let anchor = self.server.hints().anchor_of(&run.slots, context.unix_ms())?;
+        let hints = Some(self.server.hints()).filter(|it| !it.is_empty(context.unix_ms()))?;
+        let anchor = hints.anchor_of(&Footprint::of(run).subjects(), context.unix_ms())?;
         let replicas_of = |group: GroupId| {
             view.with_group(group, |it| BTreeSet::from_iter(it.replicas.iter().copied()))
         };
         let replicas = replicas_of(table.group_of(anchor.slot()))
             .filter(|_| self.server.supports_extended_begin(view))?;
         let nodes = view.nodes();
-        let absent = nodes.iter().filter(|node| !view.is_connected(node.id)).count();
-        // A full node refuses the scripts of a whole batch.
-        let has_reserve = 2 * (absent + 1) < replicas.len() && !self.server.is_any_node_full();
-        if replicas.len() == nodes.len() || has_reserve {
+        let has_reserve = || {
+            let absent = nodes.iter().filter(|node| !view.is_connected(node.id)).count();
+            // A full node refuses the scripts of a whole batch.
+            2 * (absent + 1) < replicas.len() && !self.server.is_any_node_full()
+        };
+        if replicas.len() == nodes.len() || has_reserve() {
             return Some((anchor, None));
         }
         // The run must not come to depend on a quorum that it does not need by itself.
@@ -76,76 +70,46 @@ impl Sequencer {
     ) {
         let (hints, unix_ms) = (self.server.hints(), context.unix_ms());
         let is_contended = report.is_contended.get();
-        let used = || {
-            let mut slots = slots_of(&batch.members);
-            if let Job::Script(job) = job {
-                slots.extend(job.slots());
-            }
-            slots
-        };
-        let (anchor, mut slots) = match batch.id.queue {
+        let script = if let Job::Script(job) = job { Some(job) } else { None };
+        let queue = match batch.id.queue {
             QueueId::Local { .. } => {
                 let micros = context.unix_micros().abs_diff(batch.id.started);
                 let is_stuck = batch.members.iter().any(|it| it.conflicts >= YIELDS_MAX - 1);
                 if !(self.waits.add(micros, is_contended) || is_contended && is_stuck) {
                     return;
                 }
-                let slots = used();
-                let lowest = || match is_wide(&batch.members) {
-                    true => Some(Anchor::LOWEST),
-                    false => slots_of(&batch.members).into_iter().map(Anchor::from).min(),
-                };
-                (hints.anchor_of(&slots, unix_ms).or_else(lowest), slots)
+                None
             }
             // Scripts that have stayed in one slot are faster at its leader.
-            QueueId::Contended(..) if matches!(job, Job::Script(job) if job.slots().len() == 1) => {
-                return;
-            }
-            QueueId::Contended(own, _) => {
-                // After a conflict with another queue, the two merge.
-                let mut slots = if is_contended { used() } else { Vec::new() };
-                let (shared, is_diffuse) = contended_slots(&batch.members);
-                slots.retain(|slot| {
-                    hints.anchor_of(&[*slot], unix_ms).map_or(is_diffuse, |it| it != own)
-                });
-                let anchor = hints.anchor_of(&slots, unix_ms).map_or(own, |other| other.min(own));
-                slots.extend(shared);
-                (Some(anchor), slots)
-            }
+            QueueId::Contended(..) if script.is_some_and(|job| job.slots().len() == 1) => return,
+            QueueId::Contended(anchor, _) => Some(anchor),
         };
-        let Some(anchor) = anchor else { return };
-        slots.retain(|slot| hints.is_needed(*slot, anchor, unix_ms));
-        slots.sort_unstable();
-        slots.dedup();
-        if !slots.is_empty() && self.server.supports_extended_begin(context.view()) {
-            hints.set(&slots, anchor, unix_ms);
-            self.server.messenger().broadcast(&Header::Hint { anchor, slots }.encode(&[]));
+        if !self.server.supports_extended_begin(context.view()) {
+            return;
+        }
+        let undeclared =
+            script.filter(|_| is_contended).into_iter().flat_map(|it| it.undeclared_keys());
+        let undeclared = Vec::from_iter(undeclared.map(|key| Subject::of_key(key)));
+        let members = Vec::from_iter(batch.members.iter().map(|it| Footprint::of(&it.run)));
+        let mut new = BTreeMap::<_, Vec<_>>::new();
+        for set in ConflictSet::partition(&members) {
+            let Hint { anchor, replaces, mut subjects } = match queue {
+                None => set.first_hint(&undeclared, hints, unix_ms),
+                Some(own) => {
+                    set.next_hint(own, is_contended.then_some(&undeclared), hints, unix_ms)
+                }
+            };
+            subjects.retain(|it| replaces.is_some() || hints.is_needed(*it, anchor, unix_ms));
+            new.entry((anchor, replaces)).or_default().extend(subjects);
+        }
+        for ((anchor, replaces), mut subjects) in new.into_iter().filter(|(_, it)| !it.is_empty()) {
+            subjects.sort_unstable();
+            subjects.dedup();
+            let hint = Hint { anchor, replaces, subjects };
+            hints.apply(&hint, unix_ms);
+            self.server.messenger().broadcast(&Header::Hint(hint).encode(&[]));
         }
     }
-}
-
-fn is_wide(members: &[Member]) -> bool {
-    let slots = members.iter().map(|it| it.run.slots.len()).sum::<usize>();
-    slots >= WIDE_SLOTS * members.len() && !members[0].run.shape.has_scripts()
-}
-
-/// Returns the slots for which the members contend, and whether their contention is diffuse.
-fn contended_slots(members: &[Member]) -> (Vec<u16>, bool) {
-    let mut uses = Vec::new();
-    for (index, member) in members.iter().enumerate() {
-        let keys = Envelope::of_op(&member.run.op).keys();
-        // A script without declared keys is routed by the slot of the empty key.
-        let none = keys.is_empty().then_some(&b""[..]);
-        uses.extend(keys.into_iter().chain(none).map(|key| (slot_of(key), key, index)));
-    }
-    uses.sort_unstable();
-    uses.dedup();
-    let shared = uses.chunk_by(|a, b| a.1 == b.1).filter(|users| users.len() > 1);
-    if !is_wide(members) || shared.clone().any(|users| 2 * users.len() > members.len()) {
-        return (shared.map(|users| users[0].0).collect(), false);
-    }
-    let users = BTreeSet::from_iter(shared.flatten().map(|(.., index)| *index));
-    (users.into_iter().flat_map(|index| &members[index].run.slots).copied().collect(), true)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::{Sequencer, Task};
 use crate::kv::resend::Sequence;
 use crate::plant::Plant;
 use crate::server::job::{FenceJob, Job, LOST, is_changed};
-use crate::state::sequencing::{Anchor, Header, Run, Status, Waiter};
+use crate::state::sequencing::{Anchor, Header, Run, ScriptUsage, Status, Waiter};
 use crate::state::sessions::Lease;
 
 /// The interval between checks for lost results, in microseconds.
@@ -31,7 +31,7 @@ struct Delegation {
     lease: Lease,
     waiter: Weak<Waiter>,
     sent: u64,
-    /// That of the messenger when it was sent.
+    /// The messenger's generation when the run was sent.
     generation: u64,
 }
 
@@ -92,12 +92,13 @@ impl Sequencer {
         lease.note_reply(reply.len());
         drop(lease);
         self.jobs.send_acknowledgements(&self.server, context);
-        self.settle(&waiter, (status == Status::Done).then_some(Ok(reply)), None);
+        let outcome = matches!(status, Status::Done | Status::Slow).then_some(Ok(reply));
+        self.settle(&waiter, outcome, ScriptUsage { slots: None, is_slow: status == Status::Slow });
     }
 
     pub(super) fn finish_fence(&self, waiter: &Weak<Waiter>, outcome: Outcome) {
         let is_cancelled = outcome.as_ref().is_ok_and(|reply| is_changed(reply));
-        self.settle(waiter, (!is_cancelled).then_some(outcome), None);
+        self.settle(waiter, (!is_cancelled).then_some(outcome), ScriptUsage::default());
     }
 
     /// Fences the runs whose results may be lost. Returns the microseconds until the next check.

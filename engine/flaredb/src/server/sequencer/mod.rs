@@ -4,10 +4,11 @@
 //! that its keys are contended. It then goes to the sequencer that the hint names, where the runs
 //! of all cores and nodes share one transaction instead of waiting for each other's locks.
 //!
-//! `queues` forms the batches, and `batch` runs them. `contention` makes the hints, and
-//! `delegation` follows the runs that were sent to other nodes.
+//! `queues` forms the batches, and `batch` runs them. `conflicts` derives the hints, `contention`
+//! sends and follows them, and `delegation` follows the runs that were sent to other nodes.
 
 mod batch;
+mod conflicts;
 mod contention;
 mod delegation;
 mod queues;
@@ -113,9 +114,7 @@ impl Sequencer {
             Header::Result { sequence, status, .. } => {
                 self.end_delegation(sequence, status, payload, context)
             }
-            Header::Hint { anchor, slots } => {
-                self.server.hints().set(&slots, anchor, context.unix_ms())
-            }
+            Header::Hint(hint) => self.server.hints().apply(&hint, context.unix_ms()),
         }
     }
 
@@ -137,7 +136,13 @@ impl Sequencer {
                 if is_local && outcome.as_ref().is_ok_and(|reply| is_changed(reply)) {
                     return self.reroute(batch, context);
                 }
-                self.finish_batch(batch, &job, outcome, rounds, context.unix_micros());
+                self.finish_batch(
+                    batch,
+                    job.script_usage(&report),
+                    outcome,
+                    rounds,
+                    context.unix_micros(),
+                );
             }
             Task::Fence(waiter) => self.finish_fence(&waiter, outcome),
         }

@@ -1,4 +1,4 @@
-//! A node's table of contended slots. It only directs work: correctness rests on the locks.
+//! A node's table of contended keys. It only directs work: correctness rests on the locks.
 //!
 //! Of two anchors the lower one wins, so clients whose keys overlap end up at the same sequencer.
 
@@ -9,10 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::kv::hash;
 use crate::slots::{SLOTS, slot_of};
 
 /// How long a hint lasts, in milliseconds. It is renewed after half of that.
 const TTL_MS: u64 = 5000;
+/// Keys share this many entries of the table. A new hint evicts that of another key.
+const KEY_ENTRIES: usize = 1 << 16;
 
 /// A slot that names a queue of contended work. The queue is on the node that leads its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +29,8 @@ impl From<u16> for Anchor {
 }
 
 impl Anchor {
-    pub(crate) const LOWEST: Self = Self(0);
+    /// It is not slot 0, which is that of scripts without keys.
+    pub(crate) const LOWEST: Self = Self(1);
 
     pub(crate) fn slot(self) -> u16 {
         self.0
@@ -55,7 +59,7 @@ impl Anchor {
 /// A fixed permutation of the slots, so that the lowest anchors are not all in the first group.
 impl Ord for Anchor {
     fn cmp(&self, other: &Self) -> Ordering {
-        let rank = |anchor: &Self| anchor.0.wrapping_mul(40_503);
+        let rank = |anchor: &Self| anchor.0.wrapping_sub(Self::LOWEST.0).wrapping_mul(40_503);
         rank(self).cmp(&rank(other))
     }
 }
@@ -66,37 +70,89 @@ impl PartialOrd for Anchor {
     }
 }
 
-/// For each slot, the time of its hint in Unix milliseconds, and the anchor in the low 16 bits.
-/// Allocated at the first hint.
-#[derive(Debug, Default)]
-pub(crate) struct Hints(OnceLock<Box<[AtomicU64]>>);
+/// What a hint is about. Node messages carry it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    /// The hash of a key.
+    Key(u32),
+    /// A slot. Only runs with many slots follow its hint.
+    Slot(u16),
+}
 
-impl Hints {
-    /// The anchor of a slot and the age of that hint, unless it has expired.
-    fn get(&self, slot: u16, unix_ms: u64) -> Option<(Anchor, u64)> {
-        let word = self.0.get()?.get(usize::from(slot))?.load(Relaxed);
-        let age = unix_ms.abs_diff(word >> 16);
-        (word != 0 && age < TTL_MS).then_some((Anchor(word as u16), age))
+impl Subject {
+    pub(crate) fn of_key(key: &[u8]) -> Self {
+        Self::Key(hash(0, key) as u32)
     }
 
-    /// Returns the anchor for a run on these slots, if one of them is contended.
-    pub(crate) fn anchor_of(&self, slots: &[u16], unix_ms: u64) -> Option<Anchor> {
-        slots.iter().filter_map(|slot| Some(self.get(*slot, unix_ms)?.0)).min()
+    /// Returns its index in the table, and a fingerprint that tells it from others with that index.
+    fn entry(self) -> (usize, u16) {
+        match self {
+            Self::Key(hash) => (hash as usize % KEY_ENTRIES, (hash >> 16) as u16),
+            Self::Slot(slot) => (KEY_ENTRIES + usize::from(slot % SLOTS), 0),
+        }
+    }
+}
+
+/// Directs the runs on some subjects to the queue of an anchor. Node messages carry it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hint {
+    pub(crate) anchor: Anchor,
+    /// An anchor that gives way even if it is lower.
+    pub(crate) replaces: Option<Anchor>,
+    pub(crate) subjects: Vec<Subject>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Hints {
+    /// An entry has the low 32 bits of its time, then a fingerprint and an anchor of 16 bits each.
+    /// Allocated at the first hint.
+    table: OnceLock<Box<[AtomicU64]>>,
+    /// The time of the latest hint, in Unix milliseconds.
+    latest_ms: AtomicU64,
+}
+
+impl Hints {
+    /// The anchor of a subject and the age of that hint, unless it has expired.
+    fn get(&self, subject: Subject, unix_ms: u64) -> Option<(Anchor, u64)> {
+        let (index, fingerprint) = subject.entry();
+        let word = self.table.get()?[index].load(Relaxed);
+        let age = (unix_ms as i32).wrapping_sub((word >> 32) as i32).unsigned_abs().into();
+        let is_valid = word != 0 && (word >> 16) as u16 == fingerprint && age < TTL_MS;
+        is_valid.then_some((Anchor(word as u16), age))
+    }
+
+    /// Returns whether all hints have expired.
+    pub(crate) fn is_empty(&self, unix_ms: u64) -> bool {
+        unix_ms.abs_diff(self.latest_ms.load(Relaxed)) >= TTL_MS
+    }
+
+    /// Returns the lowest anchor of these subjects, if one of them is contended.
+    pub(crate) fn anchor_of(&self, subjects: &[Subject], unix_ms: u64) -> Option<Anchor> {
+        subjects.iter().filter_map(|subject| Some(self.get(*subject, unix_ms)?.0)).min()
     }
 
     /// Returns whether a hint would be new, lower, or due for its renewal.
-    pub(crate) fn is_needed(&self, slot: u16, anchor: Anchor, unix_ms: u64) -> bool {
-        self.get(slot, unix_ms)
+    pub(crate) fn is_needed(&self, subject: Subject, anchor: Anchor, unix_ms: u64) -> bool {
+        self.get(subject, unix_ms)
             .is_none_or(|(old, age)| anchor < old || anchor == old && age > TTL_MS / 2)
     }
 
-    /// Directs the slots to `anchor`, except those that have a lower one.
-    pub(crate) fn set(&self, slots: &[u16], anchor: Anchor, unix_ms: u64) {
-        let table = self.0.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
-        let yields = |slot: &&u16| self.get(**slot, unix_ms).is_none_or(|(old, _)| anchor <= old);
-        for word in slots.iter().filter(yields).filter_map(|slot| table.get(usize::from(*slot))) {
-            word.store(unix_ms << 16 | u64::from(anchor.0), Relaxed);
+    /// Returns whether a subject's hint has missed its renewal and is about to expire.
+    pub(crate) fn is_overdue(&self, subject: Subject, unix_ms: u64) -> bool {
+        self.get(subject, unix_ms).is_some_and(|(_, age)| age > TTL_MS * 3 / 4)
+    }
+
+    /// Stores a hint, except for the subjects that have a lower anchor.
+    pub(crate) fn apply(&self, Hint { anchor, replaces, subjects }: &Hint, unix_ms: u64) {
+        let entries = 0..KEY_ENTRIES + usize::from(SLOTS);
+        let table = self.table.get_or_init(|| entries.map(|_| AtomicU64::new(0)).collect());
+        let gives_way = |(old, _)| *anchor <= old || Some(old) == *replaces;
+        for subject in subjects.iter().filter(|it| self.get(**it, unix_ms).is_none_or(gives_way)) {
+            let (index, fingerprint) = subject.entry();
+            table[index]
+                .store(unix_ms << 32 | u64::from(fingerprint) << 16 | u64::from(anchor.0), Relaxed);
         }
+        self.latest_ms.store(unix_ms, Relaxed);
     }
 }
 
@@ -116,14 +172,16 @@ mod tests {
         let (hints, mut anchors) = (Hints::default(), [1, 2].map(Anchor::from));
         anchors.sort();
         let [low, high] = anchors;
-        hints.set(&[7, u16::MAX], low, 100);
-        hints.set(&[7, 8], high, 200);
+        let [a, b, same_entry] = [7, 8, 7 + KEY_ENTRIES as u32].map(Subject::Key);
+        let hint = |anchor, subjects| Hint { anchor, replaces: None, subjects };
+        hints.apply(&hint(low, vec![a, Subject::Slot(u16::MAX)]), 100);
+        hints.apply(&hint(high, vec![a, b]), 200);
         assert_eq!(
-            [7, 8, 9].map(|slot| hints.anchor_of(&[slot], 300)),
+            [a, b, same_entry].map(|subject| hints.anchor_of(&[subject], 300)),
             [Some(low), Some(high), None]
         );
-        assert_eq!(hints.anchor_of(&[8, 7], 300), Some(low));
-        assert_eq!([300, TTL_MS].map(|now| hints.is_needed(7, low, now)), [false, true]);
-        assert_eq!(hints.anchor_of(&[8, 7], 100 + TTL_MS), Some(high));
+        assert_eq!(hints.anchor_of(&[b, a], 300), Some(low));
+        assert_eq!([300, TTL_MS].map(|now| hints.is_needed(a, low, now)), [false, true]);
+        assert_eq!(hints.anchor_of(&[b, a], 100 + TTL_MS), Some(high));
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use bytes::Bytes;
 use engine::{ConnectionWaker, NodeId, Op, Outcome};
 
-pub(crate) use self::hints::{Anchor, Hints};
+pub(crate) use self::hints::{Anchor, Hint, Hints, Subject};
 pub(super) use self::wire::TAG;
 pub(crate) use self::wire::{Header, Status};
 use super::Server;
@@ -20,7 +20,7 @@ use crate::sync::lock;
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) op: Op,
-    /// Those of its declared keys, in ascending order.
+    /// The slots of its declared keys, in ascending order.
     pub(crate) slots: Vec<u16>,
     pub(crate) shape: Shape,
 }
@@ -42,13 +42,21 @@ pub(crate) enum QueueId {
     Contended(Anchor, Option<u64>),
 }
 
-/// What has become of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Settled {
     /// `None` if it had no effect, and may succeed without the other connections.
     pub(crate) outcome: Option<Outcome>,
-    /// The slots that the scripts of its batch have used, if they ran on this node.
-    pub(crate) script_slots: Option<Arc<BTreeSet<u16>>>,
+    pub(crate) scripts: ScriptUsage,
+}
+
+/// What the scripts of a job have needed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScriptUsage {
+    /// The slots that they have used, if they ran on this node.
+    pub(crate) slots: Option<Arc<BTreeSet<u16>>>,
+    /// They would delay or fail a shared batch.
+    pub(crate) is_slow: bool,
 }
 
 /// Where a connection receives the result of its run.
@@ -122,7 +130,7 @@ impl Server {
         let core = match header {
             Header::Run { anchor, .. } => anchor.core(),
             Header::Result { core, .. } => core,
-            Header::Hint { .. } => 0,
+            Header::Hint(_) => 0,
         };
         if self.has_sequencer(core) {
             self.send_to_sequencer(

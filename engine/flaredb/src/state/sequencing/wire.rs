@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Anchor;
+use super::{Anchor, Hint};
 use crate::kv::batch::Shape;
 use crate::kv::resend::Sequence;
 
@@ -27,11 +27,7 @@ pub(crate) enum Header {
         sequence: Sequence,
         status: Status,
     },
-    /// Runs on these slots should go to the sequencer of `anchor`.
-    Hint {
-        anchor: Anchor,
-        slots: Vec<u16>,
-    },
+    Hint(Hint),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +37,8 @@ pub(crate) enum Status {
     /// The run has had no effect, and never will.
     Excluded,
     Uncertain,
+    /// Like `Done`, for a run whose scripts would delay or fail a shared batch.
+    Slow,
 }
 
 impl Header {
@@ -64,12 +62,14 @@ mod tests {
 
     use super::*;
     use crate::kv::Write;
+    use crate::state::sequencing::Subject;
 
     #[test]
     fn the_format_does_not_change() {
         let (anchor, core) = (Anchor::from(5), 3);
         let sequence = Sequence { session: 9, write: 2, first: 1 };
         let shape = Shape::of(&Op::Write(Write::Take(b"k").encode(0)), 1).unwrap();
+        let subjects = vec![Subject::Key(7), Subject::Slot(300)];
         for (header, expected) in [
             (
                 Header::Run {
@@ -83,7 +83,11 @@ mod tests {
                 "08000503090201016b0100010b0101000104ff",
             ),
             (Header::Result { core, sequence, status: Status::Uncertain }, "08010309020102ff"),
-            (Header::Hint { anchor, slots: vec![7, 300] }, "0802050207ac02ff"),
+            (Header::Result { core, sequence, status: Status::Slow }, "08010309020103ff"),
+            (
+                Header::Hint(Hint { anchor, replaces: Some(6.into()), subjects }),
+                "080205010602000701ac02ff",
+            ),
         ] {
             let bytes = header.encode(&[0xff]);
             assert_eq!(hex::encode(&bytes), expected);

@@ -99,3 +99,18 @@ pub(crate) fn pipelined_commands_take_effect_in_send_order_across_groups() {
         }
     });
 }
+
+#[test]
+fn watch_sees_the_copy_of_an_equal_value_while_an_added_node_has_not_started() {
+    let mut cluster = start("unstarted");
+    let (mut client, keys) = (connect(cluster.standalone_addr(1)), key_of_each_group(&cluster));
+    let [from, to] = [&keys[0], &keys[1]];
+    assert_eq!(call(&mut client, &format!("MSET {from} 1 {to} 1")), text("OK"));
+    let joiner = cluster.prepare_joiner();
+    let (peer, addr) = (cluster.peer(joiner), cluster.client(joiner));
+    call(&mut connect(cluster.client(1)), &format!("FLARE.ADMIN NODE {joiner} 1 {peer} {addr}"))
+        .text();
+    let lines =
+        [format!("WATCH {to}"), format!("RENAME {from} {to}"), "MULTI".into(), "EXEC".into()];
+    assert_eq!(pipeline(&mut client, &lines), [text("OK"), text("OK"), text("OK"), Reply::Nil]);
+}

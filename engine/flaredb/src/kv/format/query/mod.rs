@@ -53,6 +53,8 @@ pub(in crate::kv) const USERS: u8 = 33;
 pub(in crate::kv) const IN_DATABASE: u8 = 34;
 // The form of `VERSIONS` in `watches.rs`. It decodes to the same `Query`.
 pub(in crate::kv) const WATCH: u8 = 35;
+// `READ_KEYS_WITHIN` for a first round, which a deposed leader may serve. It is never logged.
+pub(in crate::kv) const READ_KEYS_UNCONFIRMED: u8 = 36;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -83,8 +83,9 @@ impl Plan<'_> {
         for (key, _) in self.fetched.iter().filter(|(_, wanted)| **wanted == FETCH_VALUE) {
             queries[self.part_of(key)].push(ExcerptQuery::encode_whole(key));
         }
-        let encode =
-            |all: &Vec<Bytes>| encode_read(stamp, 0, None, all.iter().map(|query| &query[..]));
+        let encode = |all: &Vec<Bytes>| {
+            encode_read(stamp, 0, None, false, all.iter().map(|query| &query[..]))
+        };
         queries.iter().any(|all| !all.is_empty()).then(|| queries.iter().map(encode).collect())
     }
 

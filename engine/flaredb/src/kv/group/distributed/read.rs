@@ -1,9 +1,10 @@
 //! Reads the keys of several groups without locks or log entries.
 //!
-//! The connection sends the same linearizable query to each group twice. If no key was locked or
-//! written in either round or between them, the values were all current when the first round ended.
+//! The connection sends the same query to each group twice. If no key was locked or written in
+//! either round or between them, the values were all current when the first round ended.
 //! Equal values would not prove that, because a write can be reverted. So each reply also has a
-//! *version*: a log index that is applied, and after which none of the keys was written.
+//! *version*: a log index that is applied, and after which none of the keys was written. Only the
+//! second round must be linearizable, since it would show a write that the first has missed.
 //!
 //! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian)
 //! and the list of answers. It is `Changed` if the request must take locks instead.
@@ -44,13 +45,16 @@ pub(super) fn encode_read<'q>(
     stamp: u64,
     limit: usize,
     work_max: Option<u32>,
+    may_be_stale: bool,
     queries: impl Iterator<Item = &'q [u8]> + Clone,
 ) -> Bytes {
-    if limit == UNLIMITED && work_max.is_none() {
+    if limit == UNLIMITED && work_max.is_none() && !may_be_stale {
         return listing(query::READ_KEYS, stamp, &[], queries);
     }
     let limits = [limit as u64, work_max.unwrap_or(TRANSACTION_WORK_MAX).into()];
-    listing(query::READ_KEYS_WITHIN, stamp, &limits.map(Operand::Varint), queries)
+    let operation =
+        if may_be_stale { query::READ_KEYS_UNCONFIRMED } else { query::READ_KEYS_WITHIN };
+    listing(operation, stamp, &limits.map(Operand::Varint), queries)
 }
 
 /// A decoded query of either form.
@@ -68,7 +72,7 @@ impl<'a> KeysQuery<'a> {
         let mut reader = Reader(operands);
         let (limit, work_max) = match operation {
             query::READ_KEYS => (UNLIMITED, TRANSACTION_WORK_MAX),
-            query::READ_KEYS_WITHIN => {
+            query::READ_KEYS_WITHIN | query::READ_KEYS_UNCONFIRMED => {
                 (reader.varint()?.try_into().ok()?, reader.varint()?.try_into().ok()?)
             }
             _ => return None,
@@ -206,8 +210,13 @@ impl Kv {
 pub(crate) struct ReadRound(Vec<Bytes>);
 
 impl ReadRound {
-    /// The query for each group of a read-only plan.
-    pub(crate) fn queries(plan: &Plan<'_>, budget: &ReadBudget, stamp: u64) -> Vec<Bytes> {
+    /// The query for each group of a read-only plan. A round that `may_be_stale` must be confirmed.
+    pub(crate) fn queries(
+        plan: &Plan<'_>,
+        budget: &ReadBudget,
+        may_be_stale: bool,
+        stamp: u64,
+    ) -> Vec<Bytes> {
         let mut queries = vec![Vec::new(); plan.groups().len()];
         for step in &plan.steps {
             if let Some(Step::Read(query)) = Step::decode(&step.encoded) {
@@ -216,7 +225,9 @@ impl ReadRound {
         }
         let limited = queries.iter().zip(&budget.limits);
         limited
-            .map(|(all, limit)| encode_read(stamp, *limit, plan.work_max, all.iter().copied()))
+            .map(|(all, limit)| {
+                encode_read(stamp, *limit, plan.work_max, may_be_stale, all.iter().copied())
+            })
             .collect()
     }
 
@@ -256,5 +267,17 @@ impl ReadRound {
             Some(false) => failure(plan.too_long()),
             None => reply.into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_of_a_first_round_does_not_change() {
+        let query = encode_read(1, 5, Some(6), true, [&b"q"[..]].into_iter());
+        assert_eq!(hex::encode(&query), "0124010000000000000005060171");
+        assert_eq!(KeysQuery::decode(&query).map(|it| (it.limit, it.work_max)), Some((5, 6)));
     }
 }

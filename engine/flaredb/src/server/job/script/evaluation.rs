@@ -42,6 +42,7 @@ impl ScriptJob {
         reply: Bytes,
         cluster: Cluster<'_>,
     ) -> Next {
+        self.has_stale_read = read.attempt.may_be_stale();
         match read.unconfirmed.take() {
             Some((first, evaluated)) if first == reply => return self.settle(evaluated, cluster),
             // The needs have changed since this read was encoded.

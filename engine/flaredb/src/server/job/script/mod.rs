@@ -43,6 +43,8 @@ const UNSTABLE_RUNS: u64 = 2;
 const WIDENING_RUNS: u64 = 6;
 /// After this many, a batch ends, so that its other scripts do not wait for the one at fault.
 const BATCH_RUNS_MAX: u64 = 16;
+/// After this many, reads are linearizable, because starting over would cost too much.
+const STALE_RUNS_MAX: u64 = 6;
 
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
@@ -72,7 +74,7 @@ enum Phase {
     Read(Read),
     /// Has the reply to that read, and pauses until this shard may run a script.
     Throttled(Read, Bytes),
-    /// Likewise, until the run on a thread has ended.
+    /// Has the reply to that read, and pauses until the run on a thread has ended.
     Discovering(Read, Bytes, JoinHandle<(Evaluated, Option<Needs>)>),
     /// The leader evaluates the request, or its effects entry commits.
     Commit(KeyedJob),
@@ -109,6 +111,10 @@ pub(crate) struct ScriptJob {
     /// The time that the last run has seen, in Unix milliseconds.
     clock_ms: u64,
     key_limit: KeyLimit,
+    /// Its reads may be stale until it exceeds a limit.
+    allows_stale_reads: bool,
+    /// The last run may have seen stale values.
+    has_stale_read: bool,
 }
 
 impl ScriptJob {
@@ -129,14 +135,13 @@ impl ScriptJob {
         let in_first_slot = slots.iter().filter(|slot| **slot == slots[0]).count();
         let tries_first_slot = all.len() == evaluated.len() && 3 * in_first_slot > 2 * all.len();
         let keys = distinct(evaluated);
-        let small_bytes = if server.scripts().copies_small_values() { SMALL_BYTES } else { 0 };
         Self {
             first_key: all.first().map(|key| key.to_vec()),
             tries_first_slot,
             needs_copies: false,
             declared_keys: keys.len(),
             keys,
-            needs: Needs::new(small_bytes),
+            needs: first_needs(server),
             slots: BTreeSet::from_iter(slots),
             key_limit: KeyLimit::of(&entry),
             entry,
@@ -150,6 +155,8 @@ impl ScriptJob {
             reserved: BTreeSet::new(),
             incomplete_runs: 0,
             clock_ms: unix_ms,
+            allows_stale_reads: true,
+            has_stale_read: false,
         }
     }
 
@@ -165,6 +172,11 @@ impl ScriptJob {
     /// The slots of its declared keys, and of the others that it is known to use.
     pub(crate) fn slots(&self) -> &BTreeSet<u16> {
         &self.slots
+    }
+
+    /// The keys that its last run has used without declaring them.
+    pub(crate) fn undeclared_keys(&self) -> &[Vec<u8>] {
+        &self.keys[self.declared_keys..]
     }
 
     fn request(&self) -> Request<'_> {
@@ -229,7 +241,8 @@ impl ScriptJob {
         }
         let mut attempt = Attempt::new(op, slots, false, !takes_locks, unix_ms);
         if !takes_locks && !has_dumps {
-            attempt = attempt.unconfirmed();
+            attempt = attempt
+                .unconfirmed(self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX);
         }
         let next = attempt.start(cluster);
         let read = Read { attempt, unix_ms, has_dumps, unconfirmed: None };
@@ -334,6 +347,13 @@ impl ScriptJob {
 
     /// Fails the request because of a limit that another attempt would exceed too.
     fn abort(&mut self, error: &str, cluster: Cluster<'_>) -> Next {
+        if std::mem::take(&mut self.has_stale_read) {
+            // The current values may be within the limit.
+            self.allows_stale_reads = false;
+            self.keys.truncate(self.declared_keys);
+            (self.needs, self.incomplete_runs) = (first_needs(cluster.server), 0);
+            return self.start(cluster);
+        }
         let first_key = self.first_key.as_deref().unwrap_or_default();
         self.settle(Scratch::abort(self.request(), first_key, error, cluster.unix_ms), cluster)
     }
@@ -401,6 +421,10 @@ impl ScriptJob {
             }
         }
     }
+}
+
+fn first_needs(server: &Server) -> Needs {
+    Needs::new(if server.scripts().copies_small_values() { SMALL_BYTES } else { 0 })
 }
 
 pub(crate) fn publish_messages(server: &Server, messages: Vec<Message>) {
