@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use engine::bare::{BareShard, Origin, disk_placeholder};
 use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StateMachine};
-use flaredb::kv::Kv;
+use flaredb::kv::{COMMAND_VERSION, Kv};
 use flaredb::slots::SlotRange;
 use net::{Hello, PROTOCOL_VERSION};
 use raft_core::{ConfState, GroupId, HardState, Index, NodeId, SnapshotMeta};
@@ -31,6 +31,13 @@ use crate::snapshots::{Desk, Newest, Shelf};
 
 pub(crate) const CLUSTER: u128 = 0xC1;
 
+/// Stands for the table of all nodes' versions, which a node stores and sends to each new peer.
+pub(crate) fn learn_versions(view: &NodeView) {
+    for node in view.nodes().iter().filter(|node| node.id != view.node()) {
+        view.note_command_version(node.id, COMMAND_VERSION);
+    }
+}
+
 impl Node {
     /// Starts the shard from its disk. The resharding workload supplies `context`.
     pub(crate) fn boot(
@@ -44,6 +51,10 @@ impl Node {
         let (log, next_segment) = self.open_log(plan, plant)?;
         let config = config(self.id(), plan);
         let view = context.map_or_else(|| new_view(self.id(), plan), NodeContext::view);
+        // Every start after time zero is a restart.
+        if now > 0 {
+            learn_versions(&view);
+        }
         let mut shard = BareShard::new(self.shard, &config, Arc::clone(&view));
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));

@@ -99,6 +99,9 @@ impl Cluster {
             }
         } else if scenario.messaging || scenario.messaging_plant.is_some() {
             plan.add_messaging(scenario.messaging_plant, &mut rng);
+            if scenario.has_follower_reads() {
+                plan.overlap_follower_reads();
+            }
         }
         let repair = Repair::new(scenario, &mut plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())

@@ -67,13 +67,19 @@ impl Plan {
     /// Adds the workload, and more of the faults that interrupt pipelines and streams.
     pub(crate) fn add_messaging(&mut self, plant: Option<MessagingPlant>, rng: &mut Rng) {
         if !self.faults.is_empty() {
-            self.faults.extend([Fault::Transfer, Fault::Reset]);
+            self.faults.extend([Fault::Transfer, Fault::Reset, Fault::Suspend]);
         }
         // The pipelines supply the dense traffic.
         self.think_ms = 50;
         let entry_bytes = if self.value_bytes_max > 200 { self.segment_bytes / 4 } else { 4096 };
         let (low_limits, closes_late) = (rng.one_in(3), rng.one_in(2));
         self.messaging = Some(MessagingPlan { plant, entry_bytes, low_limits, closes_late });
+    }
+
+    /// Adds clients and slow links, so that reads arrive while their follower awaits a read index.
+    pub(crate) fn overlap_follower_reads(&mut self) {
+        (self.clients, self.groups) = (self.clients + 4, self.groups.min(2));
+        self.faults.resize(self.faults.len() * 3 / 2, Fault::BadWay);
     }
 }
 

@@ -143,9 +143,11 @@ impl Cluster {
     /// A node stands still; if it is suspended its clock does so too.
     fn pause_node(&mut self, fault: Fault, mut node: usize, mut lasts: Nanos) {
         let (now, plant) = (self.now, self.plant);
-        if self.plan.leases {
-            // Only a leader has a lease, and the next one must have been found meanwhile. It hears
-            // of that one before it is asked anything, unless it is cut off.
+        let tests_reads =
+            fault == Fault::Suspend && self.plan.has_forwarding() && self.rng.one_in(2);
+        if self.plan.leases || tests_reads {
+            // A stale read needs a leader that has been replaced. It would learn that before it
+            // gets any request, unless it is isolated.
             let nodes = self.plan.nodes;
             let mut others = (0..nodes).map(|far| (node + far) % nodes);
             node = others.find(|node| self.leads(*node)).unwrap_or(node);

@@ -171,12 +171,9 @@ impl Scenario {
         self.transactions || self.transaction_plant.is_some() || self.has_scripts()
     }
 
-    fn follower_read_plant(self) -> Option<engine::plant::Plant> {
-        self.messaging_plant?.in_follower_reads()
-    }
-
     pub(crate) fn has_follower_reads(self) -> bool {
-        self.follower_reads || self.follower_read_plant().is_some()
+        self.follower_reads
+            || self.messaging_plant.and_then(MessagingPlant::in_follower_reads).is_some()
     }
 
     pub(crate) fn is_on_disk(self) -> bool {
@@ -214,7 +211,7 @@ impl Scenario {
         if let Some(plant) = self.disk_plant {
             engine::plant::set(Some(plant.in_engine()));
         }
-        if let Some(plant) = self.follower_read_plant() {
+        if let Some(plant) = self.messaging_plant.and_then(MessagingPlant::in_engine) {
             engine::plant::set(Some(plant));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));

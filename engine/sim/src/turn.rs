@@ -9,9 +9,9 @@ use wal::uring::BEACON_AFTER;
 
 use engine::Op;
 use engine::bare::{BareShard, SnapshotJob, ticks_asleep, ticks_per_turn};
-use flaredb::kv::COMMAND_VERSION;
 use net::{Bulk, FORWARDING_TAG};
 
+use crate::boot::learn_versions;
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
 use crate::disk::{Flying, GroupStorage, Stage};
@@ -203,7 +203,7 @@ impl Cluster {
             }
             host.lane_lost(peer);
             host.note_connected(peer, true);
-            host.view.note_command_version(peer.node(), COMMAND_VERSION);
+            learn_versions(&host.view);
             host.shard.peer_shard_up(peer, self.plan.has_forwarding());
             host.shard.enable_read_terms(peer);
             let lanes = &host.lanes;

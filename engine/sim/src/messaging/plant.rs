@@ -30,13 +30,22 @@ pub enum MessagingPlant {
     FollowerReadSkipsWait,
     /// A follower read uses a read index that was requested before it arrived.
     FollowerReadJoinsRound,
+    /// A read is confirmed by a term that a follower sent before the read arrived.
+    TermReadTooEarly,
 }
 
 impl MessagingPlant {
     /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
     #[must_use]
     pub fn seeds(self) -> u64 {
-        if self.in_follower_reads().is_some() { 200 } else { 20 }
+        if self.in_engine().is_some() { 200 } else { 20 }
+    }
+
+    pub(crate) fn in_engine(self) -> Option<engine::plant::Plant> {
+        match self {
+            Self::TermReadTooEarly => Some(engine::plant::Plant::TermReadTooEarly),
+            _ => self.in_follower_reads(),
+        }
     }
 
     /// Returns the engine's bug, if this one needs follower reads.

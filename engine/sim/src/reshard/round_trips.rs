@@ -1,8 +1,9 @@
-//! Counts the round trips of requests, on three nodes of four cores that are 20 ms apart.
+//! Counts the round trips of requests, on nodes of four cores that are 20 ms apart.
 
 use std::collections::BTreeMap;
 
 use flaredb::resp::reply::{Reply, put_command};
+use flaredb::slots::slot_of;
 
 use super::connection::Peer;
 use super::{ReshardEvent, STARTUP};
@@ -15,9 +16,7 @@ use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Scenario};
 
 const RTT: Nanos = 20 * NANOS_PER_MS;
-const NODES: usize = 3;
 const CORES: usize = 4;
-const GROUPS: u64 = 24;
 const INCREMENT_ALL: &str = "for\ti=1,#KEYS\tdo\tn=redis.call('INCR',KEYS[i])end";
 
 /// A cluster without faults or workload. The tests are its only clients.
@@ -27,31 +26,37 @@ struct Deployment {
 }
 
 impl Deployment {
-    fn start() -> Self {
+    fn start(nodes: usize) -> Self {
+        let groups = (2 * nodes * CORES) as u64;
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.scripts = true;
         let (mut cluster, mut rng) = (Cluster::new(1, scenario), Rng::new(1));
         let plan = &mut cluster.plan;
-        (plan.nodes, plan.shards, plan.groups, plan.leases) = (NODES, CORES, GROUPS, false);
+        (plan.nodes, plan.shards, plan.groups, plan.leases) = (nodes, CORES, groups, false);
         (plan.write_nanos, plan.snapshot_log_bytes, plan.segment_bytes) =
             (100_000, 1 << 30, 1 << 20);
         plan.faults.clear();
         let reshard = plan.reshard.as_mut().unwrap();
         (reshard.hop, reshard.requests_max, reshard.entry_bytes) = (50_000, 1024, 128 << 10);
-        let node = |place| Node::new(place % NODES, place / NODES, &mut Rng::new(1));
-        cluster.nodes = (0..NODES * CORES).map(node).collect();
-        cluster.lives = Lives::new(GROUPS);
-        cluster.network = Network::new(vec![CORES; NODES], Rng::new(rng.next()));
-        for node in 0..NODES {
-            (0..NODES).for_each(|to| cluster.network.link(node, to).delay = RTT / 2);
+        let node = |place| Node::new(place % nodes, place / nodes, &mut Rng::new(1));
+        cluster.nodes = (0..nodes * CORES).map(node).collect();
+        cluster.lives = Lives::new(groups);
+        cluster.network = Network::new(vec![CORES; nodes], Rng::new(rng.next()));
+        for node in 0..nodes {
+            (0..nodes).for_each(|to| cluster.network.link(node, to).delay = RTT / 2);
             cluster.queue.push(0, Event::Start { node });
         }
         cluster.start_clocks();
         let mut deployment = Self { cluster, last_key: 0 };
-        while deployment.cluster.now < STARTUP {
-            deployment.step();
-        }
+        deployment.wait(STARTUP);
         deployment
+    }
+
+    fn wait(&mut self, duration: Nanos) {
+        let end = self.cluster.now + duration;
+        while self.cluster.now < end {
+            self.step();
+        }
     }
 
     /// Handles one event. Returns the bytes for a client, with its connection.
@@ -70,13 +75,32 @@ impl Deployment {
         None
     }
 
-    /// Sends a pipeline whose commands end with `;`. Each `?` becomes a new key.
+    fn connect(&mut self, client: usize) -> u64 {
+        // Odd clients use the standalone port.
+        self.cluster
+            .connect(Peer::Transactions(2 * client + 1), client % self.cluster.plan.nodes)
+            .unwrap()
+    }
+
+    /// Returns keys of two groups whose replicas are on these nodes.
+    fn keys_on(&self, nodes: [usize; 3]) -> [String; 2] {
+        let ownership = self.cluster.reshard.ownership.borrow();
+        let group_of = |key: &str| ownership.last_owner(slot_of(key.as_bytes())).unwrap();
+        let keys = (0..1000).map(|number| format!("k{number}"));
+        let mut by_group = BTreeMap::from_iter(keys.map(|key| (group_of(&key), key)));
+        by_group.retain(|group, _| self.cluster.replicas_of(*group) == nodes);
+        [(); 2].map(|()| by_group.pop_first().unwrap().1)
+    }
+
+    /// Sends a pipeline whose commands end with `;`. Each `?` becomes a new key, and each `%` one
+    /// of 30 keys.
     fn send(&mut self, connection: u64, pipeline: &str) {
         let mut bytes = Vec::new();
         for command in pipeline.split_terminator(';') {
             let words = Vec::from_iter(command.split(' ').map(|word| {
                 self.last_key += 1;
-                word.replace('?', &crate::hash(&self.last_key.to_le_bytes()).to_string())
+                let random = crate::hash(&self.last_key.to_le_bytes());
+                word.replace('?', &random.to_string()).replace('%', &(random % 30).to_string())
             }));
             put_command(&mut bytes, &Vec::from_iter(words.iter().map(String::as_bytes)));
         }
@@ -85,25 +109,33 @@ impl Deployment {
 
     /// Has each client repeat a pipeline. Returns the mean latency in round trips.
     fn run(&mut self, clients: impl Iterator<Item = usize>, pipeline: &str, times: usize) -> f64 {
-        let (commands, started) = (pipeline.matches(';').count(), self.cluster.now);
-        let (mut owed, mut total) = (BTreeMap::new(), 0);
-        for client in clients {
-            // Odd clients use the standalone port.
-            let connection =
-                self.cluster.connect(Peer::Transactions(2 * client + 1), client % NODES).unwrap();
+        self.run_each(clients.map(|client| (client, pipeline)), times)
+    }
+
+    /// Like [`Deployment::run`], with a pipeline for each client.
+    fn run_each<'a>(
+        &mut self,
+        clients: impl Iterator<Item = (usize, &'a str)>,
+        times: usize,
+    ) -> f64 {
+        let commands = |pipeline: &str| pipeline.matches(';').count();
+        let (mut owed, mut total, started) = (BTreeMap::new(), 0, self.cluster.now);
+        for (client, pipeline) in clients {
+            let connection = self.connect(client);
             self.send(connection, pipeline);
-            owed.insert(connection, times * commands);
+            owed.insert(connection, (pipeline, times * commands(pipeline)));
         }
-        while owed.values().any(|replies| *replies > 0) {
+        while owed.values().any(|(_, replies)| *replies > 0) {
             let Some((connection, bytes)) = self.step() else { continue };
-            let (mut rest, left) = (&bytes[..], owed.get_mut(&connection).unwrap());
+            let Some((pipeline, left)) = owed.get_mut(&connection) else { continue };
+            let mut rest = &bytes[..];
             while let Some((reply, length)) = Reply::parse(rest).unwrap() {
                 assert!(!matches!(reply, Reply::Error(_)), "{pipeline}: {}", rest.escape_ascii());
                 (rest, *left) = (&rest[length..], *left - 1);
             }
             if *left == 0 {
                 total += self.cluster.now - started;
-            } else if *left % commands == 0 {
+            } else if *left % commands(pipeline) == 0 {
                 self.send(connection, pipeline);
             }
         }
@@ -117,7 +149,7 @@ fn script(rest: &str, keys: &str) -> String {
 
 #[test]
 fn requests_of_one_client_take_few_round_trips() {
-    let mut deployment = Deployment::start();
+    let mut deployment = Deployment::start(3);
     let derive = "redis.call('INCR',KEYS[1]..n)redis.call('INCR',KEYS[2]..n)";
     for (pipeline, limit) in [
         ("GET ?;".to_owned(), 1.2),
@@ -133,8 +165,8 @@ fn requests_of_one_client_take_few_round_trips() {
         (script(derive, "? ? ? ?"), 6.0),
         (format!("FLARE.ORDER KEY;{}", "INCR ?;".repeat(8)), 2.3),
     ] {
-        let by_node = (0..NODES).map(|node| deployment.run([node].into_iter(), &pipeline, 8));
-        let mean = by_node.sum::<f64>() / NODES as f64;
+        let by_node = (0..3).map(|node| deployment.run([node].into_iter(), &pipeline, 8));
+        let mean = by_node.sum::<f64>() / 3.0;
         println!("{mean:.2} {pipeline}");
         assert!(mean <= limit, "{pipeline} takes {mean} round trips");
     }
@@ -144,13 +176,57 @@ fn requests_of_one_client_take_few_round_trips() {
 fn contending_clients_on_all_nodes_share_their_round_trips() {
     for (pipeline, limit) in [
         ("MSET a 1 b 2;".to_owned(), 5.0),
+        ("MSET % 1 % 2;".to_owned(), 6.0),
         ("INCR a;INCR b;INCR c;INCR ?;".to_owned(), 5.0),
         (script("", "a b"), 7.0),
     ] {
-        let mut deployment = Deployment::start();
+        let mut deployment = Deployment::start(3);
         deployment.run(0..24, &pipeline, 2);
         let mean = deployment.run(0..24, &pipeline, 10);
         println!("{mean:.2} {pipeline}");
         assert!(mean <= limit, "{pipeline} takes {mean} round trips");
+    }
+}
+
+#[test]
+fn a_node_without_a_replica_needs_one_round_trip_for_a_first_read() {
+    let mut deployment = Deployment::start(5);
+    let [a, b] = deployment.keys_on([2, 3, 4]);
+    deployment.run(0..1, &format!("MSET {a} 1 {b} 1;"), 1);
+    for (pipeline, limit) in
+        [(format!("MGET {a} {b};"), 3.5), (script("", &format!("{a} {b}")), 5.5)]
+    {
+        deployment.wait(4 * RTT);
+        let mean = deployment.run(0..1, &pipeline, 1);
+        assert!(mean <= limit, "{pipeline} takes {mean} round trips");
+    }
+}
+
+/// Two applications have shared a queue. Then one loses its quorum while batches are in flight.
+#[test]
+fn a_lost_quorum_leaves_the_hot_keys_of_other_groups_unlocked() {
+    for (survivor, lost) in [(0, [3, 4]), (1, [0, 1])] {
+        let mut deployment = Deployment::start(5);
+        let [[a, b], [x, y]] = [[0, 1, 2], [2, 3, 4]].map(|nodes| deployment.keys_on(nodes));
+        let pipelines = [format!("MSET {a} 1 {b} 1;"), format!("MSET {x} 1 {y} 1;")];
+        // All are on the node that both applications use.
+        let clients = (0..6).map(|number| (2 + 5 * number, &*pipelines[number % 2]));
+        let both = format!("MSET {a} 1 {b} 1 {x} 1 {y} 1;");
+        deployment.run(clients.clone().map(|(client, _)| client), &both, 5);
+        deployment.run_each(clients.clone(), 80);
+        for (client, pipeline) in clients {
+            let connection = deployment.connect(client);
+            deployment.send(connection, pipeline);
+        }
+        deployment.wait(2 * RTT);
+        for (node, other) in
+            lost.into_iter().flat_map(|node| (0..5).map(move |other| (node, other)))
+        {
+            deployment.cluster.cut(node, other, 1000 * RTT);
+            deployment.cluster.cut(other, node, 1000 * RTT);
+        }
+        // Its errors fail the test.
+        let mean = deployment.run([32].into_iter(), &pipelines[survivor], 1);
+        assert!(mean <= 10.0, "application {survivor} waits for {mean} round trips");
     }
 }

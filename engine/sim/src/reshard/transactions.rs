@@ -38,7 +38,7 @@ use crate::rng::Rng;
 pub(crate) const INVARIANTS: &[&str] = &[
     "Strict Serializability: The dependencies between list transactions, real-time order and send \
      order form no cycle. Send order covers a whole pipeline on the standalone port; on the \
-     cluster port, one slot and the cross-slot commands.",
+     cluster port, one slot and the cross-slot commands; with order per key, one slot.",
     "Linearizability: Each multi-key request takes effect atomically, between its start and its \
      reply.",
     "Bank Total: Every read of all accounts sums to zero.",

@@ -81,6 +81,7 @@ fn messaging_bugs_are_found() {
         (MessagingPlant::ReplyAcrossReconnect, "True Outcome"),
         (MessagingPlant::FollowerReadSkipsWait, "Linearizability"),
         (MessagingPlant::FollowerReadJoinsRound, "Linearizability"),
+        (MessagingPlant::TermReadTooEarly, "Linearizability"),
     ] {
         let mut scenario = Scenario::default();
         scenario.messaging_plant = Some(plant);
@@ -149,7 +150,7 @@ fn transaction_bugs_are_found() {
         (ReshardPlant::WatchedKeyNotLocked, "Strict Serializability"),
         (ReshardPlant::WatchComparesValues, "Linearizability"),
         (ReshardPlant::ParticipantTimesOut, "Complete Keyspace"),
-        (ReshardPlant::AbortAfterCommit, "Client Errors"),
+        (ReshardPlant::AbortAfterCommit, "Strict Serializability"),
         (ReshardPlant::LocksNotRestored, "Equal States"),
         (ReshardPlant::LockedKeyExpires, "Watched Expiry"),
         (ReshardPlant::WaitsWithLaterLocks, "Client Errors"),

@@ -20,6 +20,8 @@ use crate::{NANOS_PER_MS, Nanos};
 pub(super) const CLIENTS: usize = 6;
 /// The clients from this one on use FLARE.ONCE, except in runs with shared batches.
 const FIRST_SESSION_CLIENT: usize = 4;
+/// This client of the standalone port asks for order per key.
+pub(super) const KEY_ORDER_CLIENT: usize = 3;
 const PIPELINE_MAX: usize = 6;
 /// The longest pause of a client between bursts.
 const IDLE_PAUSE: Nanos = 1500 * NANOS_PER_MS;
@@ -185,7 +187,8 @@ impl Cluster {
         let c = &mut state.clients[client];
         let session = session_number(WALL_START_MS, client as u64);
         let oldest = c.backlog.iter().chain(&c.replays).filter_map(|p| p.once).min().unwrap_or(0);
-        let (mut segments, mut replies) = (vec![Vec::new()], 0);
+        let first = Vec::from_iter((client == KEY_ORDER_CLIENT).then(|| words("FLARE.ORDER KEY")));
+        let (mut replies, mut segments) = (first.len(), vec![first]);
         while let Some(pending) = c.backlog.pop_front() {
             let mut commands =
                 pending.form.words(&pending.request, state.objects.all()[pending.object].names());

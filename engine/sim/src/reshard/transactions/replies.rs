@@ -5,7 +5,7 @@ use flaredb::resp::reply::Reply;
 
 use super::Count;
 use super::cells::WRONG_TYPE;
-use super::clients::{Pending, is_standalone};
+use super::clients::{KEY_ORDER_CLIENT, Pending, is_standalone};
 use super::objects::{Kind, Operation, Outcome};
 use super::scripts::Form;
 use crate::cluster::Cluster;
@@ -22,20 +22,23 @@ const REPLAYS_MAX: usize = 4;
 /// Selects the requests of a pipeline that must take effect in send order.
 struct Ordering {
     pipeline: u64,
-    is_standalone: bool,
-    /// The cluster port orders each slot separately. This one is checked.
+    client: usize,
+    /// The cluster port and order per key order each slot separately. This one is checked.
     slot: Option<u16>,
     /// The last selected request was a read of one slot.
     follows_read: bool,
 }
 
 impl Ordering {
-    /// `slot` is `None` for a cross-slot request, which is ordered with all others.
+    /// `slot` is `None` for a cross-slot request, which send order places among all others.
     fn select(&mut self, slot: Option<u16>, is_read: bool) -> Option<u64> {
         let is_plain_read = is_read && slot.is_some();
         self.slot = self.slot.or(slot);
+        if self.client == KEY_ORDER_CLIENT {
+            return (slot.is_some() && slot == self.slot).then_some(self.pipeline);
+        }
         // Two reads have no order, because the first may be retried.
-        let is_ordered = self.is_standalone
+        let is_ordered = is_standalone(self.client)
             || slot.is_none()
             || slot == self.slot && !(is_plain_read && self.follows_read);
         if is_ordered {
@@ -58,7 +61,7 @@ impl Cluster {
     pub(in crate::reshard) fn transactions_answered(&mut self, client: usize, replies: &Replies) {
         let (mut retries, mut pause_ms) = (Vec::new(), 0);
         let (pipeline, is_standalone) = (self.reshard.next_id(), is_standalone(client));
-        let mut ordering = Ordering { pipeline, is_standalone, slot: None, follows_read: false };
+        let mut ordering = Ordering { pipeline, client, slot: None, follows_read: false };
         let c = &mut self.reshard.transactions.clients[client];
         let (started, connection, all) =
             (c.sent_at, c.connection, std::mem::take(&mut c.in_flight));
