@@ -200,7 +200,10 @@ impl Seen {
             }
             let began = self.joined.get(&node).copied().unwrap_or(there.term);
             // It had a replica before: only a leader of a later term may speak to the new one.
-            if let Some(step) = self.advance_term(began, leader, report) {
+            // If no voter would accept a transfer, the learner's term causes an election instead.
+            let accepts = |voter: &NodeId| *voter != leader && !self.draining.contains(voter);
+            let can_transfer = report.conf.voters.iter().any(accepts);
+            if let Some(step) = self.advance_term(began, leader, report).filter(|_| can_transfer) {
                 return Some(step);
             }
             learners.push(ConfStep::AddLearner(node));

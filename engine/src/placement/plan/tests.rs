@@ -219,6 +219,19 @@ fn nobody_leads_next_who_wants_to_lead_nothing() {
 }
 
 #[test]
+fn a_former_member_rejoins_although_every_follower_is_draining() {
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
+    model.tombstones.insert(NodeId(4), model.term);
+    model.carry_out(&Step::Join(NodeId(4)));
+    let goal = Goal { with: ids(&[4]), without: ids(&[2]) };
+    model.seen.draining = ids(&[2]);
+    assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(3)));
+    model.seen.draining = ids(&[2, 3]);
+    let learner = vec![ConfStep::AddLearner(NodeId(4))];
+    assert_eq!(model.seen.towards(&goal), Step::Change(NodeId(1), Index(1), learner));
+}
+
+#[test]
 fn to_a_learner_that_does_not_answer_nothing_moves() {
     let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
     model.conf.learners.push(NodeId(4));
