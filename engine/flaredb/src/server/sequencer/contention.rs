@@ -12,6 +12,8 @@ use crate::state::sequencing::{Anchor, Header, Hint, QueueId, Run, Subject};
 
 /// A batch's weight in [`WaitShare`] falls by one part in this many with each later one.
 const DECAY: u64 = 32;
+/// The hint of each set in a batch names at most this many of its undeclared keys.
+const UNDECLARED_KEYS_MAX: usize = 256;
 
 /// The duration of the core's recent batches, and of those among them that were contended.
 #[derive(Debug, Default)]
@@ -89,7 +91,8 @@ impl Sequencer {
         }
         let undeclared =
             script.filter(|_| is_contended).into_iter().flat_map(|it| it.undeclared_keys());
-        let undeclared = Vec::from_iter(undeclared.map(|key| Subject::of_key(key)));
+        let undeclared =
+            Vec::from_iter(undeclared.take(UNDECLARED_KEYS_MAX).map(|key| Subject::of_key(key)));
         let members = Vec::from_iter(batch.members.iter().map(|it| Footprint::of(&it.run)));
         let mut new = BTreeMap::<_, Vec<_>>::new();
         for set in ConflictSet::partition(&members) {

@@ -110,7 +110,14 @@ fn watch_sees_the_copy_of_an_equal_value_while_an_added_node_has_not_started() {
     let (peer, addr) = (cluster.peer(joiner), cluster.client(joiner));
     call(&mut connect(cluster.client(1)), &format!("FLARE.ADMIN NODE {joiner} 1 {peer} {addr}"))
         .text();
-    let lines =
-        [format!("WATCH {to}"), format!("RENAME {from} {to}"), "MULTI".into(), "EXEC".into()];
-    assert_eq!(pipeline(&mut client, &lines), [text("OK"), text("OK"), text("OK"), Reply::Nil]);
+    assert_eq!(call(&mut client, &format!("WATCH {from}")), text("OK"));
+    let lines = [
+        "MULTI".into(),
+        format!("RENAME {from} {to}"),
+        format!("RENAME {to} {from}"),
+        "EXEC".into(),
+    ];
+    let replies = pipeline(&mut connect(cluster.standalone_addr(1)), &lines);
+    assert_eq!(replies[3].list(), [text("OK"), text("OK")]);
+    assert_eq!(pipeline(&mut client, &["MULTI".into(), "EXEC".into()]), [text("OK"), Reply::Nil]);
 }
