@@ -55,7 +55,7 @@ impl Connection {
             Job::Keyed(_) | Job::Fence(_) | Job::Script(_) => {
                 let settled =
                     Settled { outcome: Some(outcome), scripts: job.script_usage(&report) };
-                self.finish_run(owner, settled, report.spans_groups.get(), context);
+                self.finish_run(owner, settled, report.spans_groups, context);
             }
         }
     }

@@ -151,7 +151,7 @@ impl Attempt {
         }
         let plan = self.plan();
         if plan.groups().len() > 1 {
-            cluster.report.spans_groups.set(true);
+            cluster.report.borrow_mut().spans_groups = true;
         }
         if matches!(&self.op, Op::Read(query) if query::is_watch(query)) {
             let requests = to_groups(&plan, plan.watch_queries(cluster.unix_ms));
@@ -221,7 +221,7 @@ impl Attempt {
                     let counters = cluster.server.counters(cluster.shard);
                     counters.lock_waits.add(1);
                     counters.lock_wait_milliseconds.add(millis);
-                    cluster.report.is_contended.set(true);
+                    cluster.report.borrow_mut().is_contended = true;
                 }
                 Next::Finish(Ok(reply))
             }

@@ -69,14 +69,14 @@ impl Contention {
     /// Notes a locked key. Reads are much faster than a commit, so counting it as a conflict would
     /// soon end the request's turn.
     pub(super) fn note_lock(&mut self, cluster: Cluster<'_>) -> u64 {
-        cluster.report.is_contended.set(true);
+        cluster.report.borrow_mut().is_contended = true;
         self.setback = Some(Setback::Locked);
         self.locked_since_ms.get_or_insert(cluster.unix_ms);
         u64::from(self.locked_ms(cluster) > EAGER_MS)
     }
 
     pub(super) fn note_conflict(&mut self, cluster: Cluster<'_>) -> u64 {
-        cluster.report.is_contended.set(true);
+        cluster.report.borrow_mut().is_contended = true;
         (self.conflicts, self.setback) = (self.conflicts + 1, Some(Setback::Conflict));
         let pauses = !self.is_eager(cluster) && self.age_ms(cluster) < PRIORITY_MS;
         let random = hash(self.id, &self.conflicts.to_le_bytes());
@@ -85,7 +85,7 @@ impl Contention {
 
     /// Notes that an older request has its turn.
     pub(super) fn note_reservation(&mut self, cluster: Cluster<'_>) -> u64 {
-        cluster.report.is_contended.set(true);
+        cluster.report.borrow_mut().is_contended = true;
         (self.conflicts, self.locked_since_ms) = (0, None);
         self.setback = Some(Setback::Conflict);
         1

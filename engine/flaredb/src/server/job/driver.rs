@@ -104,9 +104,10 @@ impl<T> Jobs<T> {
         let (table, view, unix_ms) = (server.slot_table(), context.view(), context.unix_ms());
         let (shard, unawaited, running) =
             (self.shard, &RefCell::default(), &mut self.running[place]);
-        let cluster =
-            Cluster { server, shard, table, view, unix_ms, unawaited, report: &running.report };
+        let report = &RefCell::new(std::mem::take(&mut running.report));
+        let cluster = Cluster { server, shard, table, view, unix_ms, unawaited, report };
         let next = running.job.resume(event, &mut running.round, cluster);
+        running.report = report.take();
         for (group, op) in unawaited.take() {
             context.forward(group, op, Ticket::NOBODY);
         }

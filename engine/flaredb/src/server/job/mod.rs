@@ -11,7 +11,7 @@ mod keyed;
 mod listing;
 mod script;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, ProtocolContext, RequestError, Term};
@@ -50,17 +50,17 @@ pub(super) struct Cluster<'a> {
     pub(super) unix_ms: u64,
     /// Collects requests to forward whose outcomes nobody needs.
     pub(super) unawaited: &'a RefCell<Vec<(GroupId, Op)>>,
-    pub(super) report: &'a Report,
+    pub(super) report: &'a RefCell<Report>,
 }
 
 /// The events of a job that decide how later work is routed.
 #[derive(Debug, Default)]
 pub(super) struct Report {
-    pub(super) spans_groups: Cell<bool>,
+    pub(super) spans_groups: bool,
     /// It has waited for a lock, or another client has made its scripts run again.
-    pub(super) is_contended: Cell<bool>,
+    pub(super) is_contended: bool,
     /// Its scripts have taken so long, or so many runs, that they would fail a shared batch.
-    pub(super) is_slow: Cell<bool>,
+    pub(super) is_slow: bool,
 }
 
 /// What has happened to a job.
@@ -141,7 +141,7 @@ impl Job {
 
     pub(super) fn script_usage(&self, report: &Report) -> ScriptUsage {
         let Self::Script(job) = self else { return ScriptUsage::default() };
-        ScriptUsage { slots: Some(Arc::new(job.slots().clone())), is_slow: report.is_slow.get() }
+        ScriptUsage { slots: Some(Arc::new(job.slots().clone())), is_slow: report.is_slow }
     }
 
     /// Handles an event. `round` collects the outcomes for this job.

@@ -71,7 +71,7 @@ impl Sequencer {
         context: &ProtocolContext<'_>,
     ) {
         let (hints, unix_ms) = (self.server.hints(), context.unix_ms());
-        let is_contended = report.is_contended.get();
+        let is_contended = report.is_contended;
         let script = if let Job::Script(job) = job { Some(job) } else { None };
         let queue = match batch.id.queue {
             QueueId::Local { .. } => {

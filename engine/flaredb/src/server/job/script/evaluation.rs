@@ -1,6 +1,7 @@
 //! Runs a request on the copies that a read has returned.
 
 use std::cell::Cell;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,7 +62,7 @@ impl ScriptJob {
         };
         cluster.server.counters(cluster.shard).script_runs_on_copies.add(1);
         if self.incomplete_runs >= BATCH_RUNS_MAX {
-            cluster.report.is_slow.set(true);
+            cluster.report.borrow_mut().is_slow = true;
         }
         let client = cluster.server.client().filter(|_| self.incomplete_runs >= DISCOVERY_RUNS);
         let Some((client, permit)) = client.and_then(|it| Some((it.clone(), Permit::take()?)))
@@ -69,13 +70,13 @@ impl ScriptJob {
             let begun = Instant::now();
             let result = timed(|| self.prepare_run(scratch)(cluster.view));
             if begun.elapsed() > REQUEST_TIME && cluster.server.scripts().is_timed() {
-                cluster.report.is_slow.set(true);
+                cluster.report.borrow_mut().is_slow = true;
             }
             return self.after_run(read, reply, result, cluster);
         };
         let run = self.prepare_run(scratch.with_guesses(self.guesses(client.clone())));
         self.phase = match permit.spawn(move || run(client.view())) {
-            Some(thread) => Phase::Discovering(read, reply, thread),
+            Some(thread) => Phase::Discovering(read, reply, AssertUnwindSafe(thread)),
             None => {
                 self.incomplete_runs = DISCOVERY_RUNS - 1;
                 Phase::Throttled(read, reply)

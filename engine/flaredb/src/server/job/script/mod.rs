@@ -11,6 +11,7 @@ mod discovery;
 mod evaluation;
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -75,7 +76,7 @@ enum Phase {
     /// Has the reply to that read, and pauses until this shard may run a script.
     Throttled(Read, Bytes),
     /// Has the reply to that read, and pauses until the run on a thread has ended.
-    Discovering(Read, Bytes, JoinHandle<(Evaluated, Option<Needs>)>),
+    Discovering(Read, Bytes, AssertUnwindSafe<JoinHandle<(Evaluated, Option<Needs>)>>),
     /// The leader evaluates the request, or its effects entry commits.
     Commit(KeyedJob),
 }
@@ -280,7 +281,7 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
-            (Next::Finish(_), Phase::Discovering(read, reply, thread)) => {
+            (Next::Finish(_), Phase::Discovering(read, reply, AssertUnwindSafe(thread))) => {
                 let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
                 self.after_run(read, reply, result, cluster)
             }
@@ -320,7 +321,7 @@ impl ScriptJob {
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
-        if self.yields && cluster.report.is_contended.get() {
+        if self.yields && cluster.report.borrow().is_contended {
             return Next::Finish(Ok(changed_reply()));
         }
         let Some(left) = ticks.checked_sub(1) else { return self.start(cluster) };
