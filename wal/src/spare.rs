@@ -1,6 +1,7 @@
 //! Prepares spare segments on a background thread, so that no append waits for file creation.
 
 mod freed;
+mod signals;
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -8,7 +9,6 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 
 use self::freed::Freed;
+pub(crate) use self::signals::{FillPacer, Signals};
 use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
 use crate::op::SegmentId;
@@ -67,34 +68,6 @@ pub(crate) enum Job {
 /// Executes a job on the background thread. Returns a spare, or `None` for a removal.
 pub(crate) type Worker = Box<dyn FnMut(Job, &Signals) -> io::Result<Option<Spare>> + Send>;
 
-/// The flags with which the WAL controls a running job.
-pub(crate) struct Signals {
-    stop: AtomicBool,
-    urgent: AtomicBool,
-    /// The minimum size of new segments, in bytes.
-    bytes_min: AtomicU64,
-}
-
-impl Signals {
-    pub(crate) const fn new(stop: bool, urgent: bool) -> Self {
-        Self {
-            stop: AtomicBool::new(stop),
-            urgent: AtomicBool::new(urgent),
-            bytes_min: AtomicU64::new(0),
-        }
-    }
-
-    /// Returns whether the thread must stop.
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether appends are waiting for the segment, or soon will be.
-    pub(crate) fn is_urgent(&self) -> bool {
-        self.urgent.load(Ordering::Relaxed)
-    }
-}
-
 /// The handle of the background thread, with its job and result channels.
 pub(crate) struct Spares {
     jobs: Option<Sender<Job>>,
@@ -105,6 +78,8 @@ pub(crate) struct Spares {
     freed: Freed,
     next: SegmentId,
     outstanding: usize,
+    /// The bytes that the WAL has written.
+    written: u64,
 }
 
 impl Spares {
@@ -123,22 +98,28 @@ impl Spares {
         let thread_signals = Arc::clone(&signals);
         let work = move || run(worker, &inbox, &outbox, &thread_signals);
         let thread = thread::Builder::new().name("wal-spare".to_owned()).spawn(work)?;
-        for segment in remove {
-            // The thread lives as long as this value, so the channel is open.
-            let _ = jobs.send(Job::Remove(segment));
-        }
         let (jobs, thread, freed) = (Some(jobs), Some(thread), Freed::default());
-        Ok(Self { jobs, results, signals, thread, adopt, freed, next, outstanding: 0 })
+        let spares =
+            Self { jobs, results, signals, thread, adopt, freed, next, outstanding: 0, written: 0 };
+        remove.into_iter().for_each(|segment| spares.remove(segment));
+        Ok(spares)
     }
 
     /// Sets whether appends are waiting for the next segment, or soon will be.
     pub(crate) fn set_urgent(&self, urgent: bool) {
-        self.signals.urgent.store(urgent, Ordering::Relaxed);
+        self.signals.set_urgent(urgent);
+    }
+
+    /// Paces zero-filling by the bytes that the WAL has `written`, while it has `ready` spares.
+    pub(crate) fn note_written(&mut self, written: u64, ready: usize) {
+        // Two spares must be ready before the first segment is half full.
+        let factor = if ready < 2 { 5 } else { 2 };
+        self.signals.add_demand(factor * (written - std::mem::replace(&mut self.written, written)));
     }
 
     /// Raises the size of the segments created from now on.
     pub(crate) fn set_bytes_min(&self, bytes: u64) {
-        self.signals.bytes_min.store(bytes, Ordering::Relaxed);
+        self.signals.set_bytes_min(bytes);
     }
 
     /// Returns the number of segments requested but not yet delivered.
@@ -182,6 +163,7 @@ impl Spares {
     /// Queues the removal of a file that is not part of the WAL.
     pub(crate) fn remove(&self, segment: SegmentId) {
         if let Some(jobs) = &self.jobs {
+            self.signals.queue_removal();
             // The thread lives as long as this value, so the channel is open.
             let _ = jobs.send(Job::Remove(segment));
         }
@@ -190,10 +172,8 @@ impl Spares {
     /// Returns a finished spare, or the error of the oldest job. A failed job is retried, and the
     /// same error is not reported twice in a row.
     pub(crate) fn poll(&mut self) -> Option<io::Result<Spare>> {
-        match self.results.try_recv() {
-            Ok(result) => Some(self.delivered(result)),
-            Err(_) => None,
-        }
+        let result = (self.outstanding > 0).then(|| self.results.try_recv())?;
+        Some(self.delivered(result.ok()?))
     }
 
     /// Like [`Spares::poll`], but blocks.
@@ -209,7 +189,7 @@ impl Spares {
 
 impl Drop for Spares {
     fn drop(&mut self) {
-        self.signals.stop.store(true, Ordering::Relaxed);
+        self.signals.stop();
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
             // A panic of the thread has already been printed.
@@ -224,6 +204,12 @@ fn run(
     results: &Sender<io::Result<Spare>>,
     signals: &Signals,
 ) {
+    let mut execute = |job| {
+        if let Job::Remove(_) = job {
+            signals.begin_removal();
+        }
+        worker(job, signals)
+    };
     let mut waiting = VecDeque::new();
     while let Some(job) = waiting.pop_front().or_else(|| jobs.recv().ok()) {
         let mut last_error = None;
@@ -231,7 +217,7 @@ fn run(
             if signals.is_stopped() {
                 return;
             }
-            match worker(job, signals) {
+            match execute(job) {
                 Ok(None) => break,
                 Ok(Some(spare)) => {
                     if results.send(Ok(spare)).is_err() {
@@ -250,7 +236,7 @@ fn run(
                     // Run removals first, because they may free the space that this job needs.
                     while let Ok(next) = jobs.try_recv() {
                         match next {
-                            Job::Remove(_) => drop(worker(next, signals)),
+                            Job::Remove(_) => drop(execute(next)),
                             _ => waiting.push_back(next),
                         }
                     }
@@ -286,7 +272,7 @@ struct SegmentFactory {
 
 impl SegmentFactory {
     fn execute(&mut self, job: Job, signals: &Signals) -> io::Result<Option<Spare>> {
-        self.segment_bytes = self.segment_bytes.max(signals.bytes_min.load(Ordering::Relaxed));
+        self.segment_bytes = self.segment_bytes.max(signals.bytes_min());
         let id = match job {
             Job::Remove(segment) => {
                 remove(&path_of(&self.dir, segment), signals)?;
@@ -399,7 +385,7 @@ fn punch_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
 /// Zero-fills a file without io_uring. Throttled unless the spare is urgent.
 fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
     let zeros = Blocks::zeroed(FILL_BYTES.min(bytes as usize));
-    let mut at = 0;
+    let (mut at, mut pacer) = (0, FillPacer::new(signals));
     while at < bytes {
         if signals.is_stopped() {
             return Err(io::ErrorKind::Interrupted.into());
@@ -412,6 +398,7 @@ fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
             // Otherwise all the data would be written back in one burst at the end.
             file.sync_data()?;
             thread::sleep(pause_after(begun.elapsed()));
+            pacer.wait(len as u64);
         }
     }
     Ok(())

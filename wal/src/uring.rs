@@ -326,6 +326,7 @@ impl Wal {
         self.slab_allocator.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();
         self.spares.set_urgent(writer.needs_spare_soon());
+        self.spares.note_written(log.stats().bytes, writer.spares());
         // One spare is enough until the first write. After that, keep one in reserve for freeing
         // space on a full disk, one for the next switch and one in preparation.
         let target = if writer.has_segment() { 3 } else { 1 };

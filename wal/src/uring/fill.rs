@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use io_uring::{IoUring, opcode, types};
 
 use crate::arena::Blocks;
-use crate::spare::Signals;
+use crate::spare::{FillPacer, Signals};
 
 /// The size of one write in bytes. A concurrent append queues behind it.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -52,7 +52,7 @@ impl Filler {
     /// Writes `bytes` zeros from the start of the file: one write at a time with pauses, or many at
     /// once while urgent. Fails with `Interrupted` if the thread must stop.
     pub(crate) fn fill(&mut self, file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
-        let mut at = 0;
+        let (mut at, mut pacer) = (0, FillPacer::new(signals));
         let mut filled = Ok(());
         while at < bytes && filled.is_ok() {
             let depth = if signals.is_urgent() { DEPTH_MAX } else { 1 };
@@ -76,6 +76,7 @@ impl Filler {
                 filled = filled.and(Err(io::ErrorKind::Interrupted.into()));
             } else if at < bytes && !signals.is_urgent() {
                 thread::sleep(pause_after(begun.elapsed()));
+                pacer.wait(CHUNK_BYTES as u64);
             }
         }
         while self.in_flight > 0 && !self.broken {
