@@ -3,7 +3,7 @@
 //! One iteration, or *turn*, reaps completions, reports durable writes, receives frames, clients
 //! and mesh messages, advances time, and runs the shard. It then queues WAL writes ahead of sends
 //! and enters the kernel once. An embedder's tasks run after the input and after each delivery. The
-//! shard's backlog of slow work gets one slice after each turn.
+//! shard's backlog of slow work gets one slice after each turn. Completed sends cause no turn.
 
 mod awaited;
 mod busy;
@@ -267,12 +267,16 @@ impl Host {
                 break;
             }
             self.deliver();
+            self.queue_mail();
             // Tasks read their own sockets, so their requests are new input as well.
-            if self.run_tasks(&mut task_budget) && self.lease_ticks > 0 {
+            let tasks_ran = self.run_tasks(&mut task_budget);
+            if tasks_ran && self.lease_ticks > 0 {
                 self.move_time(Instant::now());
                 more = true;
             }
-            if is_overdue || self.shard.is_overdue() {
+            let has_input =
+                tasks_ran || !self.work.requests.is_empty() || self.handle.has_requests();
+            if !more && !has_input || is_overdue || self.shard.is_overdue() {
                 break;
             }
         }
@@ -280,7 +284,7 @@ impl Host {
         busy |= self.connections.has_resumable() || self.handle.has_requests();
         self.start_disk_tasks();
         self.broadcast_nodes();
-        busy |= self.advance_transfers(now);
+        busy |= self.advance_transfers(now) | self.work.resend_nodes;
         self.flush_peers(now);
         busy |= self.flush_mesh();
         self.work.timings.submitting(now, &self.metrics.stages);
@@ -307,9 +311,10 @@ impl Host {
         written
     }
 
-    fn digest_completions(&mut self) {
+    /// Passes completions to the WAL and the sockets, and returns their number.
+    fn digest_completions(&mut self) -> usize {
         let mut completions = std::mem::take(&mut self.work.completions);
-        self.ring.reap(&mut completions);
+        let count = self.ring.reap(&mut completions);
         for done in completions.drain(..) {
             match done.tag() {
                 TAG_WAL => self.wal.complete(done.user_data, done.result),
@@ -323,6 +328,7 @@ impl Host {
             }
         }
         self.work.completions = completions;
+        count
     }
 
     fn reap(&mut self, now: Instant) {
@@ -339,6 +345,10 @@ impl Host {
             tracing::error!(%error, "WAL write failed and will not be retried");
             self.with_shard(|shard, io| shard.fail(io));
         }
+        self.handle_socket_events(now);
+    }
+
+    fn handle_socket_events(&mut self, now: Instant) {
         let mut events = std::mem::take(&mut self.work.events);
         for event in events.drain(..) {
             self.socket_event(event, now);
@@ -390,13 +400,17 @@ impl Host {
 
     fn turn_shard(&mut self) -> bool {
         let more = self.with_shard(|shard, io| shard.turn(io));
+        self.queue_mail();
+        more
+    }
+
+    fn queue_mail(&mut self) {
         while let Some(packet) = self.shard.take_mail() {
             let caller = Caller::Mail { ticket: packet.ticket };
             let reply_to = ReplyTo::Shard { shard: self.index, caller };
             let (group, op) = (packet.group, Op::Write(packet.command));
             self.work.requests.push(Request { group, op, reply_to, forward: true });
         }
-        more
     }
 
     /// Delivers outcomes to this shard's callers, which may submit new requests.

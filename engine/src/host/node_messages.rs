@@ -59,6 +59,11 @@ impl Drop for NodeMessages {
 }
 
 impl Host {
+    /// Whether node messages may be waiting for room on a connection.
+    pub(super) fn has_node_message_backlog(&self) -> bool {
+        self.node_messages.as_ref().is_some_and(|state| state.has_backlog)
+    }
+
     /// Starts a new stream on a connection that has just been established.
     pub(super) fn open_node_messages(&mut self, peer: PeerShard) {
         self.close_node_messages(peer.node());

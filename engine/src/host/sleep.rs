@@ -6,8 +6,11 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use net::SocketEvent;
+
 use super::Host;
 use super::mesh::Sleep;
+use super::shutdown::Shutdown;
 use crate::io::runtime::Pause;
 
 /// How often a busy shard with tasks polls glommio's reactor.
@@ -68,7 +71,11 @@ impl Host {
     /// Submits I/O, and waits for an event for up to `wait`. Returns a pause if glommio is to run.
     pub(super) fn sleep(&mut self, wait: Option<Duration>) -> io::Result<Option<Pause>> {
         if !self.pacing.is_enabled {
-            return self.sleep_in_ring(wait).map(|()| None);
+            self.sleep_in_ring(wait)?;
+            if wait != Some(Duration::ZERO) && self.has_only_sent() {
+                self.finish_sends()?;
+            }
+            return Ok(None);
         }
         let (now, tasks) = (Instant::now(), self.handle.tasks());
         let sleeps = wait != Some(Duration::ZERO) && !tasks.has_ready();
@@ -88,6 +95,28 @@ impl Host {
         // The shard is busy after all, or was from the start.
         let is_due = self.pacing.time_to_pause(!tasks.is_empty(), false, now).is_zero();
         Ok(is_due.then_some(Pause::Poll))
+    }
+
+    /// Takes the completions. Returns whether all are of sends for which no peer output waits.
+    fn has_only_sent(&mut self) -> bool {
+        let count = self.digest_completions();
+        count > 0
+            && count == self.work.events.len()
+            && self.work.events.iter().all(|event| matches!(event, SocketEvent::Sent { .. }))
+            && !self.peers.is_congested()
+            && !self.has_node_message_backlog()
+            && self.shutdown == Shutdown::Running
+    }
+
+    /// Most sends complete as they are submitted, which ends the sleep. Resumes it without a turn.
+    fn finish_sends(&mut self) -> io::Result<()> {
+        let now = Instant::now();
+        self.handle_socket_events(now);
+        self.ring.fill(|sq| self.sockets.submit(sq));
+        if self.connections.has_resumable() || self.ring.is_full() {
+            return Ok(());
+        }
+        self.sleep_in_ring(self.time_to_sleep(now))
     }
 
     fn sleep_in_ring(&mut self, wait: Option<Duration>) -> io::Result<()> {

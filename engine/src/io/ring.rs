@@ -69,9 +69,12 @@ impl Ring {
         self.uring.submitter()
     }
 
-    /// Takes all completions that have appeared, appending them to `out`.
-    pub(crate) fn reap(&mut self, out: &mut Vec<Completion>) {
-        for cqe in self.uring.completion() {
+    /// Takes all completions that have appeared, and returns their number. Appends all but a
+    /// wake-up to `out`.
+    pub(crate) fn reap(&mut self, out: &mut Vec<Completion>) -> usize {
+        let queue = self.uring.completion();
+        let count = queue.len();
+        for cqe in queue {
             let completion =
                 Completion { user_data: cqe.user_data(), result: cqe.result(), flags: cqe.flags() };
             if completion.tag() == TAG_WAKE {
@@ -80,6 +83,7 @@ impl Ring {
                 out.push(completion);
             }
         }
+        count
     }
 
     /// Lets `fill` put entries into the submission queue.

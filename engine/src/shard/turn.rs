@@ -35,6 +35,7 @@ impl<S: Storage> Shard<S> {
         self.ready = ready;
         self.short_turn_bytes = 0;
         more |= self.advance_follower_reads(io);
+        self.settle_forwarded(io);
         // Writes that a pause has held back are proposed in the next turn.
         let was_paused = self.cuts.is_paused();
         self.advance_cuts(io);
@@ -52,6 +53,7 @@ impl<S: Storage> Shard<S> {
         self.flush_control(io);
         more || !self.reads_open.is_empty()
             || self.has_backlog()
+            || self.raft.has_ready() && !self.is_founding()
             || self.has_evaluation_ready()
             || self.next_forwarding().is_some_and(|at| at <= self.now)
     }

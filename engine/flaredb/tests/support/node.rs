@@ -30,3 +30,11 @@ pub(crate) fn info_number(address: SocketAddr, name: &str) -> u64 {
     let (_, value) = field.unwrap_or_else(|| panic!("INFO has no {name}"));
     value.parse().unwrap_or_else(|_| panic!("{name} is {value}"))
 }
+
+/// One number in INFO's line for core 0.
+pub(crate) fn core_number(address: SocketAddr, name: &str) -> u64 {
+    let fields = info(address).unwrap();
+    let (_, core) = fields.iter().find(|(field, _)| field == "core0").unwrap();
+    let value = core.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+    value.unwrap().parse().unwrap()
+}

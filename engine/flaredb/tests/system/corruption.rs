@@ -10,7 +10,7 @@ use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::client::{ClusterClient, Fate};
 use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::{PROGRAM, ask, info};
+use crate::support::node::{PROGRAM, ask, core_number};
 use crate::support::resp::Reply;
 
 /// Three nodes with one group.
@@ -94,10 +94,7 @@ fn verify_wal(cluster: &Cluster, node: usize) -> Result<String, String> {
 }
 
 fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let fields = info(cluster.client(node)).unwrap();
-    let (_, core) = fields.iter().find(|(field, _)| field == "core0").unwrap();
-    let value = core.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-    value.unwrap().parse().unwrap()
+    core_number(cluster.client(node), name)
 }
 
 /// Starts a node that must exit, and checks its error.

@@ -21,7 +21,7 @@ use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::cluster::{Cluster, GroupInfo, is_ready};
-use crate::support::node::{PROGRAM, info};
+use crate::support::node::{PROGRAM, core_number, info};
 use crate::support::resp::{Connection, Reply, slot};
 
 fn start(name: &str) -> Cluster {
@@ -126,4 +126,21 @@ fn dev_prints_a_standalone_port() {
     assert_eq!(call(&mut client, "DBSIZE"), Reply::Integer(0));
     dev.terminate();
     assert!(client.is_closed_soon());
+}
+
+#[test]
+fn a_local_read_takes_one_turn_including_its_reply() {
+    let cluster = start_single("turns");
+    let (addr, reads) = (cluster.standalone_addr(1), 200);
+    let mut client = connect(addr);
+    // Timers add turns to a slow round.
+    wait_for("a round has no idle turns", || {
+        let before = core_number(addr, "turns");
+        for _ in 0..reads {
+            call(&mut client, "GET key");
+            // Otherwise the next request could share the turn of the completed send.
+            std::thread::sleep(std::time::Duration::from_micros(200));
+        }
+        (reads..reads * 3 / 2).contains(&(core_number(addr, "turns") - before))
+    });
 }

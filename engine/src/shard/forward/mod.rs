@@ -139,7 +139,7 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn flush_forwarding(&mut self, mut send: impl FnMut(PeerShard, &[u8]) -> bool) {
         let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
         for (node, link) in &mut self.forwarding.links {
-            let Some(link) = link else { continue };
+            let Some(link) = link.as_mut().filter(|it| !it.output.is_empty()) else { continue };
             let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
             let sent = chunks.map(<[u8]>::len).sum();
             consume(&mut link.output, sent);

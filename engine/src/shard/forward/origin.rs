@@ -86,7 +86,7 @@ struct Stream {
 /// The requests that this shard is forwarding.
 #[derive(Debug, Default)]
 pub(super) struct Origin {
-    streams: BTreeMap<GroupId, Stream>,
+    streams: BTreeMap<GroupId, Box<Stream>>,
     /// When each stream must be advanced.
     timers: BTreeSet<(Tick, GroupId)>,
     /// Outcomes to handle in the next turn, in order of arrival.
@@ -130,6 +130,10 @@ impl Origin {
 }
 
 impl Stream {
+    fn is_empty(&self) -> bool {
+        self.sent.is_empty() && self.refused.is_empty() && self.waiting.is_empty()
+    }
+
     /// Ends the round without waiting for its outcomes.
     fn abandon(&mut self, group: GroupId, outcomes: &mut Outcomes) {
         self.round = None;
@@ -284,7 +288,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn settle_forwarded(&mut self, io: &mut impl Effects) {
+    /// Delivers the outcomes that have come, from other nodes or from this shard's own groups.
+    pub(in crate::shard) fn settle_forwarded(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
             let lost_at = self.after_timeouts(REPLY_LOST_TIMEOUTS);
             let next_lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
@@ -305,7 +310,10 @@ impl<S: Storage> Shard<S> {
                 Some(outcome) => stream.settle(id, outcome),
                 None => stream.detach(id),
             };
-            if stream.sent.is_empty() {
+            if stream.is_empty() {
+                origin.timers.remove(&(stream.timer, group));
+                origin.streams.remove(&group);
+            } else if stream.sent.is_empty() {
                 origin.schedule(group, self.now);
             }
             match (finished, outcome) {
@@ -436,8 +444,10 @@ impl<S: Storage> Shard<S> {
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
-        while !self.forwarding.link_to(node, group).is_some_and(|link| link.is_congested()) {
-            let Some(mut request) = stream.waiting.pop_front() else { return };
+        while let Some(mut request) = stream.waiting.pop_front() {
+            if self.forwarding.link_to(node, group).is_some_and(|link| link.is_congested()) {
+                return stream.waiting.push_front(request);
+            }
             if let Some(error) = self.pipelines.fence(group, &request.reply_to) {
                 self.finish_forwarded(group, request, Err(error), io);
                 continue;

@@ -57,6 +57,9 @@ pub(super) enum Body {
     Term(Term),
 }
 
+/// An idle link has no buffer, and growing one from nothing takes several reallocations.
+const RESERVED_BYTES_MIN: usize = 512;
+
 impl Record {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let words;
@@ -81,6 +84,8 @@ impl Record {
             }
         };
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a forwarded payload is bounded");
+        let bytes_min = if out.is_empty() { RESERVED_BYTES_MIN } else { 0 };
+        out.reserve(bytes_min.max(HEADER_BYTES + payload.len()));
         out.put_u32_le(payload.len() as u32);
         out.put_slice(&[kind, detail]);
         out.put_u16_le(pipeline);

@@ -36,6 +36,7 @@ pub(crate) struct PeerConnections {
     /// Maximum bytes per peer that the kernel has not accepted. Above it, messages wait in the
     /// outbox, and are dropped once that is full.
     unsent_bytes_max: usize,
+    is_congested: bool,
     tls: Option<Tls>,
     log_limiter: LogLimiter<NodeId>,
     /// Peers whose established connections were closed here; see [`PeerConnections::take_lost`].
@@ -76,6 +77,7 @@ impl PeerConnections {
             hello: Vec::new(),
             outbox,
             unsent_bytes_max,
+            is_congested: false,
             lost: Vec::new(),
             tls,
             log_limiter: LogLimiter::new(),
@@ -268,15 +270,21 @@ impl PeerConnections {
 
     /// Moves queued messages to the sockets, one frame per peer.
     pub(crate) fn flush(&mut self, now: Instant, sockets: &mut Sockets, metrics: &ShardMetrics) {
+        self.is_congested = false;
         for connection in &mut self.connections {
             let State::Up { socket } = connection.state else {
                 continue;
             };
             let beats = connection.beat.is_some() || connection.beat_reply.is_some();
             let nothing = connection.outbox.is_empty() && connection.bulk.is_empty() && !beats;
-            if nothing || sockets.pending_output(socket) > self.unsent_bytes_max {
+            if nothing {
+                continue;
+            } else if sockets.pending_output(socket) > self.unsent_bytes_max {
+                self.is_congested = true;
                 continue;
             }
+            // A shorter queue has refused nothing.
+            self.is_congested |= connection.bulk.len() >= BULK_BYTES_MAX / 4;
             if let Some(output) = sockets.output(socket) {
                 let before = output.len();
                 if beats {
@@ -294,6 +302,11 @@ impl PeerConnections {
                 }
             }
         }
+    }
+
+    /// Whether output may have been waiting for room at the last [`PeerConnections::flush`].
+    pub(crate) fn is_congested(&self) -> bool {
+        self.is_congested
     }
 
     /// Appends up to `max` Raft messages received from a peer to `out`, which must be empty.
