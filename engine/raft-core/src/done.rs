@@ -133,7 +133,7 @@ impl<S: Storage> RaftCore<S> {
         if self.role != Role::Leader {
             return self.log.discard_applied();
         }
-        if self.quiet.is_crowded && self.log.holds_applied() {
+        if (self.quiet.is_crowded || self.quiet.may_quiesce) && self.log.holds_applied() {
             self.evict_replicated();
         }
         self.log.evict(self.config.log_cache_bytes_max);

@@ -179,7 +179,7 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Whether every follower has acknowledged new entries since the last heartbeat was due, on a
-    /// host with many groups. Only heartbeats renew a lease.
+    /// crowded host or with quiescence enabled. Only heartbeats renew a lease.
     fn entries_replace_heartbeat(&self) -> bool {
         let (config, since) = (&*self.config, self.lead.last_at_heartbeat);
         let has_acknowledged = |(position, progress): (usize, &Progress)| {
@@ -301,8 +301,8 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// AppendEntries carry the commit index. If none is sent by the next tick, an empty one is. A
-    /// host with many groups waits longer for the next entries of a group that keeps committing.
+    /// AppendEntries carry the commit index. If none is sent by the next tick, an empty one is.
+    /// With quiescence enabled, a group that keeps committing waits longer for its next entries.
     #[inline]
     fn schedule_commit_notice(&mut self, old_commit: Index) {
         if self.quiet.may_quiesce && old_commit > self.lead.last_at_heartbeat {

@@ -38,7 +38,8 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// It also saves messages while the group is active. Acknowledged entries replace heartbeats.
     /// The commit index waits for further entries for up to a third of the heartbeat interval, and
-    /// an empty AppendEntries that advances it gets no reply.
+    /// an empty AppendEntries that advances it gets no reply. A leader caches only the applied
+    /// entries that a follower lacks.
     pub fn allow_sleep(&mut self) {
         self.quiet.may_quiesce = true;
     }
