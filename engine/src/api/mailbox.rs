@@ -7,6 +7,7 @@
 //! A *datagram* is a packet with one message outside the stream. It may be lost, and has no order.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::{GroupId, LogId};
@@ -50,6 +51,8 @@ struct Local {
     /// On a leader: a proposed entry, and the packets to send for it.
     datagrams: Option<Box<(LogId, Packets)>>,
     is_pipelined: bool,
+    /// By receiver: the offsets of the latest consecutive messages that were sent lazily.
+    lazy: BTreeMap<GroupId, Range<u64>>,
 }
 
 type Packets = Vec<(GroupId, Bytes)>;
@@ -147,6 +150,20 @@ impl Mailbox {
         channel.outbox.put_slice(message);
         self.pending_bytes += 4 + message.len();
         Ok(())
+    }
+
+    /// Queues a message that may wait for the next one to `to`, unless that channel is closed.
+    pub(crate) fn send_lazily(&mut self, to: GroupId, message: &[u8]) {
+        let start = self.urgent_end(to);
+        if self.send(to, message).is_ok() {
+            self.local.lazy.insert(to, start..self.unacknowledged(to).end);
+        }
+    }
+
+    /// The offset from which the stream for `to` has only lazy messages.
+    pub(crate) fn urgent_end(&self, to: GroupId) -> u64 {
+        let end = self.unacknowledged(to).end;
+        self.local.lazy.get(&to).filter(|lazy| lazy.end == end).map_or(end, |lazy| lazy.start)
     }
 
     /// Applies `command` if it is a packet, and returns the messages that it completes. Returns
@@ -258,6 +275,7 @@ impl Mailbox {
     /// Drops the unacknowledged messages, which may or may not be delivered, and ignores all later
     /// packets from `peer`. Until this call, the leader keeps retrying.
     pub fn close(&mut self, peer: GroupId) {
+        self.local.lazy.remove(&peer);
         let old = self.channels.insert(peer, Channel { closed: true, ..Channel::default() });
         self.pending_bytes -= old.map_or(0, |channel| channel.outbox.len());
     }
@@ -323,7 +341,7 @@ impl Mailbox {
     }
 
     /// The offsets of the unacknowledged bytes for `to`.
-    pub(crate) fn unacknowledged(&self, to: GroupId) -> std::ops::Range<u64> {
+    pub(crate) fn unacknowledged(&self, to: GroupId) -> Range<u64> {
         self.channels.get(&to).map_or(0..0, |c| c.acked..c.acked + c.outbox.len() as u64)
     }
 

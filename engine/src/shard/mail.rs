@@ -33,6 +33,8 @@ const ACK_DELAY_TICKS: u64 = 5;
 /// The same for a pipelined mailbox. Its return mail comes with the next transaction, which may be
 /// several round trips away.
 const PIPELINED_ACK_DELAY_TICKS: u64 = 25;
+/// How long a lazy message waits for another one to share its packet.
+const LAZY_DELAY_TICKS: u64 = 10;
 /// The pause after a failure doubles this many times, from one tick.
 const BACKOFF_DOUBLINGS: u32 = 7;
 
@@ -68,6 +70,8 @@ struct Progress {
     is_acknowledging: bool,
     /// An offset whose acknowledgement is not in the sender's log, and when to propose it.
     ack_due: Option<(u64, Tick)>,
+    /// When to send the lazy messages at the end of the outbox.
+    lazy_due: Option<Tick>,
     failures: u32,
     /// Its key in `Mail::timers`, or `None` while it waits for an outcome.
     timer: Option<Tick>,
@@ -186,14 +190,20 @@ impl<S: Storage> Shard<S> {
         let end = pending.end.min(offset + mailbox.data_bytes_max(bytes_max) as u64);
         let has_data_in_flight = progress.in_flight > progress.is_acknowledging.into();
         let sent = if has_data_in_flight { progress.sent.max(offset) } else { offset };
+        let is_lazy = sent < end && sent >= mailbox.urgent_end(to);
+        let lazy_due = progress.lazy_due.unwrap_or(Tick(self.now.0 + LAZY_DELAY_TICKS));
+        progress.lazy_due = is_lazy.then_some(lazy_due);
+        let held_until = progress.lazy_due.filter(|at| *at > self.now);
         let (group, command, data_offset) = if ack_at.is_some_and(|at| at <= self.now) {
             progress.is_acknowledging = true;
             (from, mailbox.ack_packet(to, offset), None)
-        } else if sent < end && sent - offset <= REPEATED_BYTES_MAX {
-            progress.sent = end;
+        } else if sent < end && sent - offset <= REPEATED_BYTES_MAX && held_until.is_none() {
+            (progress.sent, progress.lazy_due) = (end, None);
             (to, mailbox.data_packet(to, offset, bytes_max), Some(offset))
         } else {
-            ack_at.into_iter().for_each(|at| self.mail.schedule(pair, progress, at));
+            if let Some(at) = ack_at.into_iter().chain(held_until).min() {
+                self.mail.schedule(pair, progress, at);
+            }
             return None;
         };
         progress.in_flight += 1;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, LogId};
 use serde::{Deserialize, Serialize};
 
-use super::message::{Blob, Body};
+use super::message::{Blob, Body, CommitMode};
 use super::{Age, Caller, Decision, Part, Participant, Transactions, distinct, early};
 use crate::plant::Plant;
 
@@ -210,10 +210,16 @@ impl Transactions {
             self.completed.extend(open.caller.take().map(|caller| (caller.into(), Some(reply))));
         }
         (open.committed, open.collected) = (true, 0);
+        let is_awaited = open.caller.is_some() || keeps_locks || id < early::FIRST_NUMBER;
         for (branch, work) in open.branches.iter_mut().zip(work) {
-            let (work, keep) = (Blob(work), keeps_locks && branch.group == self.group.0);
+            let mode = match branch.group == self.group.0 {
+                true if keeps_locks => CommitMode::KeepLocks,
+                false if !is_awaited => CommitMode::Unawaited,
+                _ => CommitMode::Release,
+            };
+            let work = Blob(work);
             branch.step = Step::Committing { work: work.clone() };
-            self.send(state, GroupId(branch.group), id, Body::Commit { work, keep });
+            self.send(state, GroupId(branch.group), id, Body::Commit { work, mode });
         }
         self.store(id, open);
     }

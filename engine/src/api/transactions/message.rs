@@ -53,15 +53,15 @@ pub(super) enum Body {
     },
     /// Withdraws a `Lock`, whether it is granted or not.
     Release,
-    /// Runs the work. The locks are then released, unless the participant is to `keep` them.
-    Commit { work: Blob, keep: bool },
+    /// Runs the work.
+    Commit { work: Blob, mode: CommitMode },
     /// The `Lock` waits for other requests. Repeated at each timer command while its queue moves.
     Queued { attempt: u32 },
     /// The vote is `None` if it is too large.
     Locked { attempt: u32, vote: Option<Blob> },
     /// The participant holds no locks, and the transaction ends with this reply.
     Refused { attempt: u32, reply: Blob },
-    /// The result is `None` if it is too large.
+    /// The result is `None` if it is too large or not needed.
     Done { result: Option<Blob> },
     /// The `Lock` of attempt 1, as a datagram.
     EarlyLock {
@@ -69,6 +69,18 @@ pub(super) enum Body {
         keys: Vec<Blob>,
         input: Blob,
     },
+}
+
+/// What a participant does after the work of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum CommitMode {
+    /// Releases its locks, and sends the result.
+    Release,
+    /// Sends the result, and keeps its locks until a [`Body::Release`].
+    KeepLocks,
+    /// Releases its locks. The caller has its reply, so `Done` has no result and may wait for the
+    /// next message. Only for transactions with early locks.
+    Unawaited,
 }
 
 /// Appends a value in the postcard format.

@@ -429,7 +429,7 @@ impl Transactions {
             Body::Lock { attempt, keys, input } => self.on_lock(state, id, attempt, keys, input),
             Body::EarlyLock { keys, input } => self.on_early_lock(state, id, keys, input),
             Body::Release => self.on_release(state, id),
-            Body::Commit { work, keep } => self.on_commit(state, id, &work.0, keep),
+            Body::Commit { work, mode } => self.on_commit(state, id, &work.0, mode),
             response => self.on_response(state, from, message.id, response),
         }
     }

@@ -1,7 +1,7 @@
 //! A participant's side of a transaction, and the commands that wait for its locks.
 
 use super::locks::{Owner, Request, Target};
-use super::message::{Blob, Body};
+use super::message::{Blob, Body, CommitMode};
 use super::{Participant, TransactionId, Transactions};
 use crate::plant::Plant;
 use crate::plant_switch;
@@ -55,7 +55,7 @@ impl Transactions {
         state: &mut impl Participant,
         id: TransactionId,
         work: &[u8],
-        keep: bool,
+        mode: CommitMode,
     ) {
         let is_held = self.locks.find(id).is_some_and(|number| self.locks.get(number).granted);
         debug_assert!(
@@ -64,10 +64,15 @@ impl Transactions {
         );
         let result = is_held.then(|| state.commit(work)).and_then(Self::bounded);
         self.note_commit(id);
-        if !keep {
+        if mode != CommitMode::KeepLocks {
             self.on_release(state, id);
         }
-        self.respond(state, id, Body::Done { result });
+        if mode == CommitMode::Unawaited {
+            let done = self.encode_message(id.number, Body::Done { result: None });
+            state.mailbox().send_lazily(id.coordinator(), &done);
+        } else {
+            self.respond(state, id, Body::Done { result });
+        }
     }
 
     pub(super) fn on_release(&mut self, state: &mut impl Participant, id: TransactionId) {

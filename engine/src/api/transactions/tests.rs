@@ -3,6 +3,9 @@
 use super::*;
 use crate::api::mailbox::Mailbox;
 
+/// The name of a transaction that replies at its decision.
+const REPLIES_EARLY: u8 = b'!';
+
 /// Appends the plan of each transaction, and each command, to a log.
 struct Journal {
     mailbox: Mailbox,
@@ -19,7 +22,8 @@ impl Participant for Journal {
     }
 
     fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
-        Decision::commit(vec![Bytes::copy_from_slice(plan); votes.len()])
+        let decision = Decision::commit(vec![Bytes::copy_from_slice(plan); votes.len()]);
+        if plan == [REPLIES_EARLY] { decision.with_reply(Bytes::new()) } else { decision }
     }
 
     fn commit(&mut self, work: &[u8]) -> Bytes {
@@ -171,6 +175,36 @@ fn the_format_of_an_early_lock_does_not_change() {
     assert_eq!((to, datagram), (GroupId(1), [&header[..], message].concat().into()));
     assert!(Transactions::is_early_message(b"T", message));
     assert!(!Transactions::is_early_message(b"T", b"T\x05\x01"));
+}
+
+/// The bytes are a fixture of the format.
+#[test]
+fn done_is_lazy_only_after_early_locks_and_an_early_reply() {
+    for (name, locks_early, commit, done, is_lazy) in [
+        (b'a', true, b"\x02\x01a\0", &b"\x06\x01\x01a"[..], false),
+        (REPLIES_EARLY, false, b"\x02\x01!\0", b"\x06\x01\x01!", false),
+        (REPLIES_EARLY, true, b"\x02\x01!\x02", b"\x06\0", true),
+    ] {
+        let mut groups = Groups::new();
+        if locks_early {
+            for (to, datagram) in groups.propose(0, name, true) {
+                groups.receive(to.0 as usize, &datagram);
+            }
+        } else {
+            groups.begin(0, name, &[1], "key");
+            groups.deliver(0, 1);
+        }
+        (1..4).for_each(|from| _ = groups.deliver(from, 0));
+        for (from, to, suffix, is_lazy) in [(0, 1, &commit[..], false), (1, 0, done, is_lazy)] {
+            let (mailbox, peer) = (&groups.0[from].1.mailbox, GroupId(to as u64));
+            let unsent = mailbox.unacknowledged(peer);
+            assert!(mailbox.data_packet(peer, unsent.start, usize::MAX).ends_with(suffix));
+            assert_eq!(mailbox.urgent_end(peer), if is_lazy { unsent.start } else { unsent.end });
+            groups.deliver(from, to);
+        }
+        groups.settle();
+        assert!(groups.is_idle() && groups.log(1).as_bytes() == [name]);
+    }
 }
 
 #[test]
