@@ -1,13 +1,13 @@
 //! The load generator of `flaredb dev --load`: pipelined SET and GET over TCP connections.
 
+mod report;
+
 use std::io::{self, Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-
-mod report;
 use server_common::print_line;
 
 use crate::resp::reply::{Reply, put_command};

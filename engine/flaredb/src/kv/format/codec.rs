@@ -149,15 +149,12 @@ impl<'a> Reader<'a> {
 
     fn long_varint(&mut self) -> Option<u64> {
         let mut n = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                return None;
-            }
-            n |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Some(n);
+        for place in 0..10 {
+            let byte = *self.0.get(place)?;
+            n |= u64::from(byte & 0x7f) << (7 * place);
+            if byte < 0x80 {
+                self.0 = &self.0[place + 1..];
+                return (place < 9 || byte <= 1).then_some(n);
             }
         }
         None

@@ -5,7 +5,10 @@ use engine::{ApplyBatch, ReadProgress};
 
 use super::Kv;
 use crate::kv::format::codec::header;
-use crate::kv::format::entry::{self, CHECKED_ONCE, COLLECTION, METERED_TRANSACTION, ONCE};
+use crate::kv::format::entry::{
+    self, CHECKED_ONCE, CHECKED_TRANSACTION, COLLECTION, METERED_TRANSACTION, ONCE, TRANSACTION,
+    Write,
+};
 use crate::kv::format::query;
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::read::Position;
@@ -41,7 +44,11 @@ impl Kv {
         let Some(data) = batch.upcoming().next() else { return };
         let may_remove = match data.get(1) {
             Some(&COLLECTION) => Operation::may_run_in_steps(data),
-            Some(&(ONCE | CHECKED_ONCE | METERED_TRANSACTION)) => true,
+            Some(&(ONCE | CHECKED_ONCE)) => matches!(
+                Write::peek_inner(data),
+                [_, COLLECTION | TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION, ..]
+            ),
+            Some(&METERED_TRANSACTION) => true,
             _ => false,
         };
         if may_remove {

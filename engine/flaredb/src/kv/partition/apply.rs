@@ -45,7 +45,10 @@ pub(super) type Applied<T = ()> = Result<T, &'static str>;
 /// The key of the most common writes.
 #[inline]
 pub(in crate::kv) fn key_to_prefetch(command: &[u8]) -> Option<&[u8]> {
-    Write::peek_key(command).or_else(|| Operation::of_entry(command)?.1.only_key())
+    Write::peek_key(command).or_else(|| {
+        let command = Write::peek_inner(command);
+        Write::peek_key(command).or_else(|| Operation::of_entry(command)?.1.only_key())
+    })
 }
 
 impl Partition {

@@ -94,6 +94,46 @@ impl Sessions {
         self.known.insert(number, session);
     }
 
+    /// Notes a use of the session at `now`. Returns whether the write is to be applied, and
+    /// otherwise appends its reply.
+    fn admit(&mut self, once: Numbered, slot: Option<u16>, now: u64, reply: &mut Vec<u8>) -> bool {
+        let Numbered { session: number, write, first, .. } = once;
+        let Some(session) = self.known.get_mut(&number) else {
+            if number <= self.forgotten || first <= write && self.bytes > BYTES_MAX {
+                error(reply, if number <= self.forgotten { LOST } else { FULL });
+                return false;
+            }
+            self.put(number, Session::new(slot));
+            return self.admit(once, slot, now, reply);
+        };
+        if session.used != now {
+            self.by_use.remove(&(std::mem::replace(&mut session.used, now), number));
+            self.by_use.insert((now, number));
+        }
+        self.bytes -= session.bytes();
+        session.note_slot(slot);
+        session.acknowledge(first);
+        self.bytes += session.bytes();
+        if write < session.first() {
+            error(reply, ACKNOWLEDGED);
+        } else if let Some(answer) = session.answer(write) {
+            reply.extend_from_slice(answer);
+        } else if self.bytes - OVERHEAD_BYTES > BYTES_MAX {
+            error(reply, FULL);
+        } else {
+            return true;
+        }
+        false
+    }
+
+    fn cache_reply(&mut self, once: Numbered, slot: Option<u16>, answer: &[u8]) {
+        let Some(session) = self.known.get_mut(&once.session) else { return };
+        let instead = (answer.len() > ANSWER_BYTES_MAX).then(|| failure(NOT_KEPT));
+        self.bytes -= session.bytes();
+        session.keep(once.write, slot, instead.as_deref().unwrap_or(answer));
+        self.bytes += session.bytes();
+    }
+
     /// Forgets some of those that were not used for long by the group's clock, which has come to an
     /// entry with this stamp.
     pub(super) fn forget_idle(&mut self, clock: u64, stamp: u64) {
@@ -247,7 +287,7 @@ impl Partition {
             Some((_, inner)) => inner,
         };
         let slot = once.is_checked.then(|| inner.keys().first().map_or(0, slot_of));
-        if let Some(session) = self.open_session(once, slot, reply) {
+        if self.admit_write(once, slot, reply) {
             let start = reply.len();
             if once.is_checked && may_reply_long(Step::Write(entry)) {
                 self.write_within(entry, ReplyLimit::SESSION, reply);
@@ -257,9 +297,9 @@ impl Partition {
             if matches!(inner, Mutation::Collection(it) if it.blocks_on(&reply[start..]))
                 || super::verdict::is_conflict(entry, &reply[start..])
             {
-                return self.sessions.put(once.session, session);
+                return;
             }
-            self.cache_reply(once, slot, session, &reply[start..]);
+            self.sessions.cache_reply(once, slot, &reply[start..]);
         }
     }
 
@@ -272,59 +312,22 @@ impl Partition {
         reply: &mut Vec<u8>,
     ) -> bool {
         self.sessions.forget_idle(self.clock.now, self.clock.date_of(self.clock.now));
-        let session = self.open_session(once, once.is_checked.then_some(slot), reply);
-        session.map(|session| self.sessions.put(once.session, session)).is_some()
+        self.admit_write(once, once.is_checked.then_some(slot), reply)
     }
 
     /// Caches the reply to a write that [`Partition::is_new_write`] has accepted.
     pub(in crate::kv) fn finish_write(&mut self, once: Numbered, slot: u16, answer: &[u8]) {
         // The client may have closed the session or acknowledged the write meanwhile.
-        let Some(session) = self.sessions.take(once.session) else { return };
-        if once.write < session.first() || session.answer(once.write).is_some() {
-            return self.sessions.put(once.session, session);
+        let Some(session) = self.sessions.known.get(&once.session) else { return };
+        if once.write >= session.first() && session.answer(once.write).is_none() {
+            self.track(|tracker| tracker.session_used(once.session, once.write));
+            self.sessions.cache_reply(once, once.is_checked.then_some(slot), answer);
         }
+    }
+
+    fn admit_write(&mut self, once: Numbered, slot: Option<u16>, reply: &mut Vec<u8>) -> bool {
         self.track(|tracker| tracker.session_used(once.session, once.write));
-        self.cache_reply(once, once.is_checked.then_some(slot), session, answer);
-    }
-
-    /// Takes out the session if the write is to be applied. Otherwise appends the reply.
-    fn open_session(
-        &mut self,
-        Numbered { session: number, write, first, .. }: Numbered,
-        slot: Option<u16>,
-        reply: &mut Vec<u8>,
-    ) -> Option<Session> {
-        self.track(|tracker| tracker.session_used(number, write));
-        let known = self.sessions.take(number);
-        let is_new = known.is_none();
-        if is_new && number <= self.sessions.forgotten {
-            error(reply, LOST);
-            return None;
-        }
-        let mut session = known.unwrap_or_else(|| Session::new(slot));
-        session.used = self.clock.now;
-        session.note_slot(slot);
-        session.acknowledge(first);
-        if write < session.first() {
-            error(reply, ACKNOWLEDGED);
-        } else if let Some(answer) = session.answer(write) {
-            reply.extend_from_slice(answer);
-        } else if self.sessions.bytes + session.bytes() - OVERHEAD_BYTES > BYTES_MAX {
-            error(reply, FULL);
-            if is_new {
-                return None;
-            }
-        } else {
-            return Some(session);
-        }
-        self.sessions.put(number, session);
-        None
-    }
-
-    fn cache_reply(&mut self, once: Numbered, slot: Option<u16>, mut to: Session, answer: &[u8]) {
-        let instead = (answer.len() > ANSWER_BYTES_MAX).then(|| failure(NOT_KEPT));
-        to.keep(once.write, slot, instead.as_deref().unwrap_or(answer));
-        self.sessions.put(once.session, to);
+        self.sessions.admit(once, slot, self.clock.now, reply)
     }
 
     /// A client ends a session: it will not send any of its writes again.

@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
+use smallvec::SmallVec;
+
 use crate::kv::format::codec::{Reader, put_bytes, put_value, put_varint, take_value};
 use crate::slots::{SlotRange, SlotSet};
 
@@ -30,7 +32,7 @@ pub(in crate::kv) struct Session {
 struct CachedReply {
     /// `None` if the write has not recorded it.
     slot: Option<u16>,
-    answer: Box<[u8]>,
+    answer: SmallVec<[u8; 16]>,
 }
 
 /// A session as a snapshot chunk or a handoff item. Their tag says whether it has slots.
@@ -81,7 +83,7 @@ impl Session {
 
     pub(in crate::kv) fn keep(&mut self, write: u64, slot: Option<u16>, answer: &[u8]) {
         self.note_slot(slot);
-        self.insert(write, CachedReply { slot, answer: answer.into() });
+        self.insert(write, CachedReply { slot, answer: SmallVec::from_slice(answer) });
     }
 
     fn insert(&mut self, write: u64, cached: CachedReply) {
@@ -162,7 +164,7 @@ impl Session {
                 (slot, reader.0) = take_value(reader.0)?;
             }
             let answer = reader.bytes().filter(|_| !session.answers.contains_key(&write))?;
-            session.insert(write, CachedReply { slot, answer: answer.into() });
+            session.insert(write, CachedReply { slot, answer: SmallVec::from_slice(answer) });
         }
         Some((number, session))
     }

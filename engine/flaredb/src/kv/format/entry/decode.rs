@@ -21,6 +21,16 @@ fn life(reader: &mut Reader<'_>) -> Option<Life> {
 }
 
 impl<'a> Write<'a> {
+    /// Returns the entry inside a [`Write::Once`], or else `bytes`. It validates nothing.
+    #[inline]
+    pub(in crate::kv) fn peek_inner(bytes: &'a [u8]) -> &'a [u8] {
+        let Some((ONCE | CHECKED_ONCE, _, operands)) = header(bytes) else { return bytes };
+        let mut rest = operands.iter();
+        // Skips three varints.
+        rest.by_ref().filter(|byte| **byte < 0x80).nth(2);
+        rest.as_slice()
+    }
+
     /// Returns the key of a [`Write::Set`] or a [`Write::Add`], without decoding the rest.
     #[inline]
     pub(in crate::kv) fn peek_key(bytes: &'a [u8]) -> Option<&'a [u8]> {
