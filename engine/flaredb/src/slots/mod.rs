@@ -5,6 +5,7 @@ mod table;
 
 use engine::{GroupId, GroupSpec, NodeId};
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 pub use set::SlotSet;
 pub(crate) use table::Route;
@@ -12,6 +13,9 @@ pub use table::{Assignment, SlotTable};
 
 /// Number of hash slots, fixed by the Redis Cluster specification.
 pub const SLOTS: u16 = 16_384;
+
+/// The slots of a request, which usually has one.
+pub(crate) type SlotList = SmallVec<[u16; 8]>;
 
 /// A range of slots, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

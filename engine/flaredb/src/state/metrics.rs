@@ -85,6 +85,8 @@ metrics! {
     contended_commands: Counter, INFO "contended_commands" after "lock_wait_milliseconds";
     /// Runs of scripts across groups, including repetitions for missing keys and after conflicts.
     script_runs_on_copies: Counter, INFO "script_runs_on_copies" after "contended_commands";
+    /// Runs of such scripts on a separate thread, because they are slow or must find many keys.
+    script_runs_on_threads: Counter, INFO "script_runs_on_threads" after "script_runs_on_copies";
     /// Subscribers disconnected at a limit.
     pubsub_clients_evicted: Counter, INFO "pubsub_clients_evicted" after "pubsub_waiting_bytes";
     /// Pub/sub messages and wake-ups that the queue to a peer refused or discarded.

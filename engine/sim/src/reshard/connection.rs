@@ -138,7 +138,7 @@ impl Cluster {
         self.reshard.connections.0.insert(id, connection);
     }
 
-    /// Closes a connection that awaits no reply.
+    /// Closes a connection. Its requests in flight get no replies.
     pub(super) fn disconnect(&mut self, connection: u64) {
         self.reshard.connections.0.remove(&connection);
         self.wake_connections();

@@ -23,6 +23,8 @@ const INCREMENT_ALL: &str = "for\ti=1,#KEYS\tdo\tn=redis.call('INCR',KEYS[i])end
 struct Deployment {
     cluster: Cluster,
     last_key: u64,
+    /// A connection that repeats one command while other clients run.
+    background: Option<(u64, String)>,
 }
 
 impl Deployment {
@@ -47,7 +49,7 @@ impl Deployment {
             cluster.queue.push(0, Event::Start { node });
         }
         cluster.start_clocks();
-        let mut deployment = Self { cluster, last_key: 0 };
+        let mut deployment = Self { cluster, last_key: 0, background: None };
         deployment.wait(STARTUP);
         deployment
     }
@@ -69,6 +71,10 @@ impl Deployment {
         );
         self.cluster.now = at;
         if let Event::Reshard(ReshardEvent::Output { connection, bytes }) = event {
+            if let Some((_, command)) = self.background.clone().filter(|it| it.0 == connection) {
+                assert!(!bytes.starts_with(b"-"), "{command}: {}", bytes.escape_ascii());
+                self.send(connection, &command);
+            }
             return Some((connection, bytes));
         }
         self.cluster.happen(event);
@@ -80,6 +86,11 @@ impl Deployment {
         self.cluster
             .connect(Peer::Transactions(2 * client + 1), client % self.cluster.plan.nodes)
             .unwrap()
+    }
+
+    fn proposals(&self) -> u64 {
+        let hosts = self.cluster.nodes.iter().map(|node| (node.host.as_ref().unwrap(), node.shard));
+        hosts.map(|(host, shard)| host.view.shards()[shard].proposals.read()).sum()
     }
 
     /// Returns keys of two groups whose replicas are on these nodes.
@@ -205,14 +216,16 @@ fn a_node_without_a_replica_needs_one_round_trip_for_a_first_read() {
 /// Two applications have shared a queue. Then one loses its quorum while batches are in flight.
 #[test]
 fn a_lost_quorum_leaves_the_hot_keys_of_other_groups_unlocked() {
-    for (survivor, lost) in [(0, [3, 4]), (1, [0, 1])] {
+    for (survivor, lost, clients) in
+        [(0, [3, 4], 6), (1, [0, 1], 6), (0, [3, 4], 4), (1, [0, 1], 4)]
+    {
         let mut deployment = Deployment::start(5);
         let [[a, b], [x, y]] = [[0, 1, 2], [2, 3, 4]].map(|nodes| deployment.keys_on(nodes));
         let pipelines = [format!("MSET {a} 1 {b} 1;"), format!("MSET {x} 1 {y} 1;")];
         // All are on the node that both applications use.
-        let clients = (0..6).map(|number| (2 + 5 * number, &*pipelines[number % 2]));
+        let clients = (0..clients).map(|number| (2 + 5 * number, &*pipelines[number % 2]));
         let both = format!("MSET {a} 1 {b} 1 {x} 1 {y} 1;");
-        deployment.run(clients.clone().map(|(client, _)| client), &both, 5);
+        deployment.run(0..10, &both, 5);
         deployment.run_each(clients.clone(), 80);
         for (client, pipeline) in clients {
             let connection = deployment.connect(client);
@@ -228,5 +241,59 @@ fn a_lost_quorum_leaves_the_hot_keys_of_other_groups_unlocked() {
         // Its errors fail the test.
         let mean = deployment.run([32].into_iter(), &pipelines[survivor], 1);
         assert!(mean <= 10.0, "application {survivor} waits for {mean} round trips");
+    }
+}
+
+#[test]
+fn consecutive_transactions_take_three_entries_per_participant() {
+    let mut deployment = Deployment::start(5);
+    let [a, b] = deployment.keys_on([0, 1, 2]);
+    let before = deployment.proposals();
+    deployment.run(0..1, &format!("MSET {a} 1 {b} 1;"), 20);
+    // Begin, then lock, vote and commit. `Done` shares the entry of the next vote.
+    let entries = deployment.proposals() - before;
+    assert!((75..=85).contains(&entries), "{entries} entries");
+}
+
+#[test]
+fn a_script_of_many_runs_does_not_slow_down_the_scripts_of_its_core() {
+    let mut deployment = Deployment::start(3);
+    let prices = String::from_iter((1..=200).map(|id| format!(" p{id} 1")));
+    deployment.run(0..1, &format!("MSET{prices};"), 1);
+    let sum = script("for\ti=1,14\tdo\tn=n+redis.call('GET','p'..i)end", "a b");
+    let connection = deployment.connect(0);
+    deployment.send(connection, &sum);
+    deployment.background = Some((connection, sum));
+    // One of them shares its core.
+    for client in (1..=2 * CORES).map(|number| 3 * number) {
+        let mean = deployment.run([client].into_iter(), &script("", "? ? ? ?"), 8);
+        assert!(mean <= 6.0, "client {client} waits for {mean} round trips");
+    }
+}
+
+#[test]
+fn a_client_that_disconnects_holds_up_neither_its_keys_nor_others() {
+    for own in ["MSET a 1 b 2;".to_owned(), script("", "a b")] {
+        let mut deployment = Deployment::start(3);
+        deployment.run(0..1, &format!("MSET{};", " ? 1".repeat(200)), 1);
+        deployment.run(0..6, &own, 3);
+        for half_trips in 0..10 {
+            let leaving = [0, 1, 2].map(|client| deployment.connect(client));
+            leaving.iter().for_each(|connection| deployment.send(*connection, &own));
+            deployment.wait(half_trips * RTT / 2);
+            leaving.iter().for_each(|connection| deployment.cluster.disconnect(*connection));
+            let others = deployment.run(0..3, &script("", "? ? ? ?"), 1);
+            let same = deployment.run(0..3, &own, 1);
+            assert!(others <= 5.5 && same <= 14.0, "{own} {half_trips}: {others}, {same}");
+        }
+    }
+}
+
+#[test]
+fn a_script_does_not_take_a_group_without_entries_for_locked() {
+    let reads = "EVAL return\tredis.call('MGET',unpack(KEYS)) 4 ? ? ? ?;";
+    for pipeline in [&script("", "? ? ? ?"), reads] {
+        let mean = Deployment::start(3).run(0..1, pipeline, 1);
+        assert!(mean <= 7.5, "{pipeline} takes {mean} round trips");
     }
 }

@@ -30,7 +30,7 @@ use engine::{
     RestoreError, StateMachine, TransactionStats, Transactions,
 };
 
-use self::distributed::WriteIndex;
+use self::distributed::{KeysQuery, WriteIndex};
 use self::handoff::{GroupSnapshot, Handoffs, NodeOwnership, Ownership};
 use crate::kv::format::{Answer, Query, Write, codec, entry, hash, query};
 use crate::kv::partition::apply::key_to_prefetch;
@@ -315,6 +315,10 @@ impl StateMachine for Kv {
             },
             Op::Read(query) if query::is_watch(query) => {
                 self.admission(op, unix_ms).propose(distributed::logged_read(query, unix_ms))
+            }
+            // The reply needs a log index, which the replica learns from its first entry.
+            Op::Read(query) if self.applied.0 == 0 && KeysQuery::decode(query).is_some() => {
+                Admission::default().propose(Write::AdvanceClock.encode(unix_ms))
             }
             Op::Read(query) if query.get(1) == Some(&query::READ_KEYS_UNCONFIRMED) => {
                 Admission::default().may_be_stale()

@@ -20,7 +20,7 @@ use crate::kv::format::entry::{
 use crate::kv::format::ordered::is_ordered;
 use crate::kv::format::script_call::{ScriptCall, is_call};
 use crate::kv::format::{List, Query, Write};
-use crate::slots::slot_of;
+use crate::slots::{SlotList, slot_of};
 
 /// A decoded entry. [`Write`] is a released exhaustive type, so newer operations are added here.
 #[derive(Clone, Copy, Debug)]
@@ -185,6 +185,14 @@ impl<'a> Envelope<'a> {
         self.steps().any(is_call)
     }
 
+    /// The SHA-1 digests of its scripts.
+    pub(crate) fn scripts(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.steps().filter_map(|step| match step {
+            Step::Write(call) if is_call(step) => Some(ScriptCall::decode(call)?.sha),
+            _ => None,
+        })
+    }
+
     /// Whether the request is the effects entry of a script.
     pub(in crate::kv) fn has_verdict(&self) -> bool {
         matches!(self.steps().next(), Some(Step::Known(reply)) if is_verdict(reply))
@@ -204,22 +212,26 @@ impl<'a> Envelope<'a> {
     }
 
     /// Returns the number of [keys](Envelope::keys), and their distinct slots in ascending order.
-    pub(crate) fn slots(&self) -> (usize, Vec<u16>) {
-        let mut slots = self.map_keys(true, slot_of);
+    pub(crate) fn slots(&self) -> (usize, SlotList) {
+        let mut slots: SlotList = self.map_keys(true, slot_of);
         let count = slots.len();
         slots.sort_unstable();
         slots.dedup();
         (count, slots)
     }
 
-    fn map_keys<T>(&self, has_commands: bool, map: impl Fn(&'a [u8]) -> T) -> Vec<T> {
-        let mut all = Vec::new();
+    fn map_keys<T, C: Default + Extend<T>>(
+        &self,
+        has_commands: bool,
+        map: impl Fn(&'a [u8]) -> T,
+    ) -> C {
+        let mut all = C::default();
         self.steps().for_each(|step| match step {
             Step::Write(call) if is_call(step) => {
                 let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);
                 all.extend(declared.filter(|key| !Database::split(key).1.is_empty()).map(&map));
             }
-            _ if has_commands => Keys::of(step).for_each(&mut |key| all.push(map(key))),
+            _ if has_commands => Keys::of(step).for_each(&mut |key| all.extend([map(key)])),
             _ => {}
         });
         all.extend(self.watched().map(|(key, _)| map(key)));

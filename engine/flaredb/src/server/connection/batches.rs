@@ -7,7 +7,7 @@ use engine::{GroupSpec, NodeView, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::kv::hash;
-use crate::state::sequencing::{Input, QueueId, Run, Waiter};
+use crate::state::sequencing::{Input, QueueId, Run, ScriptCost, Waiter};
 
 /// A connection whose own run has failed stays out of the queues for this long, in milliseconds.
 const EXCLUSION_MS: u64 = 1000;
@@ -53,6 +53,7 @@ impl Connection {
     pub(super) fn queue_for(
         &self,
         run: &Run,
+        cost: ScriptCost,
         first_slot: u16,
         view: &NodeView,
         now_ms: u64,
@@ -64,6 +65,7 @@ impl Connection {
             || !run.shape.is_valid(self.server.supports_0_1_1(view))
             || !self.server.has_sequencer(self.shard)
             || self.membership.is_excluded
+            || cost == ScriptCost::Excessive
             || now_ms.abs_diff(self.membership.failed_ms) < EXCLUSION_MS
             // Some keys stay locked, and one command on them would stop its whole batch.
             || self.server.transaction_stats().blocked > 0
@@ -94,7 +96,8 @@ impl Connection {
         sets.sort_unstable();
         sets.dedup();
         let (replica_sets, has_scripts) = (sum(sets.into_iter()), run.shape.has_scripts());
-        Some(QueueId::Local { replica_sets, has_scripts, declared_slot })
+        let client = (cost == ScriptCost::High).then_some(self.session.id);
+        Some(QueueId::Local { replica_sets, has_scripts, declared_slot, client })
     }
 
     /// `first` is the ticket of the run's first command.

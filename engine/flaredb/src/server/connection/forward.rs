@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
+use super::slow_scripts::SlowScripts;
 use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::batch::{Layout, Shape, merge};
@@ -20,8 +21,8 @@ use crate::kv::distributed::KEYS_MAX;
 use crate::kv::later;
 use crate::kv::request::Envelope;
 use crate::server::job::{Job, without_redirect};
-use crate::slots::Route;
-use crate::state::sequencing::{Run, Settled};
+use crate::slots::{Route, SlotList};
+use crate::state::sequencing::{Run, ScriptCost, Settled};
 
 /// Parsing pauses while this many commands or bytes wait.
 const COMMANDS_MAX: usize = 1024;
@@ -37,7 +38,7 @@ struct Command {
     ticket: Ticket,
     op: Op,
     /// In ascending order, and not empty.
-    slots: Vec<u16>,
+    slots: SlotList,
     /// `None` if it must run alone.
     shape: Option<Shape>,
     /// The connection had order per key when it sent the command.
@@ -58,6 +59,7 @@ pub(super) struct Forwarded {
     /// In send order.
     waiting: VecDeque<Command>,
     flights: Vec<Flight>,
+    slow_scripts: SlowScripts,
     /// A run has failed so that later commands could overtake it or its retry.
     is_order_broken: bool,
     /// The number and the size of the commands without an outcome.
@@ -213,7 +215,7 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         let shape = commands.iter().filter_map(|it| it.shape).fold(Shape::default(), |a, b| a + b);
-        let mut slots = Vec::from_iter(commands.iter().flat_map(|it| &it.slots).copied());
+        let mut slots = SlotList::from_iter(commands.iter().flat_map(|it| &it.slots).copied());
         let (op, layout) = if let [only] = &commands[..] {
             (only.op.clone(), None)
         } else {
@@ -228,14 +230,18 @@ impl Connection {
         let (run, first, first_slot) =
             (Run { op, slots, shape }, commands[0].ticket, commands[0].slots[0]);
         self.forwarded.flights.push(Flight { commands, layout });
-        let queue =
-            may_share.then(|| self.queue_for(&run, first_slot, context.view(), context.unix_ms()));
+        let cost = self.forwarded.slow_scripts.cost_of(&run.op);
+        let queue = may_share
+            .then(|| self.queue_for(&run, cost, first_slot, context.view(), context.unix_ms()));
         if let Some(queue) = queue.flatten() {
             return self.join_queue(queue, run, first, context);
         }
         // A script's ID is logged. The shift gives the IDs of the releases, which fixtures pin.
-        let job =
+        let mut job =
             Job::of_run(run, Vec::new(), [self.session.id, first.0 << 16], &self.server, context);
+        if let Job::Script(job) = &mut job {
+            job.set_slow(cost == ScriptCost::Excessive);
+        }
         self.start_job(job, first, context);
     }
 
@@ -271,6 +277,8 @@ impl Connection {
         if let Some(used) = scripts.slots {
             self.membership.note_script(commands[0].slots[0], used);
         }
+        let ops = commands.iter().map(|it| &it.op);
+        self.forwarded.slow_scripts.record(ops, scripts.cost, context.unix_ms());
         self.membership.set_excluded(outcome.is_none());
         let Some(outcome) = outcome else { return self.forwarded.requeue(commands) };
         let outcome = outcome.map_err(without_redirect);
@@ -278,7 +286,7 @@ impl Connection {
         let is_too_large = layout.is_some()
             && replies.is_none()
             && matches!(outcome, Ok(_) | Err(RequestError::TooLarge | RequestError::TooNew { .. }));
-        if is_too_large || outcome.is_err() || scripts.is_slow {
+        if is_too_large || outcome.is_err() {
             self.membership.note_failure(context.unix_ms());
         }
         if is_too_large {

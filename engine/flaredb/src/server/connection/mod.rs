@@ -45,6 +45,7 @@ mod pubsub;
 mod reply_queue;
 mod routing;
 mod runner;
+mod slow_scripts;
 mod stale;
 mod timing;
 mod transaction;

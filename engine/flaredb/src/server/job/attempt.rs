@@ -1,9 +1,10 @@
 //! One attempt of a forwarded request: the rounds that reach its keys, wherever they are.
 
 use bytes::Bytes;
-use engine::{GroupId, Op, Outcome, RequestError};
+use engine::{GroupId, Op, RequestError};
+use smallvec::{SmallVec, smallvec};
 
-use super::{Cluster, Delegates, EAGER_MS, Next, WAIT_MS_MAX};
+use super::{Cluster, Delegates, EAGER_MS, Next, Outcomes, Requests, WAIT_MS_MAX};
 use crate::kv::distributed::{
     BeginOptions, BudgetCheck, CopyFlags, Delegate, Plan, ReadBudget, ReadRound, rerouted,
     take_lock_wait,
@@ -11,6 +12,7 @@ use crate::kv::distributed::{
 use crate::kv::handoff::Inspect;
 use crate::kv::script::is_reserved;
 use crate::kv::{Answer, Query, WATCH_VERSION, Write, changed_reply, failure, query, routing};
+use crate::slots::SlotList;
 
 /// A lock request is at most this many times as long as its transaction's request.
 const LOCK_GROWTH_MAX: usize = 16;
@@ -37,7 +39,7 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Attempt {
     op: Op,
-    slots: Vec<u16>,
+    slots: SlotList,
     /// It goes to one group as it is, not as a distributed transaction.
     is_single: bool,
     writes: bool,
@@ -55,7 +57,7 @@ pub(super) struct Attempt {
     yields: bool,
     budget: ReadBudget,
     /// The owners of `slots` in the current attempt.
-    routes: Vec<(u16, GroupId)>,
+    routes: SmallVec<[(u16, GroupId); 1]>,
     phase: Phase,
     since_ms: u64,
 }
@@ -64,7 +66,7 @@ impl Attempt {
     /// `slots` are those of the request's keys, and not empty.
     pub(super) fn new(
         op: Op,
-        slots: Vec<u16>,
+        slots: SlotList,
         writes: bool,
         avoids_locks: bool,
         unix_ms: u64,
@@ -84,7 +86,7 @@ impl Attempt {
             delegates: Vec::new(),
             yields: false,
             budget: ReadBudget::default(),
-            routes: Vec::new(),
+            routes: SmallVec::new(),
             phase: Phase::Pause,
             since_ms: unix_ms,
         }
@@ -180,9 +182,9 @@ impl Attempt {
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let phase = std::mem::replace(&mut self.phase, Phase::Pause);
-        let replies = match (outcomes.into_iter().collect::<Result<Vec<_>, _>>(), &phase) {
+        let replies: SmallVec<[Bytes; 1]> = match (outcomes.into_iter().collect(), &phase) {
             (Ok(replies), _) => replies,
             // The route names a group that was merged away. Gossip will correct it.
             (Err(RequestError::UnknownGroup(_)), _) => return Next::Pause,
@@ -207,7 +209,7 @@ impl Attempt {
                 }
                 _ => unreachable!("only a read waits for the clock"),
             },
-            Phase::Read(earlier) => self.after_read(earlier, replies, cluster),
+            Phase::Read(earlier) => self.after_read(earlier, replies.into_vec(), cluster),
             Phase::Sizes => match Plan::refusal_of_sizes(&replies) {
                 Some(refusal) => Next::Finish(Ok(refusal)),
                 None => self.begin(self.begin_request(&self.plan(), cluster)),
@@ -255,6 +257,8 @@ impl Attempt {
             return Next::Finish(Ok(refusal.clone()));
         } else if let Some(refusal) = replies.iter().find(|it| ReadRound::is_refusal(it)) {
             return self.exceed_limit(refusal.clone(), cluster);
+        } else if replies.iter().any(|it| ReadRound::is_retry(it)) {
+            return self.start(cluster);
         }
         match self.budget.check(&replies) {
             BudgetCheck::Proceed => {}
@@ -297,7 +301,7 @@ impl Attempt {
         plan.unwrap_or_else(|| unreachable!("every command with keys in several slots has a plan"))
     }
 
-    fn read(&mut self, requests: Vec<(GroupId, Op)>, earlier: Option<ReadRound>) -> Next {
+    fn read(&mut self, requests: Requests, earlier: Option<ReadRound>) -> Next {
         self.phase = Phase::Read(earlier);
         Next::Send(requests)
     }
@@ -362,7 +366,7 @@ impl Attempt {
 
     fn send(&mut self, phase: Phase, group: GroupId, op: Op) -> Next {
         self.phase = phase;
-        Next::Send(vec![(group, op)])
+        Next::Send(smallvec![(group, op)])
     }
 }
 
@@ -372,11 +376,11 @@ fn queries(
     budget: &ReadBudget,
     may_be_stale: bool,
     cluster: Cluster<'_>,
-) -> Vec<(GroupId, Op)> {
+) -> Requests {
     to_groups(plan, ReadRound::queries(plan, budget, may_be_stale, cluster.unix_ms))
 }
 
-fn to_groups(plan: &Plan<'_>, queries: Vec<Bytes>) -> Vec<(GroupId, Op)> {
+fn to_groups(plan: &Plan<'_>, queries: Vec<Bytes>) -> Requests {
     plan.groups().iter().copied().zip(queries.into_iter().map(Op::Read)).collect()
 }
 

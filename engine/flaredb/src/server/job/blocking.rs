@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, RequestError};
 
-use super::{Cluster, KeyedJob, Next, WAIT_MS_MAX};
+use super::{Cluster, KeyedJob, Next, Outcomes, WAIT_MS_MAX};
 use crate::kv::blocking::{
     BlockingCommand, KeyState, Registrations, Unblock, Waiter, decode_poll_reply,
 };
@@ -133,7 +133,7 @@ impl BlockingJob {
         let has_ended = self.unblock.is_some() || is_late && self.was_empty;
         match self.phase {
             Phase::Attempt { paused_until_ms: Some(at), .. } if is_due(at) => {
-                self.resume(vec![Ok(Bytes::new())], cluster)
+                self.resume(Outcomes::from_buf([Ok(Bytes::new())]), cluster)
             }
             Phase::Attempt { .. } => Next::Wait,
             _ if has_ended && !self.command.has_session() => Next::Finish(Ok(self.empty_reply())),
@@ -157,7 +157,7 @@ impl BlockingJob {
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         match std::mem::replace(&mut self.phase, Phase::Idle { until_ms: cluster.unix_ms }) {
             Phase::Poll(groups) => self.after_poll(&groups, outcomes, cluster),
             Phase::Attempt { mut job, purpose, .. } => {
@@ -180,7 +180,7 @@ impl BlockingJob {
         }));
         groups.keys().for_each(|group| self.note_leader(*group, cluster));
         (self.phase, self.round_ms) = (Phase::Poll(Vec::from_iter(groups)), cluster.unix_ms);
-        Next::Send(requests)
+        Next::Send(requests.into())
     }
 
     fn note_leader(&mut self, group: GroupId, cluster: Cluster<'_>) {
@@ -192,7 +192,7 @@ impl BlockingJob {
     fn after_poll(
         &mut self,
         groups: &[(GroupId, Vec<usize>)],
-        outcomes: Vec<Outcome>,
+        outcomes: Outcomes,
         cluster: Cluster<'_>,
     ) -> Next {
         let (mut states, mut failure) = (Vec::new(), None);

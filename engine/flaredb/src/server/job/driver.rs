@@ -106,12 +106,15 @@ impl<T> Jobs<T> {
             (self.shard, &RefCell::default(), &mut self.running[place]);
         let report = &RefCell::new(std::mem::take(&mut running.report));
         let cluster = Cluster { server, shard, table, view, unix_ms, unawaited, report };
+        let is_start = matches!(event, Event::Start);
         let next = running.job.resume(event, &mut running.round, cluster);
         running.report = report.take();
         for (group, op) in unawaited.take() {
             context.forward(group, op, Ticket::NOBODY);
         }
-        self.send_acknowledgements(server, context);
+        if !is_start {
+            self.send_acknowledgements(server, context);
+        }
         let running = &mut self.running[place];
         if matches!(next, Next::Send(_) | Next::Pause) {
             self.round_number = self.round_number.wrapping_add(1);

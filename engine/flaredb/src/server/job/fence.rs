@@ -1,9 +1,10 @@
 //! Learns the outcome of a write after it was lost, by a [fence](crate::kv::resend).
 
-use engine::{Op, Outcome, RequestError};
+use engine::{Op, RequestError};
+use smallvec::smallvec;
 
 use super::attempt::Attempt;
-use super::{Cluster, Next, WAIT_MS_MAX};
+use super::{Cluster, Next, Outcomes, WAIT_MS_MAX};
 use crate::kv::resend::is_session_error;
 use crate::state::sessions::Lease;
 
@@ -25,13 +26,13 @@ impl FenceJob {
 
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
         let (slot, entry) = self.lease.fence(cluster.unix_ms);
-        let attempt = Attempt::new(Op::Write(entry), vec![slot], true, false, cluster.unix_ms);
+        let attempt = Attempt::new(Op::Write(entry), smallvec![slot], true, false, cluster.unix_ms);
         cluster.server.counters(cluster.shard).write_fences.add(1);
         let next = self.attempt.insert(attempt).start(cluster);
         self.follow(next, cluster)
     }
 
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let Some(attempt) = &mut self.attempt else { return self.start(cluster) };
         let next = attempt.resume(outcomes, cluster);
         self.follow(next, cluster)

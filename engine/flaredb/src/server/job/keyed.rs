@@ -4,12 +4,12 @@ use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
 use super::attempt::Attempt;
-use super::{Cluster, Delegates, FenceJob, Next};
+use super::{Cluster, Delegates, FenceJob, Next, Outcomes};
 use crate::kv::Answer;
 use crate::kv::request::Envelope;
 use crate::kv::resend::{Resend, exceeds_session, is_session_error};
 use crate::plant::{CollectionPlant, Plant};
-use crate::slots::slot_of;
+use crate::slots::{SlotList, slot_of};
 use crate::state::sessions::Lease;
 
 /// How often a request is resent. Each time follows the loss of a leader.
@@ -29,7 +29,7 @@ enum Stage {
 #[derive(Debug)]
 pub(crate) struct KeyedJob {
     op: Op,
-    slots: Vec<u16>,
+    slots: SlotList,
     writes: bool,
     is_batch: bool,
     delegates: Delegates,
@@ -41,7 +41,7 @@ pub(crate) struct KeyedJob {
 
 impl KeyedJob {
     /// `slots` are those of the request's keys, and not empty.
-    pub(crate) fn new(op: Op, slots: Vec<u16>, writes: bool) -> Self {
+    pub(crate) fn new(op: Op, slots: SlotList, writes: bool) -> Self {
         Self {
             op,
             slots,
@@ -110,7 +110,7 @@ impl KeyedJob {
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let next = match &mut self.stage {
             Some(Stage::Plain { attempt, .. } | Stage::Numbered(attempt, _)) => {
                 attempt.resume(outcomes, cluster)

@@ -1,9 +1,9 @@
 //! Fetches the result of a script's KEYS or SCAN call from the leaders of all groups.
 
 use bytes::Bytes;
-use engine::{Op, Outcome, RequestError};
+use engine::{Op, RequestError};
 
-use super::{Cluster, FanOut, Next, Outgoing, without_redirect};
+use super::{Cluster, FanOut, Next, Outcomes, Outgoing, without_redirect};
 use crate::command::KeyScan;
 use crate::kv::{Answer, Query, failure};
 use crate::server::listings::{Listed, Listing};
@@ -43,7 +43,7 @@ impl ListingJob {
     }
 
     /// Continues with the outcomes of the last round. The job finishes with an empty reply.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let all = std::mem::take(&mut self.indexes).into_iter().zip(outcomes);
         let next = Vec::from_iter(all.map(|(index, it)| self.fan_out.resume(index, it, cluster)));
         self.send(next)
@@ -59,7 +59,7 @@ impl ListingJob {
             }
         }
         match self.fan_out.failure() {
-            _ if !requests.is_empty() => Next::Send(requests),
+            _ if !requests.is_empty() => Next::Send(requests.into()),
             // Only the entry that advances a clock can be uncertain.
             Some(RequestError::Uncertain { .. }) => Next::Finish(Err(RequestError::NoLeader)),
             Some(error) => Next::Finish(Err(without_redirect(error))),

@@ -15,6 +15,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, ProtocolContext, RequestError, Term};
+use smallvec::{SmallVec, smallvec};
 
 pub(super) use self::blocking::BlockingJob;
 pub(super) use self::driver::{Finished, Jobs, is_job};
@@ -27,13 +28,18 @@ use crate::kv::hash;
 use crate::kv::request::Envelope;
 use crate::slots::SlotTable;
 use crate::state::Server;
-use crate::state::sequencing::{Run, ScriptUsage};
+use crate::state::sequencing::{Run, ScriptCost, ScriptUsage};
 
 /// The error of a write whose outcome was lost before its entry was known.
 pub(super) const LOST: RequestError = RequestError::Uncertain { id: LogId::new(Term(0), Index(0)) };
 
 /// The requests of other nodes in a batch. The key of the first locates the coordinator.
 pub(super) type Delegates = Vec<Delegate<bytes::Bytes>>;
+
+/// The requests of a round.
+type Requests = SmallVec<[(GroupId, Op); 1]>;
+/// The outcomes of a round, in the order of its requests. Most rounds have one.
+type Outcomes = SmallVec<[Outcome; 1]>;
 
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
@@ -59,8 +65,7 @@ pub(super) struct Report {
     pub(super) spans_groups: bool,
     /// It has waited for a lock, or another client has made its scripts run again.
     pub(super) is_contended: bool,
-    /// Its scripts have taken so long, or so many runs, that they would fail a shared batch.
-    pub(super) is_slow: bool,
+    pub(super) script_cost: ScriptCost,
 }
 
 /// What has happened to a job.
@@ -75,7 +80,7 @@ pub(super) enum Event {
 /// What the driver does next for a job.
 pub(super) enum Next {
     /// Forward these requests as a new round, and ignore the outcomes of earlier rounds.
-    Send(Vec<(GroupId, Op)>),
+    Send(Requests),
     /// Send these requests within the current round.
     Continue(Vec<Outgoing>),
     /// Wait for a tick, and report that as the only outcome of a new round.
@@ -141,7 +146,7 @@ impl Job {
 
     pub(super) fn script_usage(&self, report: &Report) -> ScriptUsage {
         let Self::Script(job) = self else { return ScriptUsage::default() };
-        ScriptUsage { slots: Some(Arc::new(job.slots().clone())), is_slow: report.is_slow }
+        ScriptUsage { slots: Some(Arc::new(job.slots().clone())), cost: report.script_cost }
     }
 
     /// Handles an event. `round` collects the outcomes for this job.
@@ -169,7 +174,7 @@ impl Job {
         next
     }
 
-    fn end_round(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    fn end_round(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         match self {
             Self::Keyed(job) => job.resume(outcomes, cluster),
             Self::Script(job) => job.resume(outcomes, cluster),
@@ -183,7 +188,7 @@ impl Job {
 /// The outcomes of the requests that were sent together.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    outcomes: Vec<Option<Outcome>>,
+    outcomes: SmallVec<[Option<Outcome>; 1]>,
     awaited: usize,
 }
 
@@ -194,11 +199,11 @@ impl Round {
 
     fn begin(&mut self, requests: usize) {
         assert!(requests > 0, "an empty round would never end");
-        (self.outcomes, self.awaited) = (vec![None; requests], requests);
+        (self.outcomes, self.awaited) = (smallvec![None; requests], requests);
     }
 
     /// Records an outcome. If it is the last, returns all in the order of their requests.
-    fn add(&mut self, index: usize, outcome: Outcome) -> Option<Vec<Outcome>> {
+    fn add(&mut self, index: usize, outcome: Outcome) -> Option<Outcomes> {
         let earlier = self.outcomes[index].replace(outcome);
         assert!(earlier.is_none(), "a request has one outcome");
         self.awaited -= 1;

@@ -13,7 +13,10 @@ use crate::kv::resend::Sequence;
 use crate::kv::script::Verdict;
 use crate::plant::Plant;
 use crate::server::job::{Job, publish_messages};
-use crate::state::sequencing::{Header, QueueId, Run, ScriptUsage, Settled, Status, Waiter};
+use crate::slots::SlotList;
+use crate::state::sequencing::{
+    Header, QueueId, Run, ScriptCost, ScriptUsage, Settled, Status, Waiter,
+};
 
 /// A run that has yielded so often causes a hint, and then waits for its locks.
 pub(super) const YIELDS_MAX: u8 = 3;
@@ -58,8 +61,8 @@ pub(super) struct Batch {
 }
 
 /// Returns the distinct slots of the members' declared keys, in ascending order.
-fn slots_of(members: &[Member]) -> Vec<u16> {
-    let mut slots = Vec::from_iter(members.iter().flat_map(|it| &it.run.slots).copied());
+fn slots_of(members: &[Member]) -> SlotList {
+    let mut slots = SlotList::from_iter(members.iter().flat_map(|it| &it.run.slots).copied());
     slots.sort_unstable();
     slots.dedup();
     slots
@@ -104,6 +107,10 @@ impl Sequencer {
             && members.iter().all(|it| it.conflicts < YIELDS_MAX)
             && self.server.supports_extended_begin(context.view());
         job.set_yields(yields);
+        if let (Job::Script(job), QueueId::Local { .. }, 2..) = (&mut job, id.queue, members.len())
+        {
+            job.end_before_discovery();
+        }
         self.server.counters(self.shard).shared_batches.add((members.len() > 1).into());
         self.start_job(job, Task::Batch(Batch { id, members, layout }), context);
     }
@@ -135,7 +142,9 @@ impl Sequencer {
         };
         self.queues.finish(id, members.len(), now, gather);
         // Among several members, the slow one is unknown.
-        scripts.is_slow &= members.len() == 1;
+        if members.len() > 1 {
+            scripts.cost = scripts.cost.min(ScriptCost::High);
+        }
         let shares = divide(layout.as_ref(), outcome);
         if Plant::BatchRepliesSwapped.is_enabled() {
             members.reverse();
@@ -145,7 +154,9 @@ impl Sequencer {
                 Origin::Connection(waiter) => self.settle(&waiter, share, scripts.clone()),
                 Origin::Node { node, core, sequence, .. } => {
                     let (status, reply) = match share {
-                        Some(Ok(reply)) if scripts.is_slow => (Status::Slow, reply),
+                        Some(Ok(reply)) if scripts.cost == ScriptCost::Excessive => {
+                            (Status::Slow, reply)
+                        }
                         Some(Ok(reply)) => (Status::Done, reply),
                         Some(Err(_)) => (Status::Uncertain, Bytes::new()),
                         None => (Status::Excluded, Bytes::new()),

@@ -14,8 +14,12 @@ use crate::state::sequencing::{Anchor, Hint, Hints, Run, Subject};
 
 /// A run of commands with this many slots is wide.
 const WIDE_SLOTS: usize = 8;
-/// A key is hot only if this many members share it. Two may do so by chance.
+/// A key is hot if this many members share it. Two may do so by chance.
 const HOT_USERS: usize = 3;
+/// A key that two members share is hot from this score in [`PairScores`].
+const HOT_SCORE: u8 = 8;
+/// At this many queues all scores are dropped, because those of an ended queue never fall.
+const SCORED_QUEUES_MAX: usize = 256;
 
 /// The declared keys of a run.
 pub(super) struct Footprint<'a> {
@@ -53,6 +57,7 @@ pub(super) struct ConflictSet<'a> {
     shared_slots: Vec<u16>,
     /// The highest number of members that share one key.
     users_max: usize,
+    has_hot_key: bool,
 }
 
 impl<'a> ConflictSet<'a> {
@@ -61,8 +66,8 @@ impl<'a> ConflictSet<'a> {
         for (index, member) in members.iter().enumerate() {
             uses.extend(member.keys.iter().map(|key| (Subject::of_key(key), index, *key)));
         }
-        uses.sort_unstable();
-        uses.dedup();
+        uses.sort_unstable_by_key(|(subject, index, _)| (*subject, *index));
+        uses.dedup_by_key(|(subject, index, _)| (*subject, *index));
         let mut forest = Forest::new(members.len());
         uses.windows(2)
             .filter(|it| it[0].0 == it[1].0)
@@ -80,13 +85,14 @@ impl<'a> ConflictSet<'a> {
                 set.shared_slots.push(slot_of(key));
             }
             set.users_max = set.users_max.max(users.len());
+            set.has_hot_key |= users.len() >= HOT_USERS;
         }
         sets.into_values().collect()
     }
 
     /// Whether it has wide members, and no hot key that most members share.
     fn is_diffuse(&self) -> bool {
-        (self.users_max < HOT_USERS || 2 * self.users_max <= self.members.len())
+        (!self.has_hot_key || 2 * self.users_max <= self.members.len())
             && self.members.iter().any(|it| it.is_wide)
     }
 
@@ -137,7 +143,7 @@ impl<'a> ConflictSet<'a> {
         subjects.retain(|subject| anchor_of(subject) != Some(anchor));
         if is_diffuse && (conflict.is_some() || self.members.len() > 1) {
             subjects.extend(self.diffuse_subjects());
-        } else if self.users_max < HOT_USERS || self.shared_slots.contains(&anchor.slot()) {
+        } else if !self.has_hot_key || self.shared_slots.contains(&anchor.slot()) {
             subjects.extend(self.shared);
         } else if self.shared.iter().any(|key| hints.is_overdue(*key, unix_ms)) {
             // No batch has connected these hot keys with its anchor for a while.
@@ -150,6 +156,37 @@ impl<'a> ConflictSet<'a> {
             subjects.extend(self.shared.iter().filter(|key| anchor_of(key) != Some(anchor)));
         }
         Hint { anchor, replaces: None, subjects }
+    }
+}
+
+/// Finds the hot keys of applications with two clients. A key's score rises with each batch of its
+/// queue in which two members share it, and falls with each other one of the same kind.
+#[derive(Debug, Default)]
+pub(super) struct PairScores(BTreeMap<(Anchor, bool), BTreeMap<Subject, u8>>);
+
+impl PairScores {
+    /// Counts the sets of a batch, and marks those that have a hot key.
+    pub(super) fn update(
+        &mut self,
+        queue: Anchor,
+        has_scripts: bool,
+        sets: &mut [ConflictSet<'_>],
+    ) {
+        let mut scores = self.0.remove(&(queue, has_scripts)).unwrap_or_default();
+        for set in sets.iter_mut().filter(|set| !set.has_hot_key) {
+            for key in &set.shared {
+                let score = scores.entry(*key).or_default();
+                set.has_hot_key |= *score >= HOT_SCORE;
+                *score = (*score + 2).min(2 * HOT_SCORE);
+            }
+        }
+        scores.values_mut().for_each(|score| *score -= 1);
+        scores.retain(|_, score| *score > 0);
+        if self.0.len() >= SCORED_QUEUES_MAX {
+            self.0.clear();
+        } else if !scores.is_empty() {
+            self.0.insert((queue, has_scripts), scores);
+        }
     }
 }
 

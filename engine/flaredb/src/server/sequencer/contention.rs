@@ -95,7 +95,11 @@ impl Sequencer {
             Vec::from_iter(undeclared.take(UNDECLARED_KEYS_MAX).map(|key| Subject::of_key(key)));
         let members = Vec::from_iter(batch.members.iter().map(|it| Footprint::of(&it.run)));
         let mut new = BTreeMap::<_, Vec<_>>::new();
-        for set in ConflictSet::partition(&members) {
+        let mut sets = ConflictSet::partition(&members);
+        if let Some(anchor) = queue {
+            self.pairs.update(anchor, script.is_some(), &mut sets);
+        }
+        for set in sets {
             let Hint { anchor, replaces, mut subjects } = match queue {
                 None => set.first_hint(&undeclared, hints, unix_ms),
                 Some(own) => {

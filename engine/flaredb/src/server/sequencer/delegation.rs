@@ -14,7 +14,7 @@ use super::{Sequencer, Task};
 use crate::kv::resend::Sequence;
 use crate::plant::Plant;
 use crate::server::job::{FenceJob, Job, LOST, is_changed};
-use crate::state::sequencing::{Anchor, Header, Run, ScriptUsage, Status, Waiter};
+use crate::state::sequencing::{Anchor, Header, Run, ScriptCost, ScriptUsage, Status, Waiter};
 use crate::state::sessions::Lease;
 
 /// The interval between checks for lost results, in microseconds.
@@ -93,7 +93,8 @@ impl Sequencer {
         drop(lease);
         self.jobs.send_acknowledgements(&self.server, context);
         let outcome = matches!(status, Status::Done | Status::Slow).then_some(Ok(reply));
-        self.settle(&waiter, outcome, ScriptUsage { slots: None, is_slow: status == Status::Slow });
+        let cost = if status == Status::Slow { ScriptCost::Excessive } else { ScriptCost::Normal };
+        self.settle(&waiter, outcome, ScriptUsage { slots: None, cost });
     }
 
     pub(super) fn finish_fence(&self, waiter: &Weak<Waiter>, outcome: Outcome) {

@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use engine::{NodeId, Op, Outcome, Protocol, ProtocolContext, Ticket};
 
 use self::batch::{Batch, Member, Origin};
+use self::conflicts::PairScores;
 use self::contention::WaitShare;
 use self::delegation::Delegations;
 use self::queues::Queues;
@@ -41,6 +42,7 @@ pub struct Sequencer {
     jobs: Jobs<Task>,
     delegations: Delegations,
     waits: WaitShare,
+    pairs: PairScores,
 }
 
 /// What a job is for.
@@ -55,9 +57,9 @@ impl Sequencer {
     /// Creates the sequencer of a shard.
     #[must_use]
     pub fn new(shard: usize, server: Arc<Server>) -> Self {
-        let (queues, jobs, (delegations, waits)) =
+        let (queues, jobs, (delegations, waits, pairs)) =
             (Queues::new(), Jobs::new(shard), Default::default());
-        Self { server, shard, queues, jobs, delegations, waits }
+        Self { server, shard, queues, jobs, delegations, waits, pairs }
     }
 
     /// Queues a run here, or sends it to the sequencer of its contended keys.

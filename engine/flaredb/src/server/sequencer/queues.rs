@@ -140,7 +140,7 @@ mod tests {
     use crate::kv::script::ScriptCall;
 
     const fn local(replica_sets: u64) -> QueueId {
-        QueueId::Local { replica_sets, has_scripts: false, declared_slot: None }
+        QueueId::Local { replica_sets, has_scripts: false, declared_slot: None, client: None }
     }
 
     fn keys(count: usize) -> Shape {

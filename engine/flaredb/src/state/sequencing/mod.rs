@@ -14,6 +14,7 @@ pub(super) use self::wire::TAG;
 pub(crate) use self::wire::{Header, Status};
 use super::Server;
 use crate::kv::batch::Shape;
+use crate::slots::SlotList;
 use crate::sync::lock;
 
 /// One request, or a batch of requests that take effect in order.
@@ -21,7 +22,7 @@ use crate::sync::lock;
 pub(crate) struct Run {
     pub(crate) op: Op,
     /// The slots of its declared keys, in ascending order.
-    pub(crate) slots: Vec<u16>,
+    pub(crate) slots: SlotList,
     pub(crate) shape: Shape,
 }
 
@@ -36,6 +37,8 @@ pub(crate) enum QueueId {
         /// Set for scripts whose declared keys are in one group. If they turn out to need no other,
         /// its leader runs their batch.
         declared_slot: Option<u16>,
+        /// Set for a client with slow scripts, which gets a queue of its own.
+        client: Option<u64>,
     },
     /// For the clients of all cores and nodes that contend for some keys. It has their replica sets
     /// while the loss of one more node could stop only some of them.
@@ -55,8 +58,18 @@ pub(crate) struct Settled {
 pub(crate) struct ScriptUsage {
     /// The slots that they have used, if they ran on this node.
     pub(crate) slots: Option<Arc<BTreeSet<u16>>>,
-    /// They would delay or fail a shared batch.
-    pub(crate) is_slow: bool,
+    pub(crate) cost: ScriptCost,
+}
+
+/// Decides which batches the next call of the same scripts may share.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ScriptCost {
+    #[default]
+    Normal,
+    /// They have needed many runs, or were in a slow batch. They share only on contended keys.
+    High,
+    /// They would fail any shared batch, and hold up their core.
+    Excessive,
 }
 
 /// Where a connection receives the result of its run.

@@ -118,3 +118,16 @@ fn a_script_that_fails_at_each_missing_key_needs_few_runs() {
     let runs = info_number(addr, "script_runs_on_copies");
     assert!(runs < 100, "{runs} runs");
 }
+
+#[test]
+fn a_script_that_has_computed_for_long_runs_on_a_thread() {
+    let cluster = start("slow-script");
+    let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
+    let mut client = connect(addr);
+    let script = format!("while ARGV[1] == 'forever' do string.rep('x', 9999) end {SCRIPT}");
+    let mut run = |mode| client.call(&["EVAL", &script, "2", &keys[0], &keys[1], mode]).unwrap();
+    assert!(matches!(run("forever"), Reply::Error(_)));
+    assert_eq!(info_number(addr, "script_runs_on_threads"), 0);
+    assert_eq!(run("once"), Reply::Integer(1));
+    assert!(info_number(addr, "script_runs_on_threads") > 0);
+}

@@ -7,7 +7,8 @@
 //! second round must be linearizable, since it would show a write that the first has missed.
 //!
 //! The query's operands are a list of queries. The reply is the version (8 bytes, little-endian)
-//! and the list of answers. It is `Changed` if the request must take locks instead.
+//! and the list of answers. It is `Changed` if the request must take locks instead, and `OK` if
+//! the leader has first had to log an entry to learn its index.
 //!
 //! A second form of the query starts with a [limit](super::budget) on bytes and one on
 //! [work](crate::kv::work), as varints. If the answers exceed the first, the reply is their size as
@@ -234,6 +235,11 @@ impl ReadRound {
     /// Whether a group's reply refuses the whole request.
     pub(crate) fn is_refusal(reply: &[u8]) -> bool {
         is_error(reply, TOO_MUCH_WORK)
+    }
+
+    /// Whether a group's reply asks for the query again.
+    pub(crate) fn is_retry(reply: &[u8]) -> bool {
+        reply == b"+OK"
     }
 
     /// Returns `None` if the request must take locks.

@@ -14,7 +14,7 @@ use engine::{Client, GroupId};
 use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
-/// The threads of a process. Further scripts have ordinary runs meanwhile.
+/// The threads of a process, including those of slow scripts. Further scripts run on their shards.
 const THREADS_MAX: usize = 16;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);
@@ -41,7 +41,7 @@ impl Permit {
             let _ = sched_getaffinity(Some(getpid())).and_then(|all| sched_setaffinity(None, &all));
             run()
         };
-        thread::Builder::new().name("script-keys".into()).spawn(body).ok()
+        thread::Builder::new().name("script".into()).spawn(body).ok()
     }
 }
 

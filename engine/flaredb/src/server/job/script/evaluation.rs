@@ -1,30 +1,33 @@
 //! Runs a request on the copies that a read has returned.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engine::{Client, NodeView};
+use flaredb_lua::Limits;
+use rustix::time::{ClockId, clock_gettime};
 
 use super::discovery::{Permit, read_nearest};
-use super::{BATCH_RUNS_MAX, Phase, Read, ScriptJob, UNSTABLE_RUNS};
-use crate::kv::script::{Evaluated, Guesses, Needs, Request, Scratch};
+use super::{BATCH_RUNS_MAX, DISCOVERY_RUNS, Phase, Read, ScriptJob, UNSTABLE_RUNS};
+use crate::kv::script::{Evaluated, Guesses, Needs, Request, Scratch, Verdict};
 use crate::server::job::{Cluster, Next};
 use crate::server::script_runner::REQUEST_TIME;
 use crate::slots::slot_of;
+use crate::state::sequencing::ScriptCost;
 
 /// A shard may spend this long on scripts before it must attend to other work.
 const BURST: Duration = Duration::from_millis(20);
-/// After this many incomplete runs in a row, the next ones are for [discovery](super::discovery).
-const DISCOVERY_RUNS: u64 = 6;
-/// After this time, such a run waits for no further value.
+/// After this time, a run for discovery waits for no further value.
 const GUESS_TIME: Duration = Duration::from_millis(200);
 
 thread_local! {
     /// When this shard will have spent as much time on other work as on evaluating copies.
     static RESTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// Alive while a thread runs a slow script for this shard. Several would starve each other.
+    static SLOW_RUN: RefCell<Weak<()>> = const { RefCell::new(Weak::new()) };
 }
 
 /// Runs `work`, and counts its time toward [`BURST`].
@@ -34,6 +37,21 @@ fn timed<T>(work: impl FnOnce() -> T) -> T {
     let rested_at = RESTED_AT.get().map_or(begun, |at| at.max(begun));
     RESTED_AT.set(Some(rested_at + 2 * begun.elapsed()));
     result
+}
+
+/// Whether this thread has reached the time limit of a script while other threads had its CPU.
+fn was_starved(elapsed: Duration) -> bool {
+    let cpu = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+    let limit = Limits::default().time * 9 / 10;
+    elapsed > limit && cpu < limit
+}
+
+/// The result of one run.
+pub(super) struct RunResult {
+    evaluated: Evaluated,
+    needs: Option<Needs>,
+    /// It has computed for longer than a batch may.
+    is_slow: bool,
 }
 
 impl ScriptJob {
@@ -50,7 +68,7 @@ impl ScriptJob {
             Some(_) => return self.start(cluster),
             None => {}
         }
-        if self.must_rest() {
+        if self.must_rest() || self.is_slow && SLOW_RUN.with_borrow(Weak::strong_count) > 0 {
             self.phase = Phase::Throttled(read, reply);
             return Next::Pause;
         }
@@ -61,27 +79,36 @@ impl ScriptJob {
             return self.after_large_read(&read, cluster);
         };
         cluster.server.counters(cluster.shard).script_runs_on_copies.add(1);
-        if self.incomplete_runs >= BATCH_RUNS_MAX {
-            cluster.report.borrow_mut().is_slow = true;
-        }
-        let client = cluster.server.client().filter(|_| self.incomplete_runs >= DISCOVERY_RUNS);
+        let discovers = self.incomplete_runs >= DISCOVERY_RUNS;
+        let client = cluster.server.client().filter(|_| discovers || self.is_slow);
         let Some((client, permit)) = client.and_then(|it| Some((it.clone(), Permit::take()?)))
         else {
-            let begun = Instant::now();
-            let result = timed(|| self.prepare_run(scratch)(cluster.view));
-            if begun.elapsed() > REQUEST_TIME && cluster.server.scripts().is_timed() {
-                cluster.report.borrow_mut().is_slow = true;
-            }
+            let result = timed(|| self.prepare_run(scratch, None)(cluster.view));
             return self.after_run(read, reply, result, cluster);
         };
-        let run = self.prepare_run(scratch.with_guesses(self.guesses(client.clone())));
-        self.phase = match permit.spawn(move || run(client.view())) {
-            Some(thread) => Phase::Discovering(read, reply, AssertUnwindSafe(thread)),
-            None => {
-                self.incomplete_runs = DISCOVERY_RUNS - 1;
-                Phase::Throttled(read, reply)
-            }
-        };
+        let run = self.prepare_run(scratch, discovers.then(|| self.guesses(client.clone())));
+        let token =
+            self.is_slow.then(|| Arc::new(())).inspect(|it| SLOW_RUN.set(Arc::downgrade(it)));
+        let thread = permit.spawn(move || {
+            let (_token, begun) = (token, Instant::now());
+            let result = run(client.view());
+            let is_aborted = matches!(
+                result.evaluated,
+                Evaluated::Final(Verdict::Aborted { .. })
+                    | Evaluated::Commit { is_watching: false, .. }
+            );
+            (discovers || !is_aborted || !was_starved(begun.elapsed())).then_some(result)
+        });
+        let Some(thread) = thread else { return self.run_on_shard(read, reply) };
+        cluster.server.counters(cluster.shard).script_runs_on_threads.add(1);
+        self.phase = Phase::OnThread(read, reply, AssertUnwindSafe(thread));
+        Next::Pause
+    }
+
+    /// Repeats a run whose thread could not start, or was starved.
+    pub(super) fn run_on_shard(&mut self, read: Read, reply: Bytes) -> Next {
+        self.incomplete_runs = self.incomplete_runs.min(DISCOVERY_RUNS - 1);
+        (self.is_slow, self.phase) = (false, Phase::Throttled(read, reply));
         Next::Pause
     }
 
@@ -112,19 +139,24 @@ impl ScriptJob {
     fn prepare_run(
         &self,
         scratch: Scratch,
-    ) -> impl FnOnce(&NodeView) -> (Evaluated, Option<Needs>) + use<> {
+        guesses: Option<Guesses>,
+    ) -> impl FnOnce(&NodeView) -> RunResult + use<> {
+        // A run with guesses spends its time waiting.
+        let is_timed = guesses.is_none() && self.runner.server().scripts().is_timed();
+        let scratch = guesses.into_iter().fold(scratch, Scratch::with_guesses);
         let scratch = scratch.with_numbered_messages(!self.delegates.is_empty());
         let (id, entry, first_key) = (self.id, self.entry.clone(), self.first_key.clone());
         let runner = Arc::clone(&self.runner);
         move |view| {
-            let checks = runner.server().supports_0_1_1(view);
-            scratch.evaluate(
+            let (begun, checks) = (Instant::now(), runner.server().supports_0_1_1(view));
+            let (evaluated, needs) = scratch.evaluate(
                 Request { id, entry: &entry },
                 first_key.as_deref(),
                 checks,
                 &*runner,
                 view,
-            )
+            );
+            RunResult { evaluated, needs, is_slow: is_timed && begun.elapsed() > REQUEST_TIME }
         }
     }
 
@@ -132,9 +164,11 @@ impl ScriptJob {
         &mut self,
         mut read: Read,
         reply: Bytes,
-        (evaluated, needs): (Evaluated, Option<Needs>),
+        RunResult { evaluated, needs, is_slow }: RunResult,
         cluster: Cluster<'_>,
     ) -> Next {
+        self.is_slow |= is_slow;
+        self.report_cost(is_slow, cluster);
         needs.into_iter().for_each(|needs| self.needs = needs);
         let confirms = evaluated.needs_atomic_read();
         let Some(next) = confirms.then(|| read.attempt.confirm(cluster)).flatten() else {
@@ -144,13 +178,23 @@ impl ScriptJob {
         next
     }
 
+    fn report_cost(&self, is_slow: bool, cluster: Cluster<'_>) {
+        let cost = &mut cluster.report.borrow_mut().script_cost;
+        if is_slow || self.incomplete_runs >= BATCH_RUNS_MAX {
+            *cost = ScriptCost::Excessive;
+        } else if self.incomplete_runs >= DISCOVERY_RUNS {
+            *cost = ScriptCost::High.max(*cost);
+        }
+    }
+
     pub(super) fn evaluate_without_keys(&mut self, cluster: Cluster<'_>) -> Next {
         if self.must_rest() {
             return self.back_off(1, cluster);
         }
         let scratch = Scratch::load(&[], &self.needs, &[], cluster.unix_ms);
         let scratch = scratch.unwrap_or_else(|| unreachable!("nothing is copied"));
-        let (evaluated, needs) = timed(|| self.prepare_run(scratch)(cluster.view));
+        let RunResult { evaluated, needs, .. } =
+            timed(|| self.prepare_run(scratch, None)(cluster.view));
         needs.into_iter().for_each(|needs| self.needs = needs);
         self.settle(evaluated, cluster)
     }

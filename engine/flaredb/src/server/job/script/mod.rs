@@ -16,12 +16,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use engine::{GroupId, Op, Outcome, RequestError};
+use engine::{GroupId, Op, RequestError};
+use smallvec::smallvec;
 
+use self::evaluation::RunResult;
 use super::attempt::Attempt;
 use super::contention::Contention;
 use super::listing::ListingJob;
-use super::{Cluster, Delegates, KeyedJob, Next};
+use super::{Cluster, Delegates, KeyedJob, Next, Outcomes};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
@@ -30,7 +32,7 @@ use crate::kv::script::{
 };
 use crate::kv::{ANSWER_BYTES_MAX, Answer, changed_reply};
 use crate::server::script_runner::ScriptRunner;
-use crate::slots::slot_of;
+use crate::slots::{SlotList, slot_of};
 use crate::state::Server;
 
 /// How long a request is run again, in milliseconds.
@@ -42,6 +44,8 @@ const SMALL_BYTES: usize = 4 << 10;
 const UNSTABLE_RUNS: u64 = 2;
 /// After each further this many, larger values are copied whole.
 const WIDENING_RUNS: u64 = 6;
+/// After this many, the next runs are for [`discovery`].
+const DISCOVERY_RUNS: u64 = 6;
 /// After this many, a batch ends, so that its other scripts do not wait for the one at fault.
 const BATCH_RUNS_MAX: u64 = 16;
 /// After this many, reads are linearizable, because starting over would cost too much.
@@ -76,7 +80,7 @@ enum Phase {
     /// Has the reply to that read, and pauses until this shard may run a script.
     Throttled(Read, Bytes),
     /// Has the reply to that read, and pauses until the run on a thread has ended.
-    Discovering(Read, Bytes, AssertUnwindSafe<JoinHandle<(Evaluated, Option<Needs>)>>),
+    OnThread(Read, Bytes, AssertUnwindSafe<JoinHandle<Option<RunResult>>>),
     /// The leader evaluates the request, or its effects entry commits.
     Commit(KeyedJob),
 }
@@ -87,6 +91,10 @@ pub(crate) struct ScriptJob {
     id: u64,
     /// It has several commands that the client sent separately.
     is_batch: bool,
+    /// A batch ends without effect after this many incomplete runs.
+    batch_runs_max: u64,
+    /// It is expected to compute for long, so it runs on a thread.
+    is_slow: bool,
     /// With delegates, the job publishes nothing, and its reply is the whole verdict.
     delegates: Delegates,
     yields: bool,
@@ -148,6 +156,8 @@ impl ScriptJob {
             entry,
             id,
             is_batch,
+            batch_runs_max: BATCH_RUNS_MAX,
+            is_slow: false,
             delegates: Vec::new(),
             yields: false,
             runner: Arc::new(ScriptRunner::new(server)),
@@ -168,6 +178,15 @@ impl ScriptJob {
 
     pub(super) fn set_yields(&mut self, yields: bool) {
         self.yields = yields;
+    }
+
+    /// For a batch of unrelated clients, which should not wait while one script finds its keys.
+    pub(in crate::server) fn end_before_discovery(&mut self) {
+        self.batch_runs_max = DISCOVERY_RUNS - 1;
+    }
+
+    pub(in crate::server) fn set_slow(&mut self, is_slow: bool) {
+        self.is_slow = is_slow;
     }
 
     /// The slots of its declared keys, and of the others that it is known to use.
@@ -203,7 +222,7 @@ impl ScriptJob {
         let Some(first_key) = &self.first_key else { return self.evaluate_without_keys(cluster) };
         if !self.needs_copies && (self.tries_first_slot || self.has_one_leader(cluster)) {
             let op = Op::Write(self.request().encode(first_key));
-            return self.commit(op, vec![slot_of(first_key)], cluster);
+            return self.commit(op, smallvec![slot_of(first_key)], cluster);
         }
         if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
             let error = CommandError::cross_slot(node, is_known);
@@ -251,7 +270,7 @@ impl ScriptJob {
     }
 
     /// Continues with the outcomes of the last round.
-    pub(super) fn resume(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let next = self.end_round(outcomes, cluster);
         if matches!(next, Next::Finish(_)) || self.contention.has_given_up_turn() {
             for group in std::mem::take(&mut self.reserved) {
@@ -264,15 +283,15 @@ impl ScriptJob {
         next
     }
 
-    fn end_round(&mut self, outcomes: Vec<Outcome>, cluster: Cluster<'_>) -> Next {
+    fn end_round(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let mut phase = std::mem::replace(&mut self.phase, Phase::Backoff(0));
         let next = match &mut phase {
             Phase::Backoff(ticks) => return self.back_off(*ticks, cluster),
             Phase::List(job) => job.resume(outcomes, cluster),
             Phase::Read(read) => read.attempt.resume(outcomes, cluster),
             Phase::Throttled(_, reply) => Next::Finish(Ok(reply.clone())),
-            Phase::Discovering(.., thread) if !thread.is_finished() => Next::Pause,
-            Phase::Discovering(..) => Next::Finish(Ok(Bytes::new())),
+            Phase::OnThread(.., thread) if !thread.is_finished() => Next::Pause,
+            Phase::OnThread(..) => Next::Finish(Ok(Bytes::new())),
             Phase::Commit(job) => job.resume(outcomes, cluster),
         };
         self.follow(phase, next, cluster)
@@ -281,9 +300,11 @@ impl ScriptJob {
     /// Takes the next step of the job of `phase`.
     fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
         match (next, phase) {
-            (Next::Finish(_), Phase::Discovering(read, reply, AssertUnwindSafe(thread))) => {
-                let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-                self.after_run(read, reply, result, cluster)
+            (Next::Finish(_), Phase::OnThread(read, reply, AssertUnwindSafe(thread))) => {
+                match thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+                    Some(result) => self.after_run(read, reply, result, cluster),
+                    None => self.run_on_shard(read, reply),
+                }
             }
             (Next::Finish(Ok(reply)), Phase::Read(Read { unconfirmed: None, .. }))
                 if is_changed(&reply) && self.contention.is_eager(cluster) =>
@@ -329,7 +350,7 @@ impl ScriptJob {
         Next::Pause
     }
 
-    fn commit(&mut self, op: Op, slots: Vec<u16>, cluster: Cluster<'_>) -> Next {
+    fn commit(&mut self, op: Op, slots: SlotList, cluster: Cluster<'_>) -> Next {
         let mut job = KeyedJob::new(op, slots, true).with_delegates(self.delegates.clone());
         job.set_yields(self.yields);
         let next = job.start(cluster);
@@ -408,7 +429,9 @@ impl ScriptJob {
             // The connection then runs the commands one at a time.
             Verdict::Aborted { .. } if self.is_batch => Next::Finish(Err(RequestError::TooLarge)),
             Verdict::Aborted { answer } => Next::Finish(Ok(answer.into())),
-            Verdict::NeedsKeys(_) if self.is_batch && self.incomplete_runs >= BATCH_RUNS_MAX => {
+            Verdict::NeedsKeys(_)
+                if self.is_batch && self.incomplete_runs >= self.batch_runs_max =>
+            {
                 Next::Finish(Err(RequestError::TooLarge))
             }
             Verdict::NeedsKeys(more) => {
