@@ -211,7 +211,7 @@ impl Scenario {
         if let Some(plant) = self.disk_plant {
             engine::plant::set(Some(plant.in_engine()));
         }
-        if let Some(plant) = self.messaging_plant.and_then(MessagingPlant::in_engine) {
+        if let Some(plant) = self.messaging_plant.and_then(MessagingPlant::in_follower_reads) {
             engine::plant::set(Some(plant));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));

@@ -38,22 +38,16 @@ impl MessagingPlant {
     /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
     #[must_use]
     pub fn seeds(self) -> u64 {
-        if self.in_engine().is_some() { 200 } else { 20 }
+        if self.in_follower_reads().is_some() { 200 } else { 20 }
     }
 
-    pub(crate) fn in_engine(self) -> Option<engine::plant::Plant> {
-        match self {
-            Self::TermReadTooEarly => Some(engine::plant::Plant::TermReadTooEarly),
-            _ => self.in_follower_reads(),
-        }
-    }
-
-    /// Returns the engine's bug, if this one needs follower reads.
+    /// Returns the engine's bug, if this one is planted in the scenario with follower reads.
     #[must_use]
     pub fn in_follower_reads(self) -> Option<engine::plant::Plant> {
         match self {
             Self::FollowerReadSkipsWait => Some(engine::plant::Plant::FollowerReadSkipsWait),
             Self::FollowerReadJoinsRound => Some(engine::plant::Plant::FollowerReadJoinsRound),
+            Self::TermReadTooEarly => Some(engine::plant::Plant::TermReadTooEarly),
             _ => None,
         }
     }
