@@ -276,7 +276,8 @@ impl Host {
             }
             let has_input =
                 tasks_ran || !self.work.requests.is_empty() || self.handle.has_requests();
-            if !more && !has_input || is_overdue || self.shard.is_overdue() {
+            // Other work, such as the next scripts, waits until the replies have been sent.
+            if !has_input || is_overdue || self.shard.is_overdue() {
                 break;
             }
         }
