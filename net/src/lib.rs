@@ -38,7 +38,11 @@
 pub mod codec;
 pub mod frame;
 #[doc(hidden)]
+pub mod health;
+#[doc(hidden)]
 pub mod prometheus;
+#[doc(hidden)]
+pub mod relay;
 pub mod session;
 
 mod backoff;
@@ -50,6 +54,7 @@ mod inbox;
 mod inquiry;
 mod outbox;
 mod pairing;
+mod tcp_info;
 mod tls;
 mod uring;
 mod versions;
@@ -65,6 +70,8 @@ pub use bulk::{
 };
 pub use error::{BindError, FrameError, RecordError, Refusal};
 pub use frame::FRAME_BYTES_MAX;
+#[doc(inline)]
+pub use health::{Impairment, NodeCondition};
 pub use inbox::Inbox;
 pub use inquiry::{ask_versions, inquire};
 pub use outbox::{Outbox, OutboxLimits};

@@ -79,9 +79,15 @@ const IMPURE: &[&str] = &[
     "wal",
 ];
 
-/// Plain data under those prefixes.
-const PLAIN_DATA: &[&str] =
-    &["net::BUSY_GRACE_TIMEOUTS", "net::Piece", "std::net::SocketAddr", "wal::NOTES"];
+/// Plain data and pure code under those prefixes.
+const PLAIN_DATA: &[&str] = &[
+    "net::BUSY_GRACE_TIMEOUTS",
+    "net::Impairment",
+    "net::Piece",
+    "net::health",
+    "std::net::SocketAddr",
+    "wal::NOTES",
+];
 
 /// The facts about one source file that the rules need.
 #[derive(Default)]

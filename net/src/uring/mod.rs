@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZeroU32;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -239,7 +239,8 @@ impl Sockets {
         self.insert(socket)
     }
 
-    /// Enables TLS on a connection. Call it before anything is sent or received.
+    /// Enables TLS on a connection. Call it while no byte is in flight in either direction. It
+    /// replaces any earlier TLS state.
     pub fn secure(&mut self, id: SocketId, secure: Box<Secure>) {
         if let Some(socket) = self.get_mut(id) {
             socket.secure = Some(secure);
@@ -277,6 +278,12 @@ impl Sockets {
     pub fn speaks_for(&self, id: SocketId, node: NodeId) -> bool {
         let secure = self.get(id).map(|socket| socket.secure.as_ref());
         secure.is_some_and(|secure| secure.is_none_or(|secure| secure.speaks_for(node)))
+    }
+
+    /// Returns the descriptor of a socket, to read its options and addresses.
+    #[must_use]
+    pub fn fd(&self, id: SocketId) -> Option<BorrowedFd<'_>> {
+        Some(self.get(id)?.fd.as_ref()?.as_fd())
     }
 
     /// Returns the unread input, or `None` if the socket no longer exists. Consume from the front;
