@@ -59,6 +59,7 @@ pub use api::admin_step::{AdminStep, AdminStepError, UnsafeChange};
 pub use api::apply_batch::{ApplyBatch, Replies};
 pub use api::busy::BusyCause;
 pub use api::config::EngineConfig;
+pub use api::connection_stats::ConnectionStats;
 pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::digest::ReplicaDigests;
 pub use api::disk_machine::{DiskStateMachine, DiskStore, MachineResult, SnapshotChunks};
@@ -100,6 +101,7 @@ pub use net::{
     BindError, BlockingStream, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles,
     bind_listener,
 };
+pub use net::{Impairment, NodeCondition};
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;
 pub use node::client::{Client, Pending};

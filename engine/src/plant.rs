@@ -55,6 +55,8 @@ pub enum Plant {
     TermReadTooEarly,
     /// An early lock that arrives after its transaction has ended is never released.
     LateLockKept,
+    /// The balancer gives leaders to a shard with a higher penalty, which returns them.
+    FlappingBalancer,
 }
 
 /// Enables one bug, or none, on the calling thread.

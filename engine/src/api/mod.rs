@@ -7,6 +7,7 @@ pub(crate) mod apply_batch;
 pub(crate) mod busy;
 pub(crate) mod codec;
 pub(crate) mod config;
+pub(crate) mod connection_stats;
 pub(crate) mod cut;
 pub(crate) mod digest;
 pub(crate) mod disk_machine;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raft_core::GroupId;
 
+use super::connection_stats::ConnectionStats;
 use super::request::{Op, Outcome};
 use super::view::NodeView;
 use super::waker::{ConnectionWaker, WakeQueue};
@@ -60,6 +61,10 @@ impl Default for PipelineId {
 
 /// The protocol state of one client connection.
 pub trait Protocol: 'static {
+    /// Receives the statistics of a client connection, before any other call. The default drops
+    /// them.
+    fn on_open(&mut self, _stats: Arc<ConnectionStats>) {}
+
     /// Consumes complete commands from the front of `input` and leaves the remainder in place.
     ///
     /// Called when bytes arrive. If it stopped early because of [`ProtocolContext::is_full`], it is

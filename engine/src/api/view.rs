@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+use net::NodeCondition;
 use raft_core::{GroupId, NodeId};
 
 use super::log_sync::LogSync;
@@ -81,6 +82,8 @@ pub struct NodeView {
     /// Indexed by group number, starting at 1. Chunks are allocated on first use.
     leaders: Vec<OnceLock<Box<Leaders>>>,
     shards: Vec<Arc<ShardMetrics>>,
+    /// What each shard knew at its last health check.
+    conditions: Vec<RwLock<Vec<NodeCondition>>>,
     /// Each shard has its own client port.
     port_per_shard: bool,
     fsync: Option<Duration>,
@@ -116,6 +119,7 @@ impl NodeView {
             groups: RwLock::new(Arc::new(groups)),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
             shards: (0..shards).map(|_| Arc::new(ShardMetrics::default())).collect(),
+            conditions: (0..shards).map(|_| RwLock::default()).collect(),
             port_per_shard: false,
             fsync,
             started: Instant::now(),
@@ -321,6 +325,23 @@ impl NodeView {
     #[must_use]
     pub fn shards_of(&self, id: NodeId) -> usize {
         read(&self.nodes).shards.get(&id).copied().unwrap_or(self.shards.len())
+    }
+
+    /// Returns the current measurements of this node and of its connected peers, in ascending order
+    /// of ID. Each has the worst value of any shard. Peers of an older version are left out.
+    #[must_use]
+    pub fn conditions(&self) -> Vec<NodeCondition> {
+        let mut nodes = BTreeMap::new();
+        for new in self.conditions.iter().flat_map(|shard| read(shard).clone()) {
+            nodes.entry(new.node).and_modify(|all| *all = new.worst(*all)).or_insert(new);
+        }
+        nodes.into_values().filter(|condition| self.is_connected(condition.node)).collect()
+    }
+
+    pub(crate) fn note_conditions(&self, shard: usize, new: impl Iterator<Item = NodeCondition>) {
+        let mut conditions = write(&self.conditions[shard]);
+        conditions.clear();
+        conditions.extend(new);
     }
 
     /// Returns the metrics of each shard.

@@ -2,16 +2,18 @@
 
 use std::io::Write as _;
 use std::net::TcpStream;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Instant;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::{Hello, NodeVersions, SocketEvent, SocketId};
+use net::{Hello, NodeVersions, Secure, SocketEvent, SocketId};
 
 use super::Host;
 use super::listener::AcceptedClient;
 use super::mesh::ShardMessage;
 use super::short_turns::INPUTS_PER_TURN;
+use crate::api::connection_stats::ConnectionStats;
 use crate::io::versions::KnownVersions;
 use crate::telemetry::events::Event;
 use crate::transport::client::WAKES_PER_TURN;
@@ -39,6 +41,8 @@ impl Host {
             SocketEvent::Sent { id } => {
                 if let Some(key) = self.connections.key_of(id) {
                     self.connections.sent(key, self.sockets.pending_output(id), now);
+                } else {
+                    self.relays.sent(id, &mut self.sockets);
                 }
             }
             SocketEvent::Released { id, fd, input, secure } => {
@@ -78,7 +82,9 @@ impl Host {
             self.with_connections(|c, io| c.received(key, io));
         } else if self.peers.owns(id) {
             self.peer_received(id);
-        } else {
+        } else if !self.relays.received(id, &mut self.sockets)
+            && !self.peers.receive_inquiry_reply(id, self.work.now, &mut self.sockets)
+        {
             let (own, peers) = (self.peers.own(), self.peers.peers());
             let now = self.work.now;
             let unknown = NodeVersions::default();
@@ -162,7 +168,26 @@ impl Host {
         self.sockets.close(id, false);
     }
 
-    pub(super) fn adopt_peer(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
+    /// Takes over a peer connection or a relay request that shard 0 has accepted.
+    pub(super) fn adopt_released(
+        &mut self,
+        fd: OwnedFd,
+        secure: Option<Box<Secure>>,
+        hello: &Hello,
+        rest: &BytesMut,
+    ) {
+        let Some(target) = hello.relay_target() else {
+            let socket = self.sockets.adopt(fd);
+            secure.into_iter().for_each(|secure| self.sockets.secure(socket, secure));
+            return self.adopt_peer(socket, hello, rest);
+        };
+        if let Some(addr) = self.peers.relay_addr(target, &self.view) {
+            let own = self.peers.own();
+            self.relays.open((fd, secure), hello, (target, addr), own, &mut self.sockets);
+        }
+    }
+
+    fn adopt_peer(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
         match self.peers.accept(hello, rest, socket, self.work.now, &mut self.sockets) {
             Ok(peer) => self.peer_connected(peer),
             Err(refusal) => {
@@ -187,6 +212,9 @@ impl Host {
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
         }
+        let reports = self.peers.supports(node, net::health::FEATURE_HEALTH);
+        let is_relayed = self.peers.is_relayed(peer);
+        self.shard.monitor_mut().connected((node, peer.shard()), reports, is_relayed);
         if let Some(hello) = self.peers.hello(peer) {
             self.view.note_command_version(node, hello.command_version);
         }
@@ -213,6 +241,7 @@ impl Host {
             self.view.events().publish(Event::PeerDown { node: peer.node() });
         }
         self.shard.peer_down(peer);
+        self.relays.peer_lost(peer.node(), &mut self.sockets);
         self.report_lost_messages(peer);
     }
 
@@ -231,7 +260,8 @@ impl Host {
         let refused = error.filter(|e| e.get_ref().is_some_and(|e| e.is::<net::TlsError>()));
         self.metrics.peers_refused.add(u64::from(refused.is_some()));
         if let Some(key) = self.connections.key_of(id) {
-            self.connections.remove(key);
+            return self.connections.remove(key);
+        } else if self.relays.closed(id, &mut self.sockets) {
             return;
         }
         let dialed = self.peers.peer_of(id);
@@ -277,18 +307,21 @@ impl Host {
 
     pub(super) fn adopt_client(&mut self, client: AcceptedClient) {
         let AcceptedClient { fd, peer, service } = client;
-        if self.shutdown.refuses_requests() {
+        if self.connections.is_stopping() || self.shutdown.refuses_requests() {
             return;
         }
         let Ok(secure) = self.connections.secure() else {
             return;
         };
-        let socket = self.sockets.adopt(fd);
+        let stream = TcpStream::from(fd);
+        let (local_addr, fd) = (stream.local_addr().ok(), Some(stream.as_raw_fd()));
+        let stats = ConnectionStats { local_addr, fd, ..ConnectionStats::default() };
+        let socket = self.sockets.adopt(stream.into());
         self.sockets.share(socket);
         if let Some(secure) = secure {
             self.sockets.secure(socket, Box::new(secure));
         }
-        self.connections.add(socket, peer, &*service.protocol);
+        self.connections.add(socket, peer, stats, &*service.protocol);
         self.metrics.connections_accepted.add(1);
     }
 }

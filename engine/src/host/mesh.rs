@@ -100,10 +100,16 @@ impl QueuedBytes {
 #[derive(Clone)]
 pub(crate) struct Mesh {
     endpoints: Arc<[Endpoint]>,
-    /// The number of shards that have drained their requests during shutdown.
-    drained: Arc<AtomicUsize>,
-    /// The number of shards that have finished their leadership transfers during shutdown.
-    transferred: Arc<AtomicUsize>,
+    /// The number of shards that have passed each [`Milestone`].
+    passed: Arc<[AtomicUsize; 3]>,
+}
+
+/// A point of the shutdown at which each shard waits for the others.
+#[derive(Clone, Copy)]
+pub(super) enum Milestone {
+    Transferred,
+    Finished,
+    Drained,
 }
 
 struct Endpoint {
@@ -172,14 +178,7 @@ impl Mesh {
                 queued,
             });
         }
-        Ok((
-            Self {
-                endpoints: endpoints.into(),
-                drained: Arc::default(),
-                transferred: Arc::default(),
-            },
-            receivers,
-        ))
+        Ok((Self { endpoints: endpoints.into(), passed: Arc::default() }, receivers))
     }
 
     /// Queues a message and wakes the shard. Returns the message if the queue is full or the shard
@@ -212,22 +211,12 @@ impl Mesh {
         self.endpoints.get(shard).map(|endpoint| &endpoint.waker)
     }
 
-    /// Records that a shard has drained. It keeps running until all shards have.
-    pub(super) fn note_drained(&self) {
-        self.drained.fetch_add(1, Ordering::SeqCst);
+    pub(super) fn note_passed(&self, milestone: Milestone) {
+        self.passed[milestone as usize].fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn all_drained(&self) -> bool {
-        self.drained.load(Ordering::SeqCst) >= self.endpoints.len()
-    }
-
-    /// Records that a shard has finished its leadership transfers.
-    pub(super) fn note_transferred(&self) {
-        self.transferred.fetch_add(1, Ordering::SeqCst);
-    }
-
-    pub(super) fn all_transferred(&self) -> bool {
-        self.transferred.load(Ordering::SeqCst) >= self.endpoints.len()
+    pub(super) fn all_passed(&self, milestone: Milestone) -> bool {
+        self.passed[milestone as usize].load(Ordering::SeqCst) >= self.endpoints.len()
     }
 
     pub(crate) fn shards(&self) -> usize {

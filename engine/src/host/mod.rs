@@ -3,7 +3,7 @@
 //! One iteration, or *turn*, reaps completions, reports durable writes, receives frames, clients
 //! and mesh messages, advances time, and runs the shard. It then queues WAL writes ahead of sends
 //! and enters the kernel once. An embedder's tasks run after the input and after each delivery. The
-//! shard's backlog of slow work gets one slice after each turn. Completed sends cause no turn.
+//! shard's backlog of slow work gets one slice after each turn.
 
 mod awaited;
 mod busy;
@@ -12,6 +12,7 @@ mod disk;
 mod dispatch;
 mod effects;
 pub(crate) mod handle;
+mod health;
 mod inbound;
 pub(crate) mod listener;
 mod membership;
@@ -63,6 +64,7 @@ use crate::telemetry::timings::Timings;
 use crate::transport::client::{ClientIo, Connections, Done};
 use crate::transport::peer::PeerConnections;
 use crate::transport::peer::handshake::Handshakes;
+use crate::transport::peer::relay::Relays;
 use crate::transport::snapshots::Transfers;
 
 /// Maximum mesh messages per turn, so that the mesh cannot starve other work.
@@ -83,6 +85,7 @@ pub(crate) struct Host {
     /// On shard 0.
     versions: Option<KnownVersions>,
     handshakes: Handshakes,
+    relays: Relays,
     worker: Worker,
     disk: Option<Box<DiskWorkers>>,
     transfers: Transfers,
@@ -226,7 +229,7 @@ impl Host {
             if self.shard.has_backlog() {
                 // The output of the turn must not wait for the slice.
                 self.ring.submit();
-                self.with_shard(|shard, io| shard.run_backlog(io));
+                self.run_backlog();
             }
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
             if let Some(pause) = self.sleep(wait)? {
@@ -257,6 +260,7 @@ impl Host {
         // Read the clock after the input, so that a lease never serves a read that arrived after it
         // expired.
         self.move_time(Instant::now());
+        self.watch_health(now);
         self.wake_connections();
         self.with_connections(Connections::resume);
         let mut more = false;
@@ -289,6 +293,7 @@ impl Host {
         self.flush_peers(now);
         busy |= self.flush_mesh();
         self.work.timings.submitting(now, &self.metrics.stages);
+        self.time_disk(now);
         busy |= self.submit(now);
         busy |= self.schedule_snapshots_for_wal();
         self.count();
@@ -457,11 +462,7 @@ impl Host {
                 }
                 ShardMessage::Replies(mut replies) => self.work.outcomes.append(&mut replies),
                 ShardMessage::PeerConnection { fd, hello, input, secure } => {
-                    let socket = self.sockets.adopt(fd);
-                    if let Some(secure) = secure {
-                        self.sockets.secure(socket, secure);
-                    }
-                    self.adopt_peer(socket, &hello, &input);
+                    self.adopt_released(fd, secure, &hello, &input);
                 }
                 ShardMessage::Connection(client) => self.adopt_client(client),
                 ShardMessage::Disconnect(key) => {

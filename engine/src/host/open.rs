@@ -229,6 +229,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         wal,
         sockets,
         handshakes: Handshakes::new(tls),
+        relays: Default::default(),
         worker,
         disk,
         transfers: Transfers::new(config.snapshot_bytes_per_second),
@@ -322,7 +323,8 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
             | net::FEATURE_FORWARDING
             | net::FEATURE_READ_TERMS
             | net::FEATURE_REPAIR
-            | net::FEATURE_VERSIONS,
+            | net::FEATURE_VERSIONS
+            | net::health::FEATURE_HEALTH,
         command_version: config.command_version,
         key_groups: config.key_groups,
     }

@@ -1,11 +1,12 @@
-//! Graceful shutdown: transfer leadership, redirect clients, drain requests, close.
+//! Graceful shutdown: transfer leadership, redirect clients, finish their commands, drain
+//! requests, close.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Host;
 use super::effects::Outgoing;
-use super::mesh::ShardMessage;
+use super::mesh::{Milestone, ShardMessage};
 use crate::api::request::RequestError;
 use crate::shard::Effects;
 use crate::telemetry::metrics::ShardMetrics;
@@ -14,6 +15,8 @@ use crate::telemetry::metrics::ShardMetrics;
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long clients are still redirected after leadership was transferred.
 const REDIRECT_PERIOD: Duration = Duration::from_millis(300);
+/// Time allowed for the commands that clients have sent, each of which may need many requests.
+const FINISH_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time allowed for requests in flight, and again for the replies of other shards.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -28,6 +31,10 @@ pub(super) enum Shutdown {
     Redirecting { deadline: Instant, until: Instant },
     /// Waiting for the other shards to finish their transfers.
     Transferred { deadline: Instant },
+    /// New input of clients is discarded, and their earlier commands are served.
+    Finishing { deadline: Instant },
+    /// Waiting for the clients of the other shards, which may need the groups of this one.
+    Finished { deadline: Instant },
     /// New requests are refused; requests in flight may finish.
     Draining { deadline: Instant },
     /// All replicas have stopped. Waiting for the replies that other shards owe to local clients.
@@ -84,7 +91,9 @@ impl Host {
     /// Passes through every phase that is complete. Returns true when the loop must exit: the
     /// shutdown has finished or the WAL has failed.
     pub(super) fn advance_shutdown(&mut self, now: Instant) -> bool {
-        use Shutdown::{Drained, Draining, Redirecting, Transferred, Transferring};
+        use Shutdown::{
+            Drained, Draining, Finished, Finishing, Redirecting, Transferred, Transferring,
+        };
 
         if self.shard.has_failed() {
             return true;
@@ -103,11 +112,25 @@ impl Host {
                     Redirecting { deadline, until: now + redirect }
                 }
                 Redirecting { deadline, until } if now >= until => {
-                    self.mesh.note_transferred();
+                    self.mesh.note_passed(Milestone::Transferred);
                     Transferred { deadline }
                 }
                 Redirecting { deadline, .. } | Transferred { deadline }
-                    if self.mesh.all_transferred() || now >= deadline + REDIRECT_PERIOD =>
+                    if self.mesh.all_passed(Milestone::Transferred)
+                        || now >= deadline + REDIRECT_PERIOD =>
+                {
+                    self.connections.stop_input();
+                    Finishing { deadline: now + FINISH_TIMEOUT }
+                }
+                Finishing { deadline } => {
+                    if !self.connections.close_finished(now) && now < deadline {
+                        return false;
+                    }
+                    self.mesh.note_passed(Milestone::Finished);
+                    Finished { deadline }
+                }
+                Finished { deadline }
+                    if self.mesh.all_passed(Milestone::Finished) || now >= deadline =>
                 {
                     self.shard.refuse_forwarded();
                     Draining { deadline: now + DRAIN_TIMEOUT }
@@ -115,11 +138,12 @@ impl Host {
                 Draining { deadline } if self.is_quiet() || now >= deadline => {
                     self.with_shard(|shard, io| shard.end(io));
                     self.deliver();
-                    self.mesh.note_drained();
+                    self.mesh.note_passed(Milestone::Drained);
                     Drained { deadline: deadline + DRAIN_TIMEOUT }
                 }
                 Drained { deadline } => {
-                    return self.is_quiet() && self.mesh.all_drained() || now >= deadline;
+                    return self.is_quiet() && self.mesh.all_passed(Milestone::Drained)
+                        || now >= deadline;
                 }
                 _ => return false,
             };

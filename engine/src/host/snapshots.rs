@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::health::HEALTH_TAG;
 use net::{Answer, Bulk, FORWARDING_TAG, NODE_MESSAGES_TAG, SocketId};
 
 use super::Host;
@@ -56,6 +57,7 @@ impl Host {
                     [NODE_MESSAGES_TAG, rest @ ..] => {
                         self.receive_node_messages(socket, peer, rest)
                     }
+                    [HEALTH_TAG, ..] => self.receive_health_report(peer, &bytes),
                     message => self.receive_control(peer, message),
                 },
                 Bulk::Answer(answer) => self.transfers.answered(from, &answer, self.work.now),

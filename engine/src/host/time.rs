@@ -60,6 +60,7 @@ impl Host {
             self.wal.next_deadline(),
             self.peers.next_deadline(),
             self.handshakes.next_deadline(),
+            self.next_health_check(),
             self.transfers.next_deadline(),
             self.catchup.next_deadline(),
             self.work.remind_at,

@@ -40,6 +40,9 @@ impl Client {
             Some((*node, shards.values().next()?.shards)).filter(|(_, count)| *count != own_count)
         });
         self.collect_health(Vec::from_iter(counts).into_iter(), timeout, &mut reports);
+        let conditions = view.conditions().into_iter();
+        let stalled = conditions.filter(|it| it.impairment == Some(net::Impairment::StalledDisk));
+        reports.stalled_disks = stalled.map(|condition| condition.node).collect();
         reports.assess(view)
     }
 

@@ -49,6 +49,11 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
+    /// The groups with entries or reads that wait.
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.parts.keys().copied()
+    }
+
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.parts.is_empty()

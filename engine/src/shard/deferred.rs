@@ -94,6 +94,11 @@ impl Deferred {
             .is_some_and(|(key, _)| key.0 == group)
     }
 
+    /// The groups with a deferred reply.
+    pub(super) fn groups(&self) -> BTreeSet<GroupId> {
+        self.callers.keys().map(|(group, _)| *group).collect()
+    }
+
     pub(super) fn has_holds(&self) -> bool {
         !self.holds.is_empty()
     }

@@ -25,6 +25,7 @@ mod lag;
 pub(crate) mod layout;
 mod mail;
 mod membership;
+mod monitor;
 mod panics;
 mod peers;
 mod persist;
@@ -142,6 +143,8 @@ pub(crate) struct Shard<S: Storage> {
     snapshots: Snapshots,
     membership: Membership<S>,
     balance: Balance,
+    monitor: net::health::Monitor,
+    rates: membership::rates::RequestRates,
     preferences: Preferences,
     /// The nodes that have connected since this shard started.
     peers_seen: BTreeSet<NodeId>,
@@ -204,6 +207,8 @@ impl<S: Storage> Shard<S> {
             membership: Membership::new(),
             // Half the outcome timeout is one election timeout.
             balance: Balance::new(limits.outcome_timeout_ticks / 2),
+            monitor: Default::default(),
+            rates: Default::default(),
             preferences: Preferences::default(),
             peers_seen: BTreeSet::new(),
             timed: None,

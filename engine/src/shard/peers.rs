@@ -130,6 +130,7 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn peer_down(&mut self, peer: impl Into<PeerShard>) {
         let peer = peer.into();
         self.balance.lost(peer);
+        self.monitor.disconnected((peer.node(), peer.shard()));
         self.raft.peer_shard_down(peer);
         self.close_forwarding(peer);
     }

@@ -53,7 +53,10 @@ impl<S: Storage> Shard<S> {
             (true, _) if !replica.parked.is_empty() && (is_held || to.follows_writes()) => {
                 self.park(group, op, to, until, io);
             }
-            (true, _) => self.submit(group, op, None, to, until, io),
+            (true, _) => {
+                self.rates.count(group);
+                self.submit(group, op, None, to, until, io);
+            }
             // An unreachable leader is about to be replaced, so park the request rather than
             // redirect the client to it.
             (false, Some(leader)) if leader != node && self.view.is_connected(leader) => {

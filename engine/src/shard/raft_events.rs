@@ -141,6 +141,7 @@ impl<S: Storage> Shard<S> {
             self.schedule_mail(group);
             self.preferences.note_leader(group, self.node);
             self.watch_new_leader(group, term);
+            self.rates.note_leader(group);
             tracing::info!(%group, %term, "became leader");
         }
         if leading || leader.is_some_and(|l| l != self.node) {

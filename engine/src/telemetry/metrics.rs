@@ -266,6 +266,8 @@ metrics! {
         shard_stalls: Counter,
         /// Notices received that a shard of a peer is stalled.
         busy_notices_received: Counter,
+        /// 1 while the shard has a slow or stalled disk, packet loss or an unapplied log.
+        impaired: Gauge,
     } and {
         scrub: ScrubMetrics,
     } then scrub() -> ScrubMetrics

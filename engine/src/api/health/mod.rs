@@ -31,6 +31,8 @@ pub enum ReplicaFault {
     Behind,
     /// Its node's WAL is out of space.
     DiskFull,
+    /// A WAL write of its node has not completed for two seconds.
+    DiskStalled,
 }
 
 impl fmt::Display for ReplicaFault {
@@ -42,6 +44,7 @@ impl fmt::Display for ReplicaFault {
             Self::Isolated => "isolated",
             Self::Behind => "behind",
             Self::DiskFull => "out of disk space",
+            Self::DiskStalled => "on a stalled disk",
         })
     }
 }
@@ -81,6 +84,7 @@ pub(crate) struct HealthReports {
     pub(crate) shards: BTreeMap<NodeId, BTreeMap<usize, ShardHealth>>,
     /// The nodes that do not support the request.
     pub(crate) unsupported: BTreeSet<NodeId>,
+    pub(crate) stalled_disks: BTreeSet<NodeId>,
 }
 
 /// The replicas of one group, by node.
@@ -171,6 +175,7 @@ impl HealthReports {
             (None, ..) if has_leader && member.node == view.node() => ReplicaFault::Unreachable,
             (Some(_), None, _) => ReplicaFault::Missing,
             (_, Some(ReplicaState::Stopped), _) => ReplicaFault::Stopped,
+            _ if self.stalled_disks.contains(&member.node) => ReplicaFault::DiskStalled,
             (_, Some(ReplicaState::Leaderless { .. }), _) if has_leader => ReplicaFault::Isolated,
             (.., Progress::Silent) => ReplicaFault::Isolated,
             (.., Progress::Behind) => ReplicaFault::Behind,

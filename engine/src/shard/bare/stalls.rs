@@ -1,8 +1,11 @@
-//! The inputs of a simulated shard that concern slow work.
+//! The inputs of a simulated shard that concern slow work and health.
 
+use std::time::Duration;
+
+use net::health::{LinkId, Monitor, Segments};
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
-use super::BareShard;
+use super::{BareShard, Bridge, ShardIo};
 use crate::api::slice::SliceLength;
 
 impl<S: Storage> BareShard<S> {
@@ -12,6 +15,25 @@ impl<S: Storage> BareShard<S> {
     pub fn limit_slices(&mut self, steps: u32) {
         self.shard.limits.lag_entries_max = steps.into();
         self.shard.limits = self.shard.limits.with_slice(SliceLength::Steps(steps));
+    }
+
+    /// Returns the health monitor.
+    #[doc(hidden)]
+    pub fn monitor(&mut self) -> &mut Monitor {
+        self.shard.monitor_mut()
+    }
+
+    /// Runs a check of the health monitor, and returns the reports to send.
+    #[doc(hidden)]
+    pub fn check_health(
+        &mut self,
+        now: Duration,
+        segments: impl Fn(LinkId) -> Option<Segments>,
+        io: &mut impl ShardIo,
+    ) -> Vec<(LinkId, Vec<u8>)> {
+        let reports = self.shard.check_health(now, segments);
+        self.shard.react_to_disk_health(&mut Bridge(io));
+        reports
     }
 
     /// Returns whether entries or reads of a group wait for a later time slice.

@@ -1,6 +1,9 @@
-//! Leader balancing. A shard transfers a few groups at a time to a peer whose leader count is lower
-//! by at least 2 and by at least 1/64. A shard that is draining or has a full disk transfers all
-//! its groups. The larger the difference, the sooner the next batch follows.
+//! Leader placement. A leader belongs on a voter with the lowest [penalty](net::health), so a shard
+//! transfers all the groups that have such a voter. One that is draining or has a full disk
+//! transfers all its groups.
+//!
+//! Among equal penalties, it transfers a few groups at a time to a peer whose leader count is lower
+//! by at least 2 and by at least 1/64. The larger the difference, the sooner the next batch.
 //!
 //! The counts are those that peers report. Peers that connected recently, lag or are draining
 //! receive no groups. The thresholds prevent oscillation and elections of little benefit.
@@ -10,9 +13,11 @@
 use std::collections::BTreeMap;
 
 use multi_raft::PeerShard;
+use net::health::Penalty;
 use raft_core::{GroupId, Index, NodeId, RaftCore, Storage, Tick};
 
 use super::control::ControlMessage;
+use crate::plant::Plant;
 use crate::shard::Shard;
 
 /// Maximum lag of a transfer target, in entries. It catches up before it takes over.
@@ -151,19 +156,17 @@ impl Balance {
         self.now.0 >= load.since.0 + 4 * self.interval && self.now >= load.backoff.until
     }
 
-    /// Whether `node` may receive `group`, whatever its load.
-    pub(super) fn accepts(&self, node: NodeId, group: GroupId) -> bool {
-        self.load_of(node, group).is_some_and(|(_, load)| self.is_settled(&load))
-    }
-
-    /// Returns the peer that should receive groups, and how many. The `skipped` ones can take none.
-    fn least_loaded(&self, led: u64, skipped: &[PeerShard]) -> Option<(PeerShard, u64)> {
-        let takers = self.peers.iter().filter(|(peer, load)| {
-            !load.draining && self.is_settled(load) && !skipped.contains(peer)
-        });
+    /// Returns the one of `targets` that should receive groups, and how many.
+    fn least_loaded(&self, led: u64, targets: &[PeerShard]) -> Option<(PeerShard, u64)> {
+        let takers = self.peers.iter().filter(|(peer, _)| targets.contains(peer));
         let (node, load) = takers.min_by_key(|(node, load)| (load.led, **node))?;
         let more = led.checked_sub(load.led).filter(|more| *more >= uneven_from(led))?;
         Some((*node, more / 2))
+    }
+
+    fn settled_peers(&self) -> impl Iterator<Item = PeerShard> {
+        let settled = self.peers.iter().filter(|(_, load)| !load.draining && self.is_settled(load));
+        settled.map(|(peer, _)| *peer)
     }
 
     /// Returns the ticks between batches at which `count` groups move in one interval.
@@ -184,7 +187,39 @@ impl Balance {
 impl<S: Storage> Shard<S> {
     /// Returns the balancer's next deadline.
     pub(in crate::shard) fn next_balance(&self) -> Option<Tick> {
-        self.balance.next_check(self.led, self.avoids_leading())
+        let next = self.balance.next_check(self.led, self.avoids_leading());
+        next.into_iter().chain(self.has_misplaced_leaders().then_some(self.balance.next)).min()
+    }
+
+    /// Whether this shard leads groups although it has a penalty.
+    fn has_misplaced_leaders(&self) -> bool {
+        self.monitor.penalty() != Penalty::default()
+            && self.led > 0
+            && self.preferences.allows_balancing()
+    }
+
+    fn is_no_worse(&self, peer: PeerShard) -> bool {
+        self.penalty_of(peer) <= self.monitor.penalty() || Plant::FlappingBalancer.is_enabled()
+    }
+
+    /// Whether `node` may receive `group`, whatever its load.
+    pub(super) fn accepts(&self, node: NodeId, group: GroupId) -> bool {
+        let target = self.balance.load_of(node, group);
+        target.is_some_and(|(peer, load)| self.balance.is_settled(&load) && self.is_no_worse(peer))
+    }
+
+    /// The peers that may receive groups to even out the load.
+    pub(super) fn balancing_targets(&self) -> Vec<PeerShard> {
+        let peers = self.balance.settled_peers().filter(|_| self.preferences.allows_balancing());
+        peers.filter(|peer| self.is_no_worse(*peer)).collect()
+    }
+
+    /// Whether a group that this shard leads may go to `peer` to even out the load.
+    pub(super) fn can_move(&self, group: GroupId, peer: PeerShard) -> bool {
+        peer.holds(group)
+            && !self.is_transferring(group)
+            && self.preferences.of(group).is_none()
+            && self.successors(group).any(|id| id == peer.node())
     }
 
     /// Whether this shard is draining or its disk is full.
@@ -232,23 +267,21 @@ impl<S: Storage> Shard<S> {
         let pause = if state.1 { SHORT_TICKS } else { self.balance.interval };
         self.balance.next = Tick(now.0 + pause);
         if state.1 {
-            return self.transfer_all();
-        }
-        if !self.preferences.allows_balancing() {
+            self.transfer_all(None);
             return;
         }
-        // A peer shard that shares only some of this shard's groups may have none that it leads.
-        let mut skipped = Vec::new();
-        while let Some((peer, count)) = self.balance.least_loaded(state.0, &skipped) {
-            let shares_all = peer.shards() == self.shards as u32;
+        if self.has_misplaced_leaders() && self.transfer_all(Some(self.monitor.penalty())) > 0 {
+            self.balance.next = Tick(now.0 + SHORT_TICKS);
+            return;
+        }
+        // The least loaded peer may have a replica of none of these groups.
+        let mut targets = self.balancing_targets();
+        while let Some((peer, count)) = self.balance.least_loaded(state.0, &targets) {
             if self.transfer_to(peer, count) > 0 {
                 self.balance.next = Tick(now.0 + self.balance.pause(state.0, count));
                 break;
             }
-            if shares_all {
-                break;
-            }
-            skipped.push(peer);
+            targets.retain(|target| *target != peer);
         }
     }
 
@@ -256,17 +289,17 @@ impl<S: Storage> Shard<S> {
     /// ended count toward the batch, so a slow peer sets the pace. Returns the size of the batch.
     fn transfer_to(&mut self, peer: PeerShard, count: u64) -> u64 {
         let node = peer.node();
-        let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
-        let (mut transferred, mut pending) = (0, 0);
+        let mut led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
+        led.sort_by_key(|group| self.may_be_hot(*group, peer));
+        let (mut transferred, mut pending, mut excess) = (0, 0, self.rate_excess(peer));
         for group in led.into_iter().filter(|group| peer.holds(*group)) {
             if transferred == count || transferred + pending == batch_max(self.led) {
                 break;
             }
             if self.is_transferring(group) {
                 pending += 1;
-            } else if self.preferences.of(group).is_none()
-                && self.successors(group).any(|id| id == node)
-            {
+            } else if self.hot_rate(group) <= excess && self.can_move(group, peer) {
+                excess = excess.saturating_sub(2 * self.hot_rate(group));
                 transferred += u64::from(self.raft.transfer_leader(group, node).is_ok());
             }
         }
@@ -281,29 +314,35 @@ impl<S: Storage> Shard<S> {
         self.raft.status(group).is_some_and(|status| status.transfer.is_some())
     }
 
-    /// Transfers each group to its least loaded eligible voter.
-    fn transfer_all(&mut self) {
+    /// Transfers each group to the eligible voter with the lowest penalty, and then load. With a
+    /// `limit`, that penalty must be lower. Returns the number of transfers.
+    fn transfer_all(&mut self, limit: Option<Penalty>) -> u64 {
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
+        let is_stalled = self.monitor.impairment() == Some(net::Impairment::StalledDisk);
+        let can_vote = self.membership.draining || limit.is_some() && !is_stalled;
         let mut transferred = 0;
         for group in led {
             if transferred == DRAIN_TRANSFERS_MAX {
-                return;
+                break;
             }
-            if self.is_transferring(group)
-                || !self.membership.draining && !self.can_elect_alone(group)
-            {
+            if self.is_transferring(group) || !can_vote && !self.can_elect_alone(group) {
                 continue;
             }
             let loads = self.successors(group).filter_map(|id| self.balance.load_of(id, group));
-            let Some((peer, _)) = loads.min_by_key(|(_, load)| self.balance.drain_rank(load))
-            else {
-                continue;
+            let targets = loads.filter(|(peer, load)| {
+                limit.is_none_or(|it| self.penalty_of(*peer) < it && self.now >= load.backoff.until)
+            });
+            let rank = |(peer, load): &(PeerShard, Load)| {
+                let (failed_at, led) = self.balance.drain_rank(load);
+                (failed_at, self.penalty_of(*peer), led)
             };
+            let Some((peer, _)) = targets.min_by_key(rank) else { continue };
             if self.raft.transfer_leader(group, peer.node()).is_ok() {
                 transferred += 1;
                 self.balance.note_transfers(peer, 1);
             }
         }
+        transferred
     }
 
     /// Returns the eligible transfer targets of a group that this node leads.
@@ -335,7 +374,9 @@ mod tests {
     use super::*;
 
     fn least_loaded(balance: &Balance, led: u64) -> Option<(NodeId, u64)> {
-        balance.least_loaded(led, &[]).map(|(peer, count)| (peer.node(), count))
+        balance
+            .least_loaded(led, &Vec::from_iter(balance.settled_peers()))
+            .map(|(peer, count)| (peer.node(), count))
     }
 
     fn balance(at: u64, loads: &[(u64, u64, bool)]) -> Balance {

@@ -18,6 +18,7 @@ pub(super) mod inactive;
 mod lifecycle;
 pub(super) mod preference;
 mod publish;
+pub(super) mod rates;
 mod records;
 pub(super) mod redistribute;
 pub(super) mod repair;

@@ -67,7 +67,7 @@ impl<S: Storage> Shard<S> {
                 let leads = self.replicas.get(group).is_some_and(|replica| replica.leading);
                 let is_wanted = leads && self.preferences.of(group) == Some(to);
                 let can_lead = self.successors(group).any(|it| it == to);
-                let is_ready = is_wanted && can_lead && self.balance.accepts(to, group);
+                let is_ready = is_wanted && can_lead && self.accepts(to, group);
                 if is_ready && transfers < TRANSFERS_MAX && !self.is_transferring(group) {
                     transfers += usize::from(self.raft.transfer_leader(group, to).is_ok());
                 }

@@ -32,6 +32,13 @@ impl<S: Storage> Shard<S> {
         self.append_record(record, acks, io);
     }
 
+    /// Writes a record that changes nothing, so that the disk can be timed.
+    pub(in crate::shard) fn probe_disk(&mut self, io: &mut impl Effects) {
+        if !self.failed && !self.is_founding() {
+            self.record(&Record::Begun, Vec::new(), io);
+        }
+    }
+
     fn append_record(&mut self, record: &Record, acks: Vec<Ack>, io: &mut impl Effects) {
         let index = self.membership.next;
         let (hard, entry) = record.entry(index);

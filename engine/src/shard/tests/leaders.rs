@@ -20,6 +20,10 @@ struct Nodes {
     transfers: usize,
     /// This node declines every transfer.
     declining: Option<NodeId>,
+    /// The number of groups, if it is not [`GROUPS`]. The nodes then run health checks.
+    groups: Option<u64>,
+    /// The requests per tick that the leaders of some groups get.
+    hot: Vec<(u64, usize)>,
 }
 
 impl Nodes {
@@ -29,7 +33,7 @@ impl Nodes {
         let specs = (1..=3).map(|id| NodeSpec { id: NodeId(id), peer_addr, client_addr: None });
         let config = EngineConfig::new(node, specs.collect(), "unused");
         assert_eq!(config.election_timeout_ticks, TIMEOUT);
-        let groups = (1..=GROUPS).map(|group| GroupSpec {
+        let groups = (1..=self.groups.unwrap_or(GROUPS)).map(|group| GroupSpec {
             id: GroupId(group),
             replicas: (0..3).map(|place| NodeId((group + place) % 3 + 1)).collect(),
         });
@@ -45,6 +49,8 @@ impl Nodes {
         for (peer, (other, _)) in &mut self.running {
             connect(&mut shard, *peer);
             connect(other, node);
+            shard.monitor.connected((*peer, 0), self.groups.is_some(), false);
+            other.monitor.connected((node, 0), self.groups.is_some(), false);
         }
         self.running.insert(node, (shard, world));
     }
@@ -56,6 +62,12 @@ impl Nodes {
             let (shard, world) = self.running.get_mut(&from).unwrap();
             shard.advance_to(Tick(shard.now.0 + 1));
             shard.durable(world.mark);
+            for (group, requests) in self.hot.iter().map(|(id, count)| (GroupId(*id), *count)) {
+                let leads = shard.replica(group).unwrap().leading;
+                (0..requests).filter(|_| leads).for_each(|_| shard.rates.count(group));
+            }
+            let now = Duration::from_millis(10 * shard.now.0);
+            let reports = shard.monitor.is_due(now).then(|| shard.check_health(now, |_| None));
             shard.turn(world);
             let sent = std::mem::take(&mut world.sent);
             let beats = std::mem::take(&mut world.beats);
@@ -71,6 +83,9 @@ impl Nodes {
                         }
                         _ => shard.step(*group, from, message.clone()),
                     }
+                }
+                for (_, report) in reports.iter().flatten().filter(|(to, _)| to.0 == *node) {
+                    assert!(shard.monitor.receive((from, 0), report, now));
                 }
                 for (_, beat) in beats.iter().filter(|m| m.0 == *node) {
                     shard.step_node(from.into(), beat.clone());
@@ -156,4 +171,56 @@ fn declined_transfers_are_repeated_with_backoff() {
     nodes.declining = None;
     nodes.pass(30 * TIMEOUT);
     assert!(nodes.led()[2].abs_diff(GROUPS / 3) < GROUPS / 3 / 64, "{:?}", nodes.led());
+}
+
+fn started(groups: u64) -> Nodes {
+    let mut nodes = Nodes { groups: Some(groups), ..Nodes::default() };
+    (1..=3).for_each(|id| nodes.start(id));
+    nodes.pass(5 * TIMEOUT);
+    nodes
+}
+
+#[test]
+fn a_node_without_replicas_does_not_stop_the_balancing() {
+    let mut nodes = started(18);
+    nodes.running.values_mut().for_each(|(shard, _)| shard.balance.heard(NodeId(4), 0, false));
+    nodes.pass(5 * TIMEOUT + 1);
+    for (shard, _) in nodes.running.values_mut() {
+        // Only the leader of each group succeeds.
+        (1..=12).for_each(|group| _ = shard.raft.transfer_leader(GroupId(group), NodeId(1)));
+    }
+    nodes.pass(TIMEOUT / 2);
+    assert_eq!(nodes.led(), [14, 2, 2]);
+    nodes.pass(6 * TIMEOUT);
+    assert_eq!(nodes.led(), [6, 6, 6]);
+}
+
+#[test]
+fn hot_groups_spread_over_the_nodes_and_then_stay() {
+    // Node 1 leads them all at first.
+    let mut nodes = Nodes { hot: vec![(3, 50), (6, 40), (9, 60)], ..started(9) };
+    nodes.pass(100 * TIMEOUT);
+    let view = Arc::clone(&nodes.running[&NodeId(1)].0.view);
+    let leaders = BTreeSet::from([3, 6, 9].map(|group| view.leader(GroupId(group))));
+    assert_eq!((leaders.len(), nodes.led()), (3, vec![3, 3, 3]));
+    let transfers = nodes.transfers;
+    nodes.hot = vec![(3, 500), (1, 7), (2, 7), (4, 7), (5, 7)];
+    nodes.pass(100 * TIMEOUT);
+    assert_eq!(nodes.transfers, transfers, "no transfer helps a single hot group");
+}
+
+#[test]
+fn a_former_leader_with_a_stalled_disk_gives_up_its_deferred_replies() {
+    let mut nodes = started(3);
+    let (shard, world) = nodes.running.get_mut(&NodeId(1)).unwrap();
+    // It leads only group 3.
+    for group in [1, 3] {
+        shard.defer(GroupId(group), LogId::default(), super::cluster::caller(group, false));
+    }
+    shard.monitor.disk().submitted(u64::MAX, Duration::from_secs(4));
+    for (second, waiting) in [(5, &[1, 3][..]), (6, &[3])] {
+        shard.check_health(Duration::from_secs(second), |_| None);
+        shard.react_to_disk_health(world);
+        assert_eq!(Vec::from_iter(shard.deferred.groups().iter().map(|it| it.0)), waiting);
+    }
 }

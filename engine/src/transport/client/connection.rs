@@ -1,6 +1,9 @@
 //! One client connection: protocol callbacks, flow control and eviction.
 
+mod buffers;
+
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -10,6 +13,7 @@ use super::shared::Shared;
 use super::slow_sender::SlowSenderGuard;
 use super::throttle::{Backlog, Demand, Traffic};
 use super::{ClientIo, Done, slow_sender, throttle};
+use crate::api::connection_stats::ConnectionStats;
 use crate::api::protocol::{Protocol, ProtocolContext, Ticket};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::Op;
@@ -19,18 +23,16 @@ use crate::api::waker::ConnectionWaker;
 const INPUT_BYTES_MAX: usize = 8 << 20;
 /// An incomplete command of up to this many bytes never causes an eviction.
 const INPUT_BYTES_FREE: usize = 64 << 10;
-/// How long a connection stays open after a protocol error.
+/// How long a connection stays open after a protocol error or at shutdown. With unread input, the
+/// close is a reset, which discards the replies that have not arrived.
 const LINGER: Duration = Duration::from_millis(100);
-/// A client that is owed the reply to a write is evicted only after reading nothing for this long.
-const STALL: Duration = Duration::from_secs(5);
-/// The interval between checks for that.
-const STALL_CHECK: Duration = Duration::from_millis(100);
 
 /// The connection of one client.
 pub(super) struct Connection {
     key: u64,
     pub(super) socket: SocketId,
     peer: SocketAddr,
+    stats: Arc<ConnectionStats>,
     protocol: Box<dyn Protocol>,
     outstanding: usize,
     /// Bytes of the requests in flight.
@@ -98,12 +100,15 @@ impl Connection {
         key: u64,
         socket: SocketId,
         peer: SocketAddr,
-        protocol: Box<dyn Protocol>,
+        stats: Arc<ConnectionStats>,
+        mut protocol: Box<dyn Protocol>,
     ) -> Self {
+        protocol.on_open(Arc::clone(&stats));
         Self {
             key,
             socket,
             peer,
+            stats,
             protocol,
             outstanding: 0,
             bytes: 0,
@@ -164,11 +169,26 @@ impl Connection {
         sockets.close(self.socket, false);
     }
 
+    /// Closes the connection if no command is in progress or ready to start. Returns whether it is
+    /// closed.
+    pub(super) fn close_if_finished(&mut self, now: Instant, shared: &mut Shared) -> bool {
+        let has_input = self.resuming || self.unread > 0 && (self.waiting || self.paused);
+        if !(self.closing || has_input || self.awaits_outcome() || self.has_buffered_replies()) {
+            self.closing = true;
+            self.pause_until(now + LINGER, shared);
+        }
+        self.closing && !self.paused
+    }
+
     pub(super) fn received(&mut self, shared: &mut Shared, io: &mut ClientIo<'_>) {
         // The buffer still includes the bytes left unconsumed earlier.
-        let there = io.sockets.input(self.socket).map_or(0, |input| input.len());
+        let there = io.sockets.input(self.socket).map_or(0, |input| {
+            input.truncate(if shared.is_stopping { self.unread } else { usize::MAX });
+            input.len()
+        });
         let bytes = there.saturating_sub(self.unread);
         shared.metrics.client_bytes_in.add(bytes as u64);
+        self.stats.total_input_bytes.add(bytes as u64);
         self.note_unread(there, shared);
         self.feed(shared, io);
         let partial = self.unread > 0 && !self.held && !self.closing;
@@ -205,7 +225,7 @@ impl Connection {
     pub(super) fn feed(&mut self, shared: &mut Shared, io: &mut ClientIo<'_>) {
         let is_coming = self.reads_ahead && !self.closing && io.sockets.has_more(self.socket);
         let can_wait = !self.has_buffered_replies() && !shared.serving;
-        if is_coming && can_wait && shared.may_read_ahead(self.unread) {
+        if is_coming && can_wait && !shared.is_stopping && shared.may_read_ahead(self.unread) {
             // Read ahead first: a client that is served as fast as it is read never shows a
             // backlog.
             self.held = true;
@@ -288,6 +308,7 @@ impl Connection {
             self.set_timer(io.now.checked_add(delay.max(Duration::from_nanos(1))), shared);
         }
         shared.metrics.client_bytes_out.add(bytes_out as u64);
+        self.stats.total_output_bytes.add(bytes_out as u64);
         let weight =
             throttle::weight(bytes_in, shared.submitted.iter().map(|(_, op, _)| op), bytes_out);
         let backlog = Backlog {
@@ -299,6 +320,7 @@ impl Connection {
         };
         self.reads_ahead = self.throttle(weight, backlog, shared, io);
         self.submit_requests(&forwarded, shared, io);
+        self.stats.request_bytes.set(self.bytes as u64);
         let call = Call { feeding, consumed: bytes_in > 0, full, shard_full, closing };
         self.settle(call, input, io.now, shared, io.sockets);
         if self.asked_hold && bytes_in > 0 && !self.awaits_outcome() {
@@ -421,36 +443,6 @@ impl Connection {
             // Do not flush to a client that is not reading, nor while others may wait for this one.
             sockets.close(self.socket, !output_exceeded && !self.has_delegated);
         }
-    }
-
-    /// Applies the output limits. While a write's reply is owed, they pause the client's input
-    /// instead, for as long as it keeps reading.
-    fn must_evict_for_output(&mut self, now: Instant, shared: &mut Shared) -> bool {
-        let limits = &shared.limits;
-        let is_over = self.output_bytes > limits.connection_output_bytes_max
-            || self.output_bytes > limits.connection_output_bytes
-                && shared.output_bytes > limits.door_output_bytes;
-        if !(is_over && self.owes_write) {
-            self.stalled = None;
-            return is_over;
-        }
-        self.pause_until(now + STALL_CHECK, shared);
-        let unsent = self.output_bytes - self.kept;
-        self.stalled.take_if(|(before, _)| *before != unsent);
-        now >= self.stalled.get_or_insert((unsent, now)).1 + STALL
-    }
-
-    fn note_unread(&mut self, unread: usize, shared: &mut Shared) {
-        shared.unread = shared.unread - self.unread + unread;
-        self.unread = unread;
-        self.unread_peak = self.unread_peak.max(unread);
-    }
-
-    /// Updates the output accounting, given the socket's unsent bytes.
-    fn note_output(&mut self, unsent: usize, shared: &mut Shared) {
-        shared.output_bytes = shared.output_bytes - self.output_bytes + unsent + self.kept;
-        self.output_bytes = unsent + self.kept;
-        self.owes_write &= self.awaits_outcome() || self.output_bytes > 0;
     }
 
     fn feed_soon(&mut self, shared: &mut Shared) {

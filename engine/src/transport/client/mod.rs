@@ -20,6 +20,7 @@ use net::{ClientTls, Secure, SocketId, Sockets, TlsError};
 use self::connection::{Callback, Connection};
 use self::shared::Shared;
 use self::worker::Worker;
+use crate::api::connection_stats::ConnectionStats;
 use crate::api::limits::Limits;
 use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory, Ticket};
 use crate::api::reply::Request;
@@ -101,6 +102,21 @@ impl Connections {
         taking && self.by_key.values().any(Connection::has_buffered_replies)
     }
 
+    /// Discards all further input.
+    pub(crate) fn stop_input(&mut self) {
+        self.shared.is_stopping = true;
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.shared.is_stopping
+    }
+
+    /// Closes the connections whose commands have all been served. Returns whether all are closed.
+    pub(crate) fn close_finished(&mut self, now: Instant) -> bool {
+        let all = self.by_key.values_mut();
+        all.fold(true, |are_closed, it| it.close_if_finished(now, &mut self.shared) & are_closed)
+    }
+
     /// Returns the number of connections.
     pub(crate) fn len(&self) -> usize {
         self.by_key.len()
@@ -117,11 +133,17 @@ impl Connections {
     }
 
     /// Registers a connection.
-    pub(crate) fn add(&mut self, socket: SocketId, peer: SocketAddr, make: &ProtocolFactory) {
+    pub(crate) fn add(
+        &mut self,
+        socket: SocketId,
+        peer: SocketAddr,
+        stats: ConnectionStats,
+        make: &ProtocolFactory,
+    ) {
         self.next += 1;
         let (key, shard) = (self.next, self.shared.shard);
         let protocol = make(ConnectionInfo { id: key << SHARD_BITS | shard as u64, peer, shard });
-        self.by_key.insert(key, Connection::new(key, socket, peer, protocol));
+        self.by_key.insert(key, Connection::new(key, socket, peer, stats.into(), protocol));
         self.keys.insert(socket, key);
     }
 

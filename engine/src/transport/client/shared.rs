@@ -44,6 +44,8 @@ pub(super) struct Shared {
     pub(super) waiting: VecDeque<u64>,
     /// The connection being fed was taken from `waiting`.
     pub(super) serving: bool,
+    /// The node is shutting down, and discards new input.
+    pub(super) is_stopping: bool,
     /// Held connections that may continue.
     pub(super) resume: VecDeque<u64>,
     /// Paused connections, by deadline.
@@ -77,6 +79,7 @@ impl Shared {
             log_limiter: LogLimiter::new(),
             waiting: VecDeque::new(),
             serving: false,
+            is_stopping: false,
             resume: VecDeque::new(),
             paused: BTreeSet::new(),
             timers: BTreeSet::new(),

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, Outbox, OutboxLimits,
     REVERSE_DIAL_WAIT, Session, SocketId,
 };
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
+use super::paths::Inquiry;
 use super::recent_appends::RecentAppends;
 use crate::api::view::NodeSpec;
 use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
@@ -44,6 +46,13 @@ pub(super) struct PeerConnection {
     /// The number of failed dials, which selects the next of the peer's addresses.
     pub(super) failed_dials: usize,
     pub(super) state: State,
+    /// The current socket goes through a third node.
+    pub(super) is_relayed: bool,
+    pub(super) finder: PathFinder,
+    pub(super) inquiry: Option<Inquiry>,
+    pub(super) failed_inquiries: usize,
+    /// The number of connections that this shard has relayed to the peer.
+    pub(super) relays: usize,
     pub(super) backoff: Backoff,
     pub(super) outbox: Outbox,
     pub(super) inbox: Inbox,
@@ -104,6 +113,11 @@ impl PeerConnection {
             number,
             addr,
             failed_dials: 0,
+            is_relayed: false,
+            finder: PathFinder::default(),
+            inquiry: None,
+            failed_inquiries: 0,
+            relays: 0,
             state: State::Down { again: None },
             backoff: Backoff::new(own.0 << 32 | peer.node().0 << 16 | u64::from(number)),
             outbox: Outbox::new(outbox),
@@ -181,11 +195,14 @@ impl PeerConnection {
         self.unheard_since.map(|since| since + SILENCE_MAX + self.grace)
     }
 
-    pub(super) fn up(&mut self, socket: SocketId, hello: &Hello) {
-        tracing::info!(peer = %self.peer.node(), connection = self.number, "peer connected");
+    pub(super) fn up(&mut self, socket: SocketId, hello: &Hello, is_relayed: bool) {
+        self.is_relayed = is_relayed;
+        let path = if self.is_relayed { " through a relay" } else { "" };
+        tracing::info!(peer = %self.peer.node(), connection = self.number, "peer connected{path}");
         self.state = State::Up { socket };
         self.metrics.ups.add(1);
         self.backoff.reset();
+        self.failed_inquiries = 0;
         self.outbox.clear();
         self.inbox = Inbox::new();
         self.bulk.clear();
@@ -206,6 +223,6 @@ impl PeerConnection {
         // Connection 0 carries the node table, from which the peer learns where to dial the others.
         let reverse = (self.number == 0).then(|| now + REVERSE_DIAL_WAIT);
         let again = (own < self.peer.node()).then(|| now + self.backoff.next_wait()).or(reverse);
-        self.state = State::Down { again };
+        (self.state, self.is_relayed) = (State::Down { again }, false);
     }
 }

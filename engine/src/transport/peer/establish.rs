@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
+use net::relay::FEATURE_RELAYED;
 use net::{
     FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SessionEvent, SocketId,
     Sockets, Tls,
@@ -49,7 +50,7 @@ fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
 
 /// Returns the number that selects the address of the next dial, and its TLS. If TLS is optional,
 /// each address is tried with and then without it.
-fn plan_dial(tls: Option<&Tls>, failed_dials: usize) -> (usize, Option<&Tls>) {
+pub(super) fn plan_dial(tls: Option<&Tls>, failed_dials: usize) -> (usize, Option<&Tls>) {
     match tls {
         Some(tls) if tls.is_optional() => {
             (failed_dials / 2, (failed_dials % 2 == 0).then_some(tls))
@@ -143,7 +144,8 @@ impl PeerConnections {
         }
         let known = self.peers.incarnation(peer).unwrap_or(0);
         let reverse = if peer < self.own.node { FEATURE_REVERSE_DIAL } else { 0 };
-        let features = self.own.features | reverse;
+        let relayed = if connection.is_relayed { FEATURE_RELAYED } else { 0 };
+        let features = self.own.features | reverse | relayed;
         let hello = Hello { shard: connection.number, features, ..self.own };
         let mut session = Session::dial(hello, peer).not_before(known);
         self.hello.clear();
@@ -238,6 +240,8 @@ impl PeerConnections {
         sockets: &mut Sockets,
     ) -> Option<usize> {
         self.peers.observe(hello);
+        let is_relayed = hello.features & FEATURE_RELAYED != 0
+            || self.connections.iter().any(|c| c.is_relayed && c.socket() == Some(socket));
         self.adapt(hello, socket, sockets);
         let peer = PeerShard::new(hello.node, hello.shard, hello.shards);
         let place = self.connections.iter().position(|c| c.peer == peer)?;
@@ -245,7 +249,8 @@ impl PeerConnections {
             sockets.close(old, false);
         }
         sockets.set_recv_bytes(socket, RECV_BYTES);
-        self.connections[place].up(socket, hello);
+        self.connections[place].cancel_inquiry(sockets);
+        self.connections[place].up(socket, hello, is_relayed);
         self.connections[place].metrics.up.set(self.is_up(hello.node).into());
         if self.own.node < hello.node {
             for other in self.connections.iter_mut().filter(|c| c.peer.node() == hello.node) {
@@ -269,6 +274,7 @@ impl PeerConnections {
             if let Some(old) = former.socket().filter(|old| *old != socket) {
                 sockets.close(old, false);
             }
+            former.cancel_inquiry(sockets);
             self.lost.extend(former.is_up().then_some(former.peer));
             appended.append(&mut former.recent_appends.take());
         }

@@ -2,7 +2,7 @@
 //!
 //! Each must send one hello, and nothing else, within five seconds. It then becomes a peer
 //! connection of this shard, moves to the shard that the hello names, or is rejected. A hello
-//! with zero shards is an inquiry or a busy notice: it only gets a reply.
+//! with zero shards is an inquiry or a busy notice, which only gets a reply, or a relay request.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -108,6 +108,9 @@ impl Handshakes {
             Ok(Some(hello)) if !sockets.speaks_for(id, hello.node) => {
                 Err(Refusal::Certificate { node: hello.node })
             }
+            Ok(Some(hello)) if hello.relay_target().is_some() => {
+                net::relay::validate(&hello, own, peers).map(|()| hello)
+            }
             Ok(Some(hello)) => {
                 if let Some(mut reply) = own.reply_to_inquiry(&hello, versions) {
                     self.by_socket.remove(&id);
@@ -129,7 +132,10 @@ impl Handshakes {
             Err(refusal) => Err(refusal),
         };
         match hello {
-            Ok(hello) if hello.shard % own.shards == own.shard => {
+            // A relay needs the socket without its TLS session, even on this shard.
+            Ok(hello)
+                if hello.shard % own.shards == own.shard && hello.relay_target().is_none() =>
+            {
                 self.by_socket.remove(&id);
                 HandshakeEvent::Ours(hello)
             }

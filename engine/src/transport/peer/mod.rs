@@ -8,7 +8,9 @@
 mod connection;
 mod establish;
 pub(crate) mod handshake;
+mod paths;
 mod recent_appends;
+pub(crate) mod relay;
 
 use std::time::Instant;
 
@@ -99,7 +101,7 @@ impl PeerConnections {
         sockets: &mut Sockets,
     ) {
         let own = self.own;
-        self.connections.retain(|connection| {
+        self.connections.retain_mut(|connection| {
             let kept = connection.is_wanted(nodes);
             if !kept {
                 tracing::info!(
@@ -107,6 +109,7 @@ impl PeerConnections {
                     "peer connection removed"
                 );
                 connection.socket().into_iter().for_each(|socket| sockets.close(socket, false));
+                connection.cancel_inquiry(sockets);
                 // A node that has only moved keeps its incarnation, which fences its old process.
                 if nodes.iter().all(|node| node.id != connection.peer.node()) {
                     self.peers.expel(connection.peer.node());
@@ -283,7 +286,7 @@ impl PeerConnections {
                 self.is_congested = true;
                 continue;
             }
-            // A shorter queue has refused nothing.
+            // `push_forwarding` refuses a chunk only if the queue is longer than this.
             self.is_congested |= connection.bulk.len() >= BULK_BYTES_MAX / 4;
             if let Some(output) = sockets.output(socket) {
                 let before = output.len();
