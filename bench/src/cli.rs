@@ -58,7 +58,7 @@ pub(crate) enum Suite {
     Cost(CostArgs),
     /// Measure write latency while a restarted node catches up.
     Catchup(CatchupArgs),
-    /// Measure write latency while a node is killed or paused.
+    /// Measure write latency while a node is down, slow or half reachable.
     Faults(FaultsArgs),
     /// Measure write latency and copy rate while a group splits, against Valkey.
     Reshard(ReshardArgs),

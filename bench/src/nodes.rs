@@ -10,6 +10,7 @@ use clap::Args;
 
 use crate::error::{BenchError, Tried};
 use crate::load::ask;
+use crate::network::Network;
 use crate::peers::{FlaredbOptions, Running, flaredb_program};
 use crate::process::{Scratch, Server, free_ports, local};
 
@@ -57,6 +58,17 @@ pub(crate) struct NodesArgs {
 }
 
 impl NodesArgs {
+    /// Starts FlareDB on each node of `network`.
+    pub(crate) fn start_on(
+        &self,
+        dir: &std::path::Path,
+        network: &Network,
+        cores: u16,
+    ) -> Result<Running, BenchError> {
+        let settings = format!("cores = {cores}\n{}", self.settings.join("\n"));
+        crate::peers::flaredb::start_nodes(dir, network, self.flaredb.clone(), &settings)
+    }
+
     /// Creates a temporary directory on the disk under test.
     pub(crate) fn scratch(&self, name: &str) -> Result<Scratch, BenchError> {
         Scratch::new(&self.dir, name)

@@ -40,7 +40,7 @@ pub(crate) use keys::{Keys, key};
 pub(crate) use nats::{STREAMS, request as nats_request};
 pub(crate) use prepared::Prepared;
 pub(crate) use resp::{Conversation, Reply, ask, command};
-pub(crate) use serial::run_serial;
+pub(crate) use serial::{SerialClient, run_serial};
 pub(crate) use slots::{SLOTS, slot};
 pub(crate) use wire::Dialect;
 pub(crate) use workload::{Access, Shape, Workload, sample_keys};

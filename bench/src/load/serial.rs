@@ -1,12 +1,12 @@
 //! The latency of an otherwise idle system: one operation at a time, on each endpoint in turn.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-use super::wire::wire;
+use super::wire::{Wire, wire};
 use super::workload::Chooser;
 use super::{Errors, Plan, STALL, Target, histogram, key};
 use crate::error::{BenchError, Tried};
@@ -19,32 +19,11 @@ pub(crate) fn run_serial(
     samples: u16,
 ) -> Result<(Histogram<u64>, Errors), BenchError> {
     let (mut latency, mut errors) = (histogram()?, Errors::default());
-    let mut chooser = Chooser::new(plan.workload, plan.access, plan.keys.count(), (0, 1));
-    for (client, address) in target.endpoints.iter().enumerate() {
-        let mut stream = TcpStream::connect(address).tried(format!("connecting to {address}"))?;
-        stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
-        stream.set_read_timeout(Some(STALL)).tried("setting the read timeout")?;
-        let mut wire = wire(target.dialect, plan, client);
-        let (mut input, mut output, mut chunk) = (Vec::new(), Vec::new(), [0; 4096]);
-        wire.greet(&mut output);
+    for (number, address) in target.endpoints.iter().enumerate() {
+        let mut client = SerialClient::connect(target, *address, plan, number)?;
         for sample in 0..=samples {
-            let Some((op, number)) = chooser.choose(&mut None) else { break };
-            wire.encode(op, &[&key(number)], &mut output);
-            wire.end_batch(&mut output);
             let start = Instant::now();
-            let error = loop {
-                stream.write_all(&std::mem::take(&mut output)).tried("sending an operation")?;
-                match stream.read(&mut chunk).tried("waiting for a reply")? {
-                    0 => return Err(BenchError::Answer("the connection was closed".to_owned())),
-                    read => input.extend_from_slice(&chunk[..read]),
-                }
-                let mut decoded = wire.decode(&input, &mut output)?;
-                input.drain(..decoded.consumed);
-                if decoded.answers > 0 {
-                    break decoded.errors.pop();
-                }
-            };
-            match error {
+            match client.call()? {
                 Some(error) => errors.record(error),
                 None if sample > 0 => latency.saturating_record(start.elapsed().as_nanos() as u64),
                 None => {}
@@ -52,4 +31,52 @@ pub(crate) fn run_serial(
         }
     }
     Ok((latency, errors))
+}
+
+/// A connection with one operation in flight.
+pub(crate) struct SerialClient {
+    stream: TcpStream,
+    wire: Box<dyn Wire>,
+    chooser: Chooser,
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+impl SerialClient {
+    pub(crate) fn connect(
+        target: &Target,
+        address: SocketAddr,
+        plan: &Plan,
+        number: usize,
+    ) -> Result<Self, BenchError> {
+        let stream = TcpStream::connect(address).tried(format!("connecting to {address}"))?;
+        stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
+        stream.set_read_timeout(Some(STALL)).tried("setting the read timeout")?;
+        let (mut wire, mut output) = (wire(target.dialect, plan, number), Vec::new());
+        wire.greet(&mut output);
+        let chooser = Chooser::new(plan.workload, plan.access, plan.keys.count(), (0, 1));
+        Ok(Self { stream, wire, chooser, input: Vec::new(), output })
+    }
+
+    /// Runs the next operation, and returns the server's error if it has failed.
+    pub(crate) fn call(&mut self) -> Result<Option<String>, BenchError> {
+        let Self { stream, wire, chooser, input, output } = self;
+        let exhausted = || BenchError::Usage("the workload has no more operations".to_owned());
+        let ((op, number), mut chunk) =
+            (chooser.choose(&mut None).ok_or_else(exhausted)?, [0; 4096]);
+        wire.encode(op, &[&key(number)], output);
+        wire.end_batch(output);
+        loop {
+            stream.write_all(&std::mem::take(output)).tried("sending an operation")?;
+            match stream.read(&mut chunk).tried("waiting for a reply")? {
+                0 => return Err(BenchError::Answer("the connection was closed".to_owned())),
+                read => input.extend_from_slice(&chunk[..read]),
+            }
+            let mut decoded = wire.decode(input, output)?;
+            input.drain(..decoded.consumed);
+            if decoded.answers > 0 {
+                return Ok(decoded.errors.pop());
+            }
+        }
+    }
 }

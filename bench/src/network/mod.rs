@@ -4,6 +4,9 @@ mod relay;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use self::relay::Relay;
@@ -26,6 +29,7 @@ pub(crate) struct Addresses {
 #[derive(Debug)]
 pub(crate) struct Network {
     nodes: Vec<Addresses>,
+    has_gids: bool,
     _relay: Option<Relay>,
 }
 
@@ -42,7 +46,26 @@ impl Network {
         let nodes: Vec<_> = free_ports(5 * nodes)?.chunks(5).map(addresses).collect();
         let routes = nodes.iter().map(|node| (node.peer, node.listen_peer));
         let relay = (!rtt.is_zero()).then(|| Relay::start(routes, rtt / 2));
-        Ok(Self { _relay: relay.transpose().tried("starting the relay")?, nodes })
+        Ok(Self { _relay: relay.transpose().tried("starting the relay")?, nodes, has_gids: false })
+    }
+
+    /// Runs each node under a group ID of its own, by which a firewall knows its connections.
+    pub(crate) fn with_gids(self) -> Self {
+        Self { has_gids: true, ..self }
+    }
+
+    /// Returns that group ID. Nodes count from 0.
+    pub(crate) fn gid(node: usize) -> u32 {
+        60_000 + node as u32
+    }
+
+    /// Returns the command that starts the server of a node.
+    pub(crate) fn command(&self, node: usize, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        if self.has_gids {
+            command.gid(Self::gid(node));
+        }
+        command
     }
 
     pub(crate) fn nodes(&self) -> &[Addresses] {

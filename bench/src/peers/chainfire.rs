@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub(crate) fn start(
     let program = binary.map_or_else(find, Ok)?;
     let mut servers = Vec::new();
     for (id, node) in (1..).zip(network.nodes()) {
-        let data = folder.join(format!("chainfire-{id}"));
+        let data = folder.join(format!("node-{id}"));
         let mut text = format!(
             "node = {id}\ncluster = \"bench\"\ndata = {data:?}\nlog = \"warn\"\n\
              quota_bytes = 8589934592\n"
@@ -49,7 +48,7 @@ pub(crate) fn start(
         }
         let config = data.with_extension("toml");
         fs::write(&config, text + &network.members_toml()).tried("writing a config file")?;
-        let mut command = Command::new(&program);
+        let mut command = network.command(id - 1, &program);
         command.arg("start").arg("--config").arg(&config);
         let log = folder.join(format!("chainfire-{id}.log"));
         servers.push(Server::start("chainfire", &mut command, log)?);

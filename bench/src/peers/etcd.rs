@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub(crate) fn start(folder: &Path, network: &Network) -> Result<Running, BenchEr
     for (n, node) in nodes() {
         let [client, peer, listen_peer] =
             [node.client, node.peer, node.listen_peer].map(|address| format!("http://{address}"));
-        let mut command = Command::new(&program);
+        let mut command = network.command(n, &program);
         command
             .args(["--name", &format!("n{n}"), "--log-level", "warn"])
             .args(["--listen-client-urls", &client])
@@ -38,7 +37,7 @@ pub(crate) fn start(folder: &Path, network: &Network) -> Result<Running, BenchEr
             .args(["--initial-cluster-state", "new"])
             .args(["--quota-backend-bytes", BACKEND_BYTES])
             .arg("--data-dir")
-            .arg(folder.join(format!("etcd-{n}")));
+            .arg(folder.join(format!("node-{}", n + 1)));
         let log = folder.join(format!("etcd-{n}.log"));
         servers.push(Server::start("etcd", &mut command, log)?);
     }

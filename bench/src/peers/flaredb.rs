@@ -61,7 +61,7 @@ pub(crate) fn start_nodes(
         );
         let config = data.with_extension("toml");
         std::fs::write(&config, text + &network.members_toml()).tried("writing a config file")?;
-        let mut command = Command::new(&program);
+        let mut command = network.command(id - 1, &program);
         command.arg("start").arg("--config").arg(&config);
         servers.push(Server::start("flaredb", &mut command, data.with_extension("log"))?);
     }

@@ -161,6 +161,11 @@ impl Peer {
 }
 
 impl Running {
+    /// Sends a signal to one of the servers, which count from 0.
+    pub(crate) fn signal(&self, server: usize, signal: i32) -> Result<(), BenchError> {
+        self.servers[server].signal(signal)
+    }
+
     /// Takes over the processes of a FlareDB cluster, once they have come to rest.
     pub(crate) fn of_cluster(servers: Vec<Server>, node: SocketAddr) -> Result<Self, BenchError> {
         let mut running = Self { servers, target: flaredb::target(node)? };

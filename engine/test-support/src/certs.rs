@@ -44,3 +44,17 @@ impl Authority {
         [params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem()]
     }
 }
+
+/// Writes the TLS files of three nodes into `directory`, and returns each node's setting `tls`.
+pub fn peer_settings(directory: &std::path::Path) -> [String; 3] {
+    let authority = Authority::new();
+    [1, 2, 3].map(|node| {
+        let [cert, key] = authority.sign(&[&format!("node-{node}.test")]);
+        let files = [("ca", authority.pem()), ("cert", &cert), ("key", &key)].map(|(name, pem)| {
+            let path = directory.join(format!("{name}-{node}.pem"));
+            std::fs::write(&path, pem).unwrap();
+            format!("{name} = {path:?}")
+        });
+        format!("tls = {{ domain = 'test', {} }}\n", files.join(", "))
+    })
+}

@@ -1,20 +1,10 @@
-//! A file system whose writes can be made to hang.
+//! A file system whose writes can be made to hang or to be slow.
 
 use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Prints a line after each step. It cleans up when its input closes, even if the test is killed.
-const SCRIPT: &str = r#"
-    trap '' INT TERM PIPE
-    PATH=$PATH:/sbin:/usr/sbin
-    command -v fsfreeze >/dev/null && mkdir "$0" && truncate -s 1G "$0.image" &&
-        mkfs.ext4 -qF "$0.image" >/dev/null && mount -o loop "$0.image" "$0" || exit
-    rmdir "$0/lost+found"
-    echo
-    read -r _ && fsfreeze -f "$0" && { echo; read -r _; fsfreeze -u "$0"; }
-    umount -l "$0"
-"#;
+const SCRIPT: &str = include_str!("../../../bench/src/suites/faults/disk.sh");
 
 /// Drop it before killing a process that uses it: a hanging write cannot be interrupted.
 #[derive(Debug)]
@@ -28,7 +18,8 @@ impl HangingDisk {
     #[must_use]
     pub fn mount(directory: &Path) -> Option<Self> {
         let mut shell = Command::new("sh");
-        shell.args(["-c", SCRIPT]).arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped());
+        shell.args(["-c", SCRIPT, "disk"]).arg(directory);
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut disk = Self(shell.spawn().unwrap_or_else(|error| panic!("sh: {error}")));
         if !disk.finish_step() {
             crate::skip("cannot mount and freeze a file system");
@@ -37,12 +28,32 @@ impl HangingDisk {
         Some(disk)
     }
 
-    /// Makes every write wait until the disk is dropped.
+    /// Makes every write wait until the disk recovers or is dropped.
     ///
     /// # Panics
     /// If the file system cannot be frozen.
     pub fn hang(&mut self) {
-        let is_sent = self.0.stdin.as_mut().is_some_and(|input| input.write_all(b"\n").is_ok());
+        self.inject("hang");
+    }
+
+    /// Makes every write wait for up to 200 ms, until the disk recovers or is dropped.
+    ///
+    /// # Panics
+    /// If the file system cannot be frozen.
+    pub fn slow_down(&mut self) {
+        self.inject("slow");
+    }
+
+    /// Ends the current fault.
+    ///
+    /// # Panics
+    /// If the shell has ended.
+    pub fn recover(&mut self) {
+        self.inject("");
+    }
+
+    fn inject(&mut self, fault: &str) {
+        let is_sent = self.0.stdin.as_mut().is_some_and(|input| writeln!(input, "{fault}").is_ok());
         assert!(is_sent && self.finish_step(), "fsfreeze failed");
     }
 

@@ -50,6 +50,18 @@ impl Hosts {
         Some(command.status().unwrap())
     }
 
+    /// Combines the two: returns the hosts in the second run, and `None` once that has passed.
+    ///
+    /// # Panics
+    /// If the second run fails.
+    pub fn enter() -> Option<Self> {
+        assert!(
+            Self::rerun().is_none_or(|status| status.success()),
+            "the test failed on the hosts"
+        );
+        Self::of_this_process()
+    }
+
     /// Returns a command that executes a program on a host, without forking.
     pub fn at(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("/sbin/ip");
@@ -69,13 +81,26 @@ impl Hosts {
 
     /// Drops all packets from one host to another. The opposite direction is unaffected.
     pub fn cut(&self, from: usize, to: usize) {
+        self.drop_packets(from, to, "");
+    }
+
+    /// Drops a fifth of the packets between a node and the other nodes, in both directions.
+    pub fn lose_packets(&self, host: usize) {
+        for other in (1..=3).filter(|other| *other != host) {
+            for (from, to) in [(host, other), (other, host)] {
+                self.drop_packets(from, to, "numgen random mod 5 == 0");
+            }
+        }
+    }
+
+    fn drop_packets(&self, from: usize, to: usize, filter: &str) {
         let from = address(from);
         self.nft(
             to,
             &format!(
                 "add table ip {TABLE}\n\
                  add chain ip {TABLE} incoming {{ type filter hook input priority 0; }}\n\
-                 add rule ip {TABLE} incoming ip saddr {from} drop\n"
+                 add rule ip {TABLE} incoming ip saddr {from} {filter} drop\n"
             ),
         );
     }
@@ -94,7 +119,7 @@ impl Hosts {
         ip(&arguments)
     }
 
-    /// Undoes every [cut](Self::cut).
+    /// Undoes every [cut](Self::cut) and all packet loss.
     pub fn heal(&self) {
         for host in 1..=3 {
             // Adding the table first avoids an error if nothing was cut.

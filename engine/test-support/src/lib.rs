@@ -49,7 +49,10 @@ pub fn skip(reason: impl Display) {
 #[track_caller]
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let found = env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file());
+    let found = env::split_paths(&path)
+        .chain(["/usr/sbin".into()])
+        .map(|dir| dir.join(program))
+        .find(|file| file.is_file());
     if found.is_none() {
         skip(format!("{program} is not on PATH"));
     }

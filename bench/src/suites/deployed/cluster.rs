@@ -8,7 +8,7 @@ use super::report::{Counter, Figures};
 use super::rows::{BULLMQ, Row};
 use super::{DeployedArgs, Groups, Order, System, Table, bullmq};
 use crate::error::BenchError;
-use crate::load::{self, Access, Keys, OnError, Plan, Workload};
+use crate::load::{self, Plan};
 use crate::meter;
 use crate::network::Network;
 use crate::peers::{Running, chainfire, etcd, flaredb, redis};
@@ -94,18 +94,11 @@ impl<'a> Cluster<'a> {
         let order_by_key = system == System::Flaredb && args.order == Order::Key;
         let prepare = || Arc::new(row.prepare(args.clients.into(), replicas, order_by_key));
         Plan {
-            workload: row.etcd_workload().unwrap_or(Workload::Set),
             prepared: system.speaks_resp().then(prepare),
-            access: Access::Uniform,
-            rate: None,
-            clients: args.clients.into(),
-            depth: 1,
-            value_bytes: 1,
-            keys: Keys::First(1000),
-            on_error: OnError::Count,
             threads: args.threads,
             warmup: Duration::from_secs(args.warmup),
             measured: Duration::from_secs(args.seconds),
+            ..row.plan(args.clients.into())
         }
     }
 
@@ -152,7 +145,7 @@ impl<'a> Cluster<'a> {
 }
 
 /// Returns the values of a metric, whose name may omit `flaredb_` and `_total`.
-fn series(page: &str, name: &str) -> Result<Vec<u64>, BenchError> {
+pub(crate) fn series(page: &str, name: &str) -> Result<Vec<u64>, BenchError> {
     fn short(name: &str) -> &str {
         name.trim_start_matches("flaredb_").trim_end_matches("_total")
     }

@@ -15,7 +15,9 @@ use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
 
 use self::cluster::Cluster;
+pub(super) use self::cluster::series;
 use self::report::DeployedReport;
+pub(super) use self::rows::serial_plan;
 use self::rows::{BULLMQ, ROWS, Row};
 use crate::error::BenchError;
 use crate::load::SLOTS;
@@ -81,7 +83,7 @@ fn parse_groups(text: &str) -> Result<Groups, String> {
     }
 }
 
-fn parse_millis(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_millis(text: &str) -> Result<Duration, &'static str> {
     let millis = text.parse().ok().filter(|millis: &f64| (0.0..=1000.0).contains(millis));
     Ok(Duration::from_secs_f64(millis.ok_or("expected 0 to 1000 milliseconds")? / 1e3))
 }

@@ -1,7 +1,9 @@
 //! The rows of both tables, and their commands.
 
+use std::time::Duration;
+
 use super::Table::{self, Latency, Rates};
-use crate::load::{Access, Prepared, Workload, command, sample_keys};
+use crate::load::{Access, Keys, OnError, Plan, Prepared, Workload, command, sample_keys};
 
 const PIPELINES: usize = 1000;
 const INCREMENT: &str = "local n = 0 for _, k in ipairs(KEYS) do n = n + redis.call('INCR', k) end";
@@ -48,7 +50,32 @@ pub(super) const ROWS: [Row; 20] = [
     row(Latency, "script-derived", 1, "EVAL $derive 4 $key $key $key $key"),
 ];
 
+/// Returns the plan of the row with this name, for clients that send one request at a time.
+pub(crate) fn serial_plan(name: &str, clients: usize, speaks_resp: bool) -> Option<Plan> {
+    let row = ROWS.iter().find(|row| row.name == name)?;
+    let prepared = speaks_resp.then(|| row.prepare(clients, 0, false).into());
+    Some(Plan { prepared, ..row.plan(clients) })
+}
+
 impl Row {
+    /// Returns a plan without Redis commands and without a duration.
+    pub(super) fn plan(&self, clients: usize) -> Plan {
+        Plan {
+            workload: self.etcd_workload().unwrap_or(Workload::Set),
+            prepared: None,
+            access: Access::Uniform,
+            rate: None,
+            clients,
+            depth: 1,
+            value_bytes: 1,
+            keys: Keys::First(1000),
+            on_error: OnError::Count,
+            threads: 1,
+            warmup: Duration::ZERO,
+            measured: Duration::ZERO,
+        }
+    }
+
     /// Returns the equivalent in etcd's API, if there is one.
     pub(super) fn etcd_workload(&self) -> Option<Workload> {
         match self.name {

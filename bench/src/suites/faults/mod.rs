@@ -1,4 +1,8 @@
-//! `bench faults`: write latency before, during and after a node is killed or paused.
+//! `bench faults`: write latency before, during and after a node is killed or paused, and during
+//! faults that last.
+
+mod inject;
+mod lasting;
 
 use std::path::PathBuf;
 use std::thread;
@@ -15,7 +19,8 @@ use crate::report::{Axis, Better, Chart, Figures, Line, Role};
 
 const EXAMPLES: &str = "Examples:
   bench faults --dir /var/lib/flaredb
-  bench faults --fault kill --rate 2000 --json faults.json";
+  bench faults --fault kill --rate 2000 --json faults.json
+  bench faults --fault cut-link,slow-disk,packet-loss --target flaredb,chainfire,etcd";
 
 const GROUPS: usize = 16;
 /// The time before the fault, with it, and after it.
@@ -27,20 +32,38 @@ const STEP: Duration = Duration::from_millis(50);
 
 /// What happens to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Fault {
     /// Kill the node with `SIGKILL`, then restart it.
     Kill,
     /// Pause the node with `SIGSTOP`, then resume it.
     Pause,
+    /// Drop all packets between two nodes.
+    CutLink,
+    /// Make each write of the node take up to 200 ms.
+    SlowDisk,
+    /// Drop 20% of the packets between the node and its peers.
+    PacketLoss,
+    /// Freeze the disk of the node.
+    HungLeader,
+    /// Freeze the disk of the node with the fewest leaders.
+    HungFollower,
+    /// Stop the node with `SIGTERM`.
+    Terminate,
+    /// Slow down the disks of all nodes.
+    AllDisksSlow,
+    /// Inject nothing, to measure beside other work on the machine.
+    None,
 }
 
 impl Fault {
+    fn is_lasting(self) -> bool {
+        !matches!(self, Self::Kill | Self::Pause)
+    }
+
+    /// For a fault that does not last.
     fn title(self) -> &'static str {
-        match self {
-            Self::Kill => "killed",
-            Self::Pause => "paused",
-        }
+        if self == Self::Kill { "killed" } else { "paused" }
     }
 }
 
@@ -59,6 +82,8 @@ pub(crate) struct FaultsArgs {
     /// Also write the results to this file as JSON.
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
+    #[command(flatten)]
+    lasting: lasting::LastingArgs,
 }
 
 /// One fault and what came of it.
@@ -77,16 +102,21 @@ struct Course {
 pub(crate) struct FaultsReport {
     machine: Machine,
     courses: Vec<Course>,
+    lasting: Vec<lasting::Outcome>,
     pub(crate) figures: Figures,
 }
 
 /// Measures and prints.
 pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
+    let (long, short): (Vec<Fault>, Vec<_>) = args.fault.iter().partition(|it| it.is_lasting());
+    if !long.is_empty() {
+        inject::isolate()?;
+    }
     let machine = Machine::look();
     machine.print();
     println!();
     let (mut courses, mut figures) = (Vec::new(), Figures::default());
-    for &fault in &args.fault {
+    for fault in short {
         let course = measure(args, fault)?;
         println!("the node with the most leaders is {}", fault.title());
         println!(
@@ -98,7 +128,15 @@ pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
         figures.add(what, (Role::Ours, "FlareDB"), ("ms", Better::Less), millis);
         courses.push(course);
     }
-    Ok(FaultsReport { machine, courses, figures })
+    let mut lasting = Vec::new();
+    long.first().inspect(|_| println!("{}", lasting::HEADING));
+    for fault in long {
+        for &system in &args.lasting.target {
+            let outcomes = lasting::measure(args, fault, system)?;
+            lasting.extend(outcomes.into_iter().inspect(|outcome| println!("{outcome}")));
+        }
+    }
+    Ok(FaultsReport { machine, courses, lasting, figures })
 }
 
 fn measure(args: &FaultsArgs, fault: Fault) -> Result<Course, BenchError> {
@@ -116,13 +154,13 @@ fn measure(args: &FaultsArgs, fault: Fault) -> Result<Course, BenchError> {
     let began = Instant::now();
     match fault {
         Fault::Kill => nodes.kill(node),
-        Fault::Pause => nodes.stand_still(node, true)?,
+        _ => nodes.stand_still(node, true)?,
     }
     wait(DURING)?;
     let ended = Instant::now();
     match fault {
         Fault::Kill => nodes.spawn(node)?,
-        Fault::Pause => nodes.stand_still(node, false)?,
+        _ => nodes.stand_still(node, false)?,
     }
     wait(AFTER)?;
     Ok(Course {

@@ -1,0 +1,246 @@
+//! Faults that last: what the clients of the healthy nodes see before, at first, and in the end.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use clap::{Args, ValueEnum, value_parser};
+use serde::Serialize;
+
+use super::inject::{Disk, Firewall};
+use super::{Fault, FaultsArgs};
+use crate::error::BenchError;
+use crate::load::{Plan, SerialClient, Target};
+use crate::network::Network;
+use crate::peers::flaredb::metrics_at;
+use crate::peers::{Running, chainfire, etcd};
+use crate::suites::deployed::{parse_millis, serial_plan, series};
+
+/// The time before the fault: for the leaders to spread, and then for the baseline.
+const WARMUP: Duration = Duration::from_secs(6);
+const BEFORE: Duration = Duration::from_secs(3);
+/// The time in which a cluster should adapt.
+const ADAPTATION: Duration = Duration::from_secs(10);
+/// A client's pause between two requests.
+const PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum System {
+    Flaredb,
+    Chainfire,
+    Etcd,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Faults other than kill and pause, which need root")]
+pub(super) struct LastingArgs {
+    /// Systems to measure, comma-separated.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "flaredb")]
+    pub(super) target: Vec<System>,
+    /// Number of nodes.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(3..))]
+    nodes: u8,
+    /// Cores per FlareDB node.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
+    cores: u16,
+    /// Round-trip time between nodes, in milliseconds; 0 connects them directly.
+    #[arg(long, default_value = "10", value_parser = parse_millis)]
+    rtt: Duration,
+    /// Time to measure after the first 10 seconds of a fault, in seconds.
+    #[arg(long, default_value_t = 5)]
+    seconds: u64,
+    /// Path of the chainfire binary [default: next to this executable, then on PATH].
+    #[arg(long)]
+    chainfire: Option<PathBuf>,
+}
+
+/// When a request began and ended, and whether it succeeded.
+type Sample = (Instant, Instant, bool);
+
+/// The requests that ended in one period.
+#[derive(Debug, Serialize)]
+struct Period {
+    requests: usize,
+    errors: usize,
+    p50_millis: f64,
+    max_millis: f64,
+}
+
+impl Period {
+    fn of(samples: &[Sample], from: Instant, to: Instant) -> Self {
+        let within = || samples.iter().filter(|(_, end, _)| (from..to).contains(end));
+        let mut times = Vec::from_iter(within().map(|(start, end, _)| *end - *start));
+        times.sort_unstable();
+        let millis = |time: Option<&Duration>| time.map_or(0.0, |it| it.as_secs_f64() * 1000.0);
+        Self {
+            requests: times.len(),
+            errors: within().filter(|(.., is_ok)| !is_ok).count(),
+            p50_millis: millis(times.get(times.len() / 2)),
+            max_millis: millis(times.last()),
+        }
+    }
+}
+
+impl fmt::Display for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:>6.1} {:>6.0} {:>4}", self.p50_millis, self.max_millis, self.errors)
+    }
+}
+
+/// One workload during one fault.
+#[derive(Debug, Serialize)]
+pub(super) struct Outcome {
+    fault: Fault,
+    system: System,
+    workload: &'static str,
+    before: Period,
+    first_10_seconds: Period,
+    afterwards: Period,
+    /// The elections that FlareDB's healthy nodes won, or the leader changes that a member saw.
+    elections: u64,
+}
+
+pub(super) const HEADING: &str = "\
+each period: median ms, maximum ms, errors
+fault            system    workload             before |         first 10 s |         afterwards";
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { workload, before, first_10_seconds, afterwards, elections, .. } = self;
+        let names = [self.fault.to_possible_value(), self.system.to_possible_value()];
+        let [fault, system] =
+            names.map(|it| it.map(|it| it.get_name().to_owned()).unwrap_or_default());
+        write!(f, "{fault:<16} {system:<9} {workload:<8} {before} | {first_10_seconds} | ")?;
+        write!(f, "{afterwards} | {elections} elections")
+    }
+}
+
+/// The fields are dropped in order: a server cannot be killed while its disk hangs.
+struct Cluster {
+    disks: Vec<Disk>,
+    running: Running,
+    network: Network,
+    system: System,
+}
+
+impl Cluster {
+    /// Sums a metric over the cores of a node. `names` has that of FlareDB, and that of the others.
+    fn metric(&self, node: usize, names: [&str; 2]) -> Result<u64, BenchError> {
+        let (node, is_other) = (self.network.nodes()[node], self.system != System::Flaredb);
+        let page = metrics_at(if is_other { node.client } else { node.http })?;
+        Ok(series(&page, names[usize::from(is_other)])?.iter().sum())
+    }
+
+    fn elections(&self, healthy: &[usize]) -> Result<u64, BenchError> {
+        let asked = if self.system == System::Flaredb { healthy } else { &healthy[..1] };
+        let names = ["elections_won", "etcd_server_leader_changes_seen"];
+        asked.iter().map(|node| self.metric(*node, names)).sum()
+    }
+
+    /// Returns the nodes, those with the most leaders first.
+    fn by_leaders(&self) -> Result<Vec<usize>, BenchError> {
+        let led = |node| Ok((self.metric(node, ["groups_led", "etcd_server_is_leader"])?, node));
+        let mut all =
+            (0..self.network.nodes().len()).map(led).collect::<Result<Vec<_>, BenchError>>()?;
+        all.sort_unstable();
+        Ok(all.into_iter().rev().map(|(_, node)| node).collect())
+    }
+
+    fn inject(&mut self, fault: Fault, nodes: &[usize]) -> Result<Option<Firewall>, BenchError> {
+        match fault {
+            Fault::CutLink => return Firewall::cut(&self.network, nodes[0], nodes[1]).map(Some),
+            Fault::PacketLoss => return Firewall::lose(&self.network, nodes[0]).map(Some),
+            Fault::SlowDisk => self.disks[nodes[0]].inject("slow")?,
+            Fault::HungLeader | Fault::HungFollower => self.disks[nodes[0]].inject("hang")?,
+            Fault::AllDisksSlow => self.disks.iter_mut().try_for_each(|it| it.inject("slow"))?,
+            Fault::Terminate => self.running.signal(nodes[0], libc::SIGTERM)?,
+            Fault::Kill | Fault::Pause | Fault::None => {}
+        }
+        Ok(None)
+    }
+}
+
+fn run_client(
+    target: &Target,
+    at: SocketAddr,
+    plan: &Plan,
+    id: usize,
+    stop: &AtomicBool,
+) -> Vec<Sample> {
+    let (mut samples, mut kept) = (Vec::new(), None);
+    while !stop.load(Relaxed) {
+        let start = Instant::now();
+        let client = kept.take().map_or_else(|| SerialClient::connect(target, at, plan, id), Ok);
+        let reply = client.and_then(|mut client| client.call().inspect(|_| kept = Some(client)));
+        samples.push((start, Instant::now(), matches!(reply, Ok(None))));
+        thread::sleep(PAUSE);
+    }
+    samples
+}
+
+/// Starts a cluster, and measures one fault of the node with the most leaders.
+pub(super) fn measure(
+    args: &FaultsArgs,
+    fault: Fault,
+    system: System,
+) -> Result<Vec<Outcome>, BenchError> {
+    use Fault::{AllDisksSlow, CutLink, HungFollower, HungLeader, SlowDisk};
+
+    let (scratch, options) = (args.nodes.scratch("faults")?, &args.lasting);
+    let (dir, network) =
+        (scratch.path(), Network::new(options.nodes.into(), options.rtt)?.with_gids());
+    let has_disks = matches!(fault, SlowDisk | HungLeader | HungFollower | AllDisksSlow);
+    let disks = (1..=options.nodes)
+        .filter(|_| has_disks)
+        .map(|id| Disk::mount(&dir.join(format!("node-{id}"))));
+    let disks = disks.collect::<Result<_, _>>()?;
+    let (running, workloads): (_, &[_]) = match system {
+        System::Flaredb => (args.nodes.start_on(dir, &network, options.cores)?, &["set", "mset-8"]),
+        System::Chainfire => {
+            (chainfire::start(dir, &network, options.chainfire.clone())?, &["set"])
+        }
+        System::Etcd => (etcd::start(dir, &network)?, &["set"]),
+    };
+    let mut cluster = Cluster { disks, running, network, system };
+    if system == System::Flaredb {
+        thread::sleep(WARMUP);
+    }
+    let mut nodes = cluster.by_leaders()?;
+    if fault == HungFollower {
+        nodes.reverse();
+    }
+    let healthy = &nodes[usize::from(!matches!(fault, CutLink | AllDisksSlow | Fault::None))..];
+    let plan = |name: &&str| serial_plan(name, nodes.len(), system == System::Flaredb);
+    let (plans, target) =
+        (Vec::from_iter(workloads.iter().filter_map(plan)), &cluster.running.target.clone());
+    let (started, stop) = (Instant::now(), &AtomicBool::new(false));
+    thread::scope(|scope| {
+        let clients = Vec::from_iter(plans.iter().map(|plan| {
+            let run = |&id: &usize| {
+                scope.spawn(move || run_client(target, target.endpoints[id], plan, id, stop))
+            };
+            Vec::from_iter(healthy.iter().map(run))
+        }));
+        thread::sleep(BEFORE);
+        let (elections, began) = (cluster.elections(healthy), Instant::now());
+        let injected = cluster.inject(fault, &nodes);
+        injected
+            .iter()
+            .for_each(|_| thread::sleep(ADAPTATION + Duration::from_secs(options.seconds)));
+        stop.store(true, Relaxed);
+        let (_firewall, elections) = (injected?, cluster.elections(healthy)? - elections?);
+        let outcomes = workloads.iter().zip(clients).map(|(workload, clients)| {
+            let joined = clients.into_iter().map(thread::ScopedJoinHandle::join);
+            let samples = joined.flat_map(|it| it.unwrap_or_else(|e| std::panic::resume_unwind(e)));
+            let samples = Vec::from_iter(samples);
+            let before = Period::of(&samples, started, began);
+            let first_10_seconds = Period::of(&samples, began, began + ADAPTATION);
+            let afterwards = Period::of(&samples, began + ADAPTATION, Instant::now());
+            Outcome { fault, system, workload, before, first_10_seconds, afterwards, elections }
+        });
+        Ok(outcomes.collect())
+    })
+}
