@@ -15,6 +15,7 @@ use server_common::address::{is_unresolved, wait_for_names};
 use server_common::{atomic_file, data_dir, files, print_line, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::addresses::Addresses;
 use crate::config::{Config, ConfigError, NodeEntry};
 use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
@@ -46,7 +47,13 @@ enum Command {
     /// Run a development cluster in one process, on loopback
     Dev(DevOptions),
     /// Run one node of a cluster
-    Start(NodeOptions),
+    Start {
+        #[command(flatten)]
+        node: NodeOptions,
+        /// Validate the settings, the TLS files and the data directory, and exit
+        #[arg(long)]
+        check: bool,
+    },
     /// Generate a systemd unit or shell completions
     #[command(subcommand)]
     Generate(Artifact),
@@ -137,7 +144,8 @@ pub fn run() -> ExitCode {
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
         Command::Generate(artifact) => Ok(artifact.print(Cli::command())?),
         Command::Dev(options) => runtime.block_on(dev(&options)),
-        Command::Start(node) => runtime.block_on(async {
+        Command::Start { node, check: true } => check(node),
+        Command::Start { node, check: false } => runtime.block_on(async {
             let options = wait_for_names("chainfire", || ServerOptions::read(&node.config))
                 .map_err(|e| Misconfigured(e.into()))?;
             start(&node.read().map_err(Misconfigured)?, &options).await
@@ -175,6 +183,18 @@ async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> 
     let tls = if config.client_tls.is_some() { "https://" } else { "" };
     print_line!("connect: etcdctl --endpoints {tls}{} endpoint status", server.client_address());
     run_until_signal(vec![server]).await
+}
+
+fn check(node: NodeOptions) -> Result<(), Failure> {
+    let options = ServerOptions::read(&node.config).map_err(|e| Misconfigured(e.into()))?;
+    let config = node.read().map_err(Misconfigured)?;
+    let addresses = Addresses::resolve(&config, &options)?;
+    config.client_tls()?;
+    crate::node::check_start(&config.node()?)?;
+    print_line!("the configuration of node {} of cluster {} is valid", config.node, config.cluster);
+    print_line!("clients: {}, peers: {}", addresses.listen_client, addresses.listen_peer);
+    print_line!("data: {}", config.data.display());
+    Ok(())
 }
 
 fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {

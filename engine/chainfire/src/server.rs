@@ -25,7 +25,8 @@ use crate::{compactor, connections, peer_queries, quota};
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between attempts to register this member.
 const REGISTER_INTERVAL: Duration = Duration::from_millis(500);
-/// Time allowed for requests in flight to finish at shutdown.
+/// Time allowed for requests in flight to finish at shutdown, and then for streams to end.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running etcd-compatible server. Stop it with [`Server::shutdown`]: dropping it closes the
@@ -141,16 +142,18 @@ impl Server {
         }
     }
 
-    /// Transfers leadership and stops the node, then waits up to 2 seconds for client connections
-    /// to finish.
+    /// Tells the clients to send no more requests, and serves those in flight for up to a second.
+    /// Then transfers leadership, stops the node, and waits up to 2 seconds for streams to end.
     pub async fn shutdown(self) {
         self.tasks.iter().for_each(JoinHandle::abort);
-        self.node.shutdown().await;
-        self.availability.send_replace(Availability::Stopped);
-        // The wait needs a timeout because clients may keep streams open indefinitely.
+        // The waits need timeouts because clients may keep streams open indefinitely.
         let _ = self.stop.send(());
         let mut listener_task = self.listener_task;
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut listener_task).await.is_err() {
+        let has_clients = tokio::time::timeout(DRAIN_TIMEOUT, &mut listener_task).await.is_err();
+        self.node.shutdown().await;
+        self.availability.send_replace(Availability::Stopped);
+        if has_clients && tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut listener_task).await.is_err()
+        {
             listener_task.abort();
         }
     }

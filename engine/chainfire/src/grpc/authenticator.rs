@@ -229,8 +229,13 @@ impl Shared {
     async fn confirm_disabled(&self) -> Result<(), GrpcError> {
         let is_confirmed = &self.authenticator.is_confirmed;
         let condition = || self.node.inspect_health(|health| health.condition);
-        let is_behind =
-            matches!(condition(), Condition::CatchingUp | Condition::Lagging | Condition::DiskFull);
+        let is_behind = matches!(
+            condition(),
+            Condition::CatchingUp
+                | Condition::Lagging
+                | Condition::DiskFull
+                | Condition::DiskStalled
+        );
         if self.authenticator.is_enabled() || is_confirmed.load(Ordering::Relaxed) && !is_behind {
             return Ok(());
         }

@@ -73,10 +73,7 @@ impl Check {
                 // A member with a corrupt WAL still serves from memory, and leader loss is the
                 // next check's.
                 let condition = shared.node.inspect_health(|health| health.condition);
-                let works = matches!(
-                    condition,
-                    Condition::Healthy | Condition::Corrupt | Condition::NoLeader
-                );
+                let works = condition.is_serving() || condition == Condition::NoLeader;
                 return (!works).then(|| format!("this member {condition}"));
             }
             Self::LinearizableRead if !shared.has_leader() => Some("no leader"),

@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher};
-use std::time::Instant;
+use std::pin::pin;
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::Sender;
+use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use super::context::Context;
@@ -14,6 +16,7 @@ use crate::api::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use crate::node::WriteError;
 use crate::peer_queries::leader_time_left;
 use crate::store::auth::{AuthError, READ};
 use crate::store::command::What;
@@ -21,6 +24,8 @@ use crate::store::{LeaseTerms, Reply, StoreError};
 
 /// Maximum renewals in flight per stream.
 const RENEWALS_MAX: usize = 256;
+/// How often a waiting renewal looks for a new leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Minimum lease TTL in seconds, as in etcd.
 const TTL_MIN: i64 = 2;
@@ -120,7 +125,7 @@ pub(super) async fn keep_alive(
 
 async fn renew(context: Context, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     context.touch_token();
-    let (revision, ttl) = match context.write(What::Renew(id)).await {
+    let (revision, ttl) = match write_renewal(&context, id).await {
         Ok(Reply::Done(revision, ttl)) => (revision, ttl),
         // A TTL of 0 tells the client that the lease no longer exists.
         Err(GrpcError(_, text)) if text == StoreError::LeaseNotFound.to_string() => {
@@ -131,4 +136,27 @@ async fn renew(context: Context, id: i64) -> Result<LeaseKeepAliveResponse, Stat
         Err(refused) => return Err(refused.into()),
     };
     Ok(LeaseKeepAliveResponse { header: context.header_at(revision), id, ttl })
+}
+
+/// Proposes a renewal again for each new leader, and once more if its outcome is lost. A frozen
+/// leader would hold it until the lease has expired, and a second renewal does no harm.
+async fn write_renewal(context: &Context, id: i64) -> Result<Reply, GrpcError> {
+    let term = || Some(context.status.borrow()).filter(|it| it.leader.is_some()).map(|it| it.term);
+    let mut may_repeat = true;
+    loop {
+        let (first_term, mut write) = (term(), pin!(context.write(What::Renew(id))));
+        let outcome = loop {
+            match timeout(LEADER_CHECK_INTERVAL, &mut write).await {
+                Ok(outcome) => break Some(outcome),
+                Err(_) if term() > first_term => break None,
+                Err(_) => {}
+            }
+        };
+        let is_lost = |error: &GrpcError| error.1 == GrpcError::from(WriteError::Uncertain).1;
+        match outcome {
+            Some(Err(error)) if may_repeat && is_lost(&error) => may_repeat = false,
+            Some(outcome) => return outcome,
+            None => {}
+        }
+    }
 }

@@ -29,14 +29,26 @@ pub enum Condition {
     DiskFull = 5,
     /// The member serves requests, but its WAL is corrupt and would not survive a restart.
     Corrupt = 6,
+    /// A WAL write of the member has not completed for two seconds.
+    DiskStalled = 7,
+    /// The member serves requests, but its WAL writes take far longer than those of its peers.
+    SlowDisk = 8,
+    /// The member serves requests, but its connections lose far more packets than others do.
+    PacketLoss = 9,
 }
 
 impl Condition {
+    /// Whether the member serves requests and counts toward the quorum.
+    pub(crate) fn is_serving(self) -> bool {
+        matches!(self, Self::Healthy | Self::Corrupt | Self::SlowDisk | Self::PacketLoss)
+    }
+
     /// Decodes a reported condition. One from a later version counts as lagging.
     pub(super) fn from_u8(byte: u8) -> Self {
         use Condition::*;
         let all = [Healthy, Unreachable, NoLeader, CatchingUp, DiskFull, Corrupt];
-        all.into_iter().find(|condition| *condition as u8 == byte).unwrap_or(Lagging)
+        let mut all = all.into_iter().chain([DiskStalled, SlowDisk, PacketLoss]);
+        all.find(|condition| *condition as u8 == byte).unwrap_or(Lagging)
     }
 }
 
@@ -50,6 +62,9 @@ impl fmt::Display for Condition {
             Self::Lagging => "is lagging",
             Self::DiskFull => "has a full disk",
             Self::Corrupt => "has a corrupt WAL",
+            Self::DiskStalled => "has a stalled disk",
+            Self::SlowDisk => "has a slow disk",
+            Self::PacketLoss => "has packet loss",
         })
     }
 }

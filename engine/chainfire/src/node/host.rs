@@ -6,6 +6,7 @@
 mod busy;
 mod greeting;
 mod health;
+mod placement;
 mod query;
 mod removal;
 mod scrub;
@@ -42,6 +43,7 @@ use super::rpc::{Proposal, Rpc};
 use super::snapshots::{
     SNAPSHOT_POLL_INTERVAL, SnapshotEvent, SnapshotFile, SnapshotJob, SnapshotSchedule, Snapshots,
 };
+use super::state_files::{StateFiles, Wait};
 use super::state_machine::StateMachine;
 use super::status::{NodeStatus, StatusPublisher};
 use super::transport::{Inbound, Transport, own_hello};
@@ -105,6 +107,7 @@ pub(crate) struct Host<M: StateMachine> {
     host_names: std::collections::BTreeMap<NodeId, String>,
     identity: Identity,
     incarnations: Incarnations,
+    files: StateFiles,
     /// Peers whose greeting has arrived since startup.
     greeted: BTreeSet<NodeId>,
     health: HealthMonitor,
@@ -134,6 +137,10 @@ pub(crate) struct Host<M: StateMachine> {
     export_waiters: std::collections::VecDeque<oneshot::Sender<SnapshotExport<M>>>,
     /// Deadline of the leadership transfer, set once shutdown is requested.
     stop_deadline: Option<Tick>,
+    /// When this node last led during shutdown.
+    led_at: Option<Tick>,
+    /// The earliest time of a transfer to a healthier voter.
+    next_transfer: Tick,
     /// Consecutive removal checks that found no leader, or this node outside the membership.
     leaderless_checks: u32,
     /// The leader confirmed that this node was removed.
@@ -165,7 +172,8 @@ impl<M: StateMachine> Host<M> {
         let versions = versions::resume(&config.data, &identity, previous, &reported);
         let Recovered { mut log, snapshot_dir, newest, core, machine } =
             recover(&config, options.on_log_damage, &mut identity, &incarnations, &*make)?;
-        let started = incarnations.update(&config.data, |file| {
+        let mut files = StateFiles::new(&config.data);
+        let started = incarnations.update(&mut files, Wait::UntilDurable, |file| {
             // A directory of the release lists no incarnation, but may be an old copy too.
             if let Some(previous) = previous.filter(|_| !file.has_run()) {
                 file.record_start(previous);
@@ -210,6 +218,7 @@ impl<M: StateMachine> Host<M> {
             queries: Queries::new(answer, identity.incarnation),
             identity,
             incarnations,
+            files,
             host_names: options.host_names,
             greeted: BTreeSet::new(),
             health,
@@ -231,6 +240,8 @@ impl<M: StateMachine> Host<M> {
             next_snapshot_waiters: Vec::new(),
             export_waiters: Default::default(),
             stop_deadline: None,
+            led_at: None,
+            next_transfer: Tick(0),
             leaderless_checks: 0,
             is_removed: false,
         };
@@ -279,6 +290,7 @@ impl<M: StateMachine> Host<M> {
 
     fn poll(&mut self) -> Result<(), DriverError> {
         self.stalls.set_awake(true);
+        let mut worked_since = self.started.elapsed();
         self.advance_time();
         for _ in 0..INPUTS_MAX {
             let Ok(event) = self.inbound.try_recv() else { break };
@@ -292,7 +304,7 @@ impl<M: StateMachine> Host<M> {
             self.handle_snapshot_event(event);
         }
         self.replica.poll(&mut self.io);
-        while let Some(receipt) = self.io.log.poll()? {
+        while let Some(receipt) = self.poll_log(&mut worked_since)? {
             self.replica.persisted(receipt);
             self.replica.poll(&mut self.io);
         }
@@ -314,6 +326,7 @@ impl<M: StateMachine> Host<M> {
             self.replace_unreadable_snapshot();
             self.purge_corrupt_entries();
         }
+        self.watch_impairment();
         self.update_health();
         self.io.transport.flush();
         Ok(())
@@ -422,23 +435,10 @@ impl<M: StateMachine> Host<M> {
             let members = members.unwrap_or_else(|| std::mem::take(&mut status.members));
             let version = self.io.transport.command_version(&members);
             let new = NodeStatus { leader, ..NodeStatus::of(&self.replica, members, version) };
-            let same = (
-                new.role,
-                new.term,
-                new.leader,
-                new.commit,
-                new.applied,
-                new.stopped,
-                new.command_version,
-            ) == (
-                status.role,
-                status.term,
-                status.leader,
-                status.commit,
-                status.applied,
-                status.stopped,
-                status.command_version,
-            );
+            let watched = |it: &NodeStatus| {
+                (it.role, it.term, it.leader, it.commit, it.applied, it.stopped, it.command_version)
+            };
+            let same = watched(&new) == watched(status);
             *status = new;
             !same || changed
         });

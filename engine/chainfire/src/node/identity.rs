@@ -80,6 +80,30 @@ pub(crate) fn read(data: &Path) -> io::Result<Option<Identity>> {
     Ok(Identity::parse(&fs::read_to_string(data.join(FILE))?))
 }
 
+/// Fails if the data directory belongs to another node. Returns `None` if it is unused.
+fn verify(data: &Path, cluster: u128, node: NodeId) -> Result<Option<Identity>, StartError> {
+    check_data_directory(data)?;
+    let path = data.to_owned();
+    match read(data) {
+        Ok(Some(found)) if (found.cluster, found.node) == (cluster, node) => Ok(Some(found)),
+        Ok(found) => {
+            let corrupt = || format!("an unknown node (its {FILE} file is corrupt)");
+            let found = found.map_or_else(corrupt, |found| found.describe());
+            let expected = Identity { cluster, node, ..Identity::default() }.describe();
+            Err(StartError::Foreign { path, found, expected })
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StartError::Folder { path, error }),
+    }
+}
+
+/// Validates the settings and the data directory as a start does, and changes nothing.
+#[cfg(feature = "server")]
+pub(crate) fn check_start(config: &super::NodeConfig) -> Result<(), StartError> {
+    config.address().and(config.core())?;
+    verify(&config.data, config.cluster_id, config.node).map(drop)
+}
+
 /// Creates or verifies the data directory and records a new incarnation. That exceeds `latest`, the
 /// highest one known from other sources.
 pub(crate) fn open(
@@ -88,27 +112,13 @@ pub(crate) fn open(
     node: NodeId,
     latest: u64,
 ) -> Result<Identity, StartError> {
-    check_data_directory(data)?;
+    let found = verify(data, cluster, node)?;
     let failed = |error| StartError::Folder { path: data.to_owned(), error };
     fs::create_dir_all(data).map_err(failed)?;
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
-    let mut identity = Identity { cluster, node, ..Identity::default() };
-    match fs::read_to_string(data.join(FILE)) {
-        Ok(text) => {
-            let found = Identity::parse(&text);
-            let Some(before) = found.filter(|f| (f.cluster, f.node) == (cluster, node)) else {
-                let corrupt = || format!("an unknown node (its {FILE} file is corrupt)");
-                let found = found.map_or_else(corrupt, |found| found.describe());
-                let (path, expected) = (data.to_owned(), identity.describe());
-                return Err(StartError::Foreign { path, found, expected });
-            };
-            identity = before;
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            (identity.store, identity.new) = (random().map_err(failed)?, true);
-        }
-        Err(error) => return Err(failed(error)),
-    }
+    let store = random().map_err(failed)?;
+    let mut identity =
+        found.unwrap_or(Identity { cluster, node, store, new: true, ..Identity::default() });
     let (latest, step) = (latest.max(identity.incarnation), random().map_err(failed)? as u32);
     identity.incarnation = net::next_incarnation(clock, latest, step);
     write(data, &identity).map_err(failed)?;

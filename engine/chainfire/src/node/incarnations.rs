@@ -10,7 +10,7 @@ use std::path::Path;
 
 use raft_core::NodeId;
 
-use super::identity::write_atomically;
+use super::state_files::{StateFiles, Wait};
 
 const FILE: &str = "PEERS";
 /// Own incarnations retained. A peer that has seen none of them proves nothing.
@@ -55,14 +55,23 @@ impl Incarnations {
     }
 
     /// Applies `change` and, if it had an effect, replaces the file. An error changes nothing.
-    pub(super) fn update(&mut self, data: &Path, change: impl FnOnce(&mut Self)) -> io::Result<()> {
+    pub(super) fn update(
+        &mut self,
+        files: &mut StateFiles,
+        wait: Wait,
+        change: impl FnOnce(&mut Self),
+    ) -> io::Result<()> {
         let mut next = self.clone();
         change(&mut next);
         if next != *self {
             let own = next.own.iter().map(|incarnation| format!("own {incarnation}\n"));
             let seen = next.seen.iter().map(|(node, seen)| format!("seen {node} {seen}\n"));
             let redundant = next.is_redundant.map(|value| format!("redundant {value}\n"));
-            write_atomically(data, FILE, own.chain(seen).chain(redundant).collect::<String>())?;
+            files.replace(
+                FILE,
+                own.chain(seen).chain(redundant).collect::<String>().into(),
+                wait,
+            )?;
             *self = next;
         }
         Ok(())
@@ -121,9 +130,15 @@ mod tests {
         let mut file = Incarnations::default();
         // The copy was taken after incarnation 10, and was started twice since it was put back.
         for incarnation in [10, 30, 40] {
-            file.update(dir.path(), |file| file.record_start(incarnation)).unwrap();
+            file.update(&mut StateFiles::new(dir.path()), Wait::UntilDurable, |file| {
+                file.record_start(incarnation)
+            })
+            .unwrap();
         }
-        file.update(dir.path(), |file| file.record_seen(NodeId(2), 7)).unwrap();
+        file.update(&mut StateFiles::new(dir.path()), Wait::UntilDurable, |file| {
+            file.record_seen(NodeId(2), 7)
+        })
+        .unwrap();
         assert_eq!(Incarnations::read(dir.path()), file);
         let older = [0, 5, 10, 20, 30, 40].map(|seen| file.is_older_than(seen));
         assert_eq!(older, [false, false, false, true, false, false]);

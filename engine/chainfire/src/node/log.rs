@@ -50,6 +50,8 @@ pub(crate) struct Log {
     is_full: bool,
     /// Receipts of accepted batches, with the WAL position at which each is durable.
     in_flight: VecDeque<(Mark, Receipt)>,
+    /// The WAL position after the last accepted append.
+    appended: Mark,
 }
 
 impl Log {
@@ -94,6 +96,7 @@ impl Log {
             retry_at: None,
             is_full: false,
             in_flight,
+            appended: Mark(0),
         };
         Ok((log, recovered))
     }
@@ -167,6 +170,7 @@ impl Log {
             };
             match taken {
                 Ok(mark) => {
+                    self.appended = mark;
                     let receipt = self.waiting.pop_front().and_then(|append| append.receipt);
                     self.in_flight.extend(receipt.map(|receipt| (mark, receipt)));
                 }
@@ -186,6 +190,18 @@ impl Log {
             }
         }
         Ok(())
+    }
+
+    pub(crate) const fn appended(&self) -> Mark {
+        self.appended
+    }
+
+    /// Writes the durable hard state again, so that the disk can be timed.
+    pub(crate) fn probe(&mut self, hard_state: HardState) {
+        if self.waiting.is_empty() && self.in_flight.is_empty() {
+            let (hard_state, entries) = (Some(hard_state), Vec::new());
+            self.waiting.push_back(Append { restart: None, hard_state, entries, receipt: None });
+        }
     }
 
     /// Returns whether writes are waiting for disk space.

@@ -26,6 +26,7 @@ mod salvage;
 #[cfg(test)]
 mod simulation;
 mod snapshots;
+mod state_files;
 mod state_machine;
 mod status;
 mod stream;
@@ -48,7 +49,7 @@ pub use error::{ChangeError, ChangeRefusal, ReadError, StartError, TransferError
 pub use health::{Condition, NodeHealth};
 use host::{AnswerFn, Host, Request};
 #[cfg(feature = "server")]
-pub(crate) use identity::check_data_directory;
+pub(crate) use identity::{check_data_directory, check_start};
 pub(crate) use listener::listen;
 pub use options::{NodeOptions, OnLogDamage};
 use pending_proposals::Responder;

@@ -181,6 +181,18 @@ impl<R> PendingProposals<R> {
         }
     }
 
+    /// Parks the proposals of earlier terms, once an entry of `term` is applied. No later entry can
+    /// be one of them, and their indexes may stay unused for long.
+    pub(crate) fn term_applied(&mut self, term: Term) {
+        for (position, pending) in std::mem::take(&mut self.appended) {
+            if position.1 < term {
+                self.park(pending);
+            } else {
+                self.appended.insert(position, pending);
+            }
+        }
+    }
+
     /// Fails proposals as uncertain if an installed snapshot covers their index.
     pub(crate) fn snapshot_installed(&mut self, through: Index) {
         while let Some(next) = self.appended.first_entry().filter(|e| e.key().0 <= through) {

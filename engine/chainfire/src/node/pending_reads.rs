@@ -116,9 +116,9 @@ impl<M> PendingReads<M> {
         }
     }
 
-    /// Retries the batches forwarded to `leader`. Reads are always safe to retry.
-    pub(crate) fn unreachable(&mut self, leader: NodeId) {
-        let lost = take_where(&mut self.forwarded, |(peer, _)| *peer == leader);
+    /// Retries the batches forwarded to some peers. Reads are always safe to retry.
+    pub(crate) fn retry_forwarded(&mut self, is_lost: impl Fn(NodeId) -> bool) {
+        let lost = take_where(&mut self.forwarded, |(peer, _)| is_lost(*peer));
         lost.into_iter().for_each(|(_, batch)| self.park(batch));
     }
 

@@ -183,7 +183,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         self.core.handle_unreachable(peer);
         self.proposals.unreachable(peer);
-        self.reads.unreachable(peer);
+        self.reads.retry_forwarded(|to| to == peer);
         // Drop the peer's outstanding requests too: it may have restarted, and must not match their
         // replies to new requests.
         self.read_index_requests
@@ -433,6 +433,8 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                 tracing::info!(?role, %term, ?leader, "Raft state changed");
                 self.awaited.clear();
                 self.quorum_check = None;
+                // The former leader may be frozen.
+                self.reads.retry_forwarded(|to| Some(to) != leader);
             }
             Event::Fetch { from, to } => {
                 // Only a follower can need entries that are already applied here.
@@ -458,7 +460,9 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             EntryKind::Normal => Some(self.machine.apply(entry.id, &entry.data)),
             EntryKind::NoOp | EntryKind::ConfChange => None,
         };
-        self.applied = entry.id;
+        if std::mem::replace(&mut self.applied, entry.id).term < entry.id.term {
+            self.proposals.term_applied(entry.id.term);
+        }
         self.applied_bytes += entry.data.len() as u64;
         self.proposals.applied(entry.id, reply);
     }

@@ -99,6 +99,8 @@ pub(crate) enum Rpc {
     },
     /// The versions that the sender knows. Sent only to peers with [`net::FEATURE_VERSIONS`].
     Versions(NodeVersions),
+    /// A report of [`net::health::Monitor`]. Sent only to peers with its feature bit.
+    Measurements(Bytes),
 }
 
 /// The newest RPC and command version that this build supports.
@@ -182,6 +184,10 @@ impl Rpc {
                 put_header(out, 14, *request_id);
                 out.extend_from_slice(data);
             }
+            Self::Measurements(report) => {
+                put_header(out, 16, 0);
+                out.extend_from_slice(report);
+            }
             Self::Versions(table) => {
                 put_header(out, 15, 0);
                 out.append(&mut table.encode());
@@ -254,6 +260,7 @@ impl Rpc {
             13 => return Some(Self::Query { request_id, data: item }),
             14 => return Some(Self::Answer { request_id, data: item }),
             15 => return NodeVersions::decode(&item).map(Self::Versions),
+            16 => return Some(Self::Measurements(item)),
             _ => return None,
         };
         item.is_empty().then_some(rpc)
@@ -289,6 +296,7 @@ mod tests {
             Rpc::Removed { conf: Index(14) },
             Rpc::Greeting { seen: 15 },
             Rpc::Incarnation(17),
+            Rpc::Measurements(Bytes::from_static(b"H")),
             Rpc::Versions(NodeVersions::default()),
             Rpc::Report { condition: Condition::DiskFull, commit: Index(18) },
             Rpc::Query { request_id: 19, data: Bytes::from_static(b"query") },

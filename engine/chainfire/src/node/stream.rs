@@ -1,9 +1,11 @@
 //! A non-blocking byte stream to a peer, over TCP with optional TLS.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use net::health::Segments;
 use net::{Secure, TlsError};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
@@ -39,6 +41,25 @@ impl PeerStream {
 
     pub(crate) const fn secure(&self) -> Option<&Secure> {
         self.secure.as_ref()
+    }
+
+    /// Ends the TLS session without notice. No byte may be in flight.
+    pub(crate) fn into_socket(self) -> TcpStream {
+        self.stream
+    }
+
+    pub(crate) fn segments(&self) -> Segments {
+        Segments::of_socket(self.stream.as_fd()).unwrap_or_default()
+    }
+
+    /// Like [`PeerStream::write`], and waits until the socket has taken all output.
+    pub(crate) async fn write_all(&mut self, plain: &mut Vec<u8>) -> io::Result<()> {
+        self.write(plain)?;
+        while !self.is_flushed() {
+            self.stream.writable().await?;
+            self.try_flush()?;
+        }
+        Ok(())
     }
 
     /// Returns whether all output has been written to the socket.

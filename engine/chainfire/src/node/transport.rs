@@ -2,9 +2,11 @@
 //! protocol is the engine's (see PROTOCOL.md in `net`), with this node as shard 0 of 1. A node that
 //! is not dialled for a while dials too, because its address may have changed.
 
+mod handshake;
+mod relay;
 mod versions;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
@@ -12,22 +14,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use net::health::{FEATURE_HEALTH, Monitor, Segments};
+use net::relay::PathFinder;
 use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_REVERSE_DIAL, FEATURE_SNAPSHOTS, FEATURE_VERSIONS,
-    HANDSHAKE_TIMEOUT, Hello, Inbox, NOTE_BYTES_MAX, NodeVersions, Outbox, OutboxLimits,
-    PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT, Refusal, Session, SessionEvent, Tls, encode_hello,
-    read_hello, validate,
+    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
+    Inbox, NOTE_BYTES_MAX, NodeVersions, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers,
+    REVERSE_DIAL_WAIT, Tls,
 };
 use raft_core::{Entry, GroupId, Message, NodeId};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
+use self::handshake::{accept_handshake, connect};
 use super::identity::Identity;
 use super::peer_addresses::PeerAddresses;
 use super::rpc::{Rpc, VERSION};
-use super::stream::{PeerStream, tls_error};
+use super::stream::PeerStream;
 
 /// Capacity of the inbound queue. Sockets are not read while it is full.
 const INBOUND_MAX: usize = 4096;
@@ -36,8 +40,6 @@ const RPC_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum pending inbound handshakes. Each holds a file descriptor that the WAL may need.
 const HANDSHAKES_MAX: usize = 16;
-/// The time after which the next address of a peer is tried.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event from a peer connection.
 #[derive(Debug)]
@@ -64,8 +66,14 @@ struct PeerConnection {
     up: Cell<bool>,
     /// The newest RPC version the peer supports.
     version: Cell<u8>,
-    /// Whether the peer understands [`Rpc::Versions`].
-    takes_versions: Cell<bool>,
+    /// The feature bits of the peer's latest hello.
+    features: Cell<u32>,
+    is_relayed: Cell<bool>,
+    finder: RefCell<PathFinder>,
+    /// A step of `finder` is running.
+    is_changing_path: Cell<bool>,
+    /// The kernel's totals. The connection's task reads them again once they have been taken.
+    segments: Cell<Option<Segments>>,
 }
 
 impl PeerConnection {
@@ -101,6 +109,9 @@ struct Shared {
     versions: RefCell<NodeVersions>,
     versions_changed: Cell<bool>,
     connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
+    monitor: RefCell<Monitor>,
+    /// The connections that this node relays, by dialer and target.
+    relays: RefCell<BTreeMap<(NodeId, NodeId), JoinHandle<()>>>,
     inbound: mpsc::Sender<Inbound>,
 }
 
@@ -112,7 +123,7 @@ pub(crate) fn own_hello(identity: &Identity) -> Hello {
         incarnation: identity.incarnation,
         shard: 0,
         shards: 1,
-        features: FEATURE_SNAPSHOTS | FEATURE_NOTES | FEATURE_VERSIONS,
+        features: FEATURE_SNAPSHOTS | FEATURE_NOTES | FEATURE_VERSIONS | FEATURE_HEALTH,
         command_version: VERSION,
         key_groups: 0,
     }
@@ -137,6 +148,8 @@ impl Transport {
             versions: RefCell::default(),
             versions_changed: Cell::new(false),
             connections: RefCell::default(),
+            monitor: RefCell::default(),
+            relays: RefCell::default(),
             inbound,
         });
         spawn_local(accept(Rc::clone(&shared), listener));
@@ -173,7 +186,11 @@ impl Transport {
             generation: Cell::new(0),
             up: Cell::new(false),
             version: Cell::new(0),
-            takes_versions: Cell::new(false),
+            features: Cell::new(0),
+            is_relayed: Cell::new(false),
+            finder: RefCell::default(),
+            is_changing_path: Cell::new(false),
+            segments: Cell::new(None),
         });
         shared.connections.borrow_mut().insert(peer, Rc::clone(&conn));
         spawn_local(dial(Rc::clone(shared), Rc::clone(&conn)));
@@ -224,6 +241,20 @@ impl Transport {
         self.0.connections.borrow().get(&peer).map_or(0, |conn| conn.version.get())
     }
 
+    pub(crate) fn monitor(&self) -> RefMut<'_, Monitor> {
+        self.0.monitor.borrow_mut()
+    }
+
+    /// Runs a check of the monitor, and sends its reports.
+    pub(crate) fn check_health(&self, now: Duration, is_lagging: bool) {
+        let segments = |(peer, _)| self.0.connections.borrow().get(&peer)?.segments.take();
+        let reports = self.monitor().check(now, is_lagging, 0, segments);
+        for ((peer, _), report) in reports {
+            self.send_rpc(peer, &Rpc::Measurements(report.into()));
+        }
+        self.check_paths();
+    }
+
     /// Wakes the connections that have queued output.
     pub(crate) fn flush(&self) {
         for conn in self.0.connections.borrow().values().filter(|conn| conn.has_output()) {
@@ -272,34 +303,6 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
     }
 }
 
-async fn connect(
-    shared: &Shared,
-    conn: &PeerConnection,
-    address: SocketAddr,
-) -> io::Result<(PeerStream, BytesMut)> {
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-    let secure =
-        shared.tls.as_ref().map(|tls| tls.dial(conn.peer)).transpose().map_err(tls_error)?;
-    let mut stream = PeerStream::new(stream, secure)?;
-    let known = shared.peers.borrow().incarnation(conn.peer).unwrap_or(0);
-    let reverse = if conn.peer < shared.own.node { FEATURE_REVERSE_DIAL } else { 0 };
-    let own = Hello { features: shared.own.features | reverse, ..shared.own };
-    let mut session = Session::dial(own, conn.peer).not_before(known);
-    let (mut input, mut output) = (BytesMut::new(), Vec::new());
-    loop {
-        match session.on_bytes(&mut input, &mut output).map_err(handshake_error)? {
-            SessionEvent::Established(theirs) => {
-                shared.observe(conn, &theirs);
-                return Ok((stream, input));
-            }
-            SessionEvent::Waiting => {
-                stream.write(&mut output)?;
-                stream.read_more(&mut input).await?;
-            }
-        }
-    }
-}
-
 /// Accepts inbound peer connections.
 async fn accept(shared: Rc<Shared>, listener: TcpListener) {
     let mut handshakes: VecDeque<JoinHandle<()>> = VecDeque::new();
@@ -324,7 +327,8 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
         let shared = Rc::clone(&shared);
         let handshake = spawn_local(async move {
             match timeout(HANDSHAKE_TIMEOUT, accept_handshake(&shared, stream)).await {
-                Ok(Ok((conn, stream))) => {
+                Ok(Ok(None)) => {}
+                Ok(Ok(Some((conn, stream)))) => {
                     spawn_local(async move {
                         run_connection(&shared, &conn, stream, BytesMut::new()).await;
                     });
@@ -335,44 +339,6 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
         });
         handshakes.push_back(handshake);
     }
-}
-
-async fn accept_handshake(
-    shared: &Shared,
-    stream: TcpStream,
-) -> io::Result<(Rc<PeerConnection>, PeerStream)> {
-    let secure = shared.tls.as_ref().map(Tls::accept).transpose().map_err(tls_error)?;
-    let mut stream = PeerStream::new(stream, secure)?;
-    let mut input = BytesMut::new();
-    let theirs = loop {
-        if let Some(hello) = read_hello(&mut input).map_err(handshake_error)? {
-            break hello;
-        }
-        stream.read_more(&mut input).await?;
-    };
-    let node = theirs.node;
-    if stream.secure().is_some_and(|secure| !secure.speaks_for(node)) {
-        let what = format!("peer certificate is not valid for node {node}");
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
-    }
-    shared.end_inquiry(&theirs, &mut stream).await?;
-    validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
-    let conn = shared.connections.borrow().get(&node).cloned();
-    let conn = conn.ok_or_else(|| handshake_error(Refusal::UnknownNode { node }))?;
-    let is_same_process = shared.peers.borrow().incarnation(node) == Some(theirs.incarnation);
-    if theirs.features & FEATURE_REVERSE_DIAL != 0 && is_same_process && conn.up.get() {
-        // A reverse dial that crossed this node's own, or was meant for another node.
-        return Err(handshake_error(Refusal::Direction { node }));
-    }
-    shared.observe(&conn, &theirs);
-    let mut output = Vec::new();
-    encode_hello(&shared.own.answer_to(&theirs), &mut output);
-    stream.write(&mut output)?;
-    Ok((conn, stream))
-}
-
-fn handshake_error(refusal: Refusal) -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionRefused, refusal)
 }
 
 /// Runs a connection until it fails or a newer one replaces it.
@@ -389,10 +355,15 @@ async fn run_connection(
     // Sending fails only when the node is stopping.
     let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
     conn.up.set(true);
-    tracing::info!(peer = %conn.peer, "peer connected");
+    conn.segments.set(None);
+    let (reports, is_relayed) = (conn.features.get() & FEATURE_HEALTH != 0, conn.is_relayed.get());
+    shared.monitor.borrow_mut().connected((conn.peer, 0), reports, is_relayed);
+    let path = if is_relayed { " through a relay" } else { "" };
+    tracing::info!(peer = %conn.peer, "peer connected{path}");
     let ended = exchange_frames(shared, conn, &mut stream, rest, generation).await;
     if conn.generation.get() == generation {
         conn.up.set(false);
+        shared.monitor.borrow_mut().disconnected((conn.peer, 0));
         conn.clear();
         let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
     }
@@ -424,6 +395,7 @@ async fn exchange_frames(
             // The peer is not reading. Drop the backlog with the connection.
             return Err(io::Error::other("RPC backlog limit exceeded: the peer is not reading"));
         }
+        conn.segments.set(conn.segments.get().or_else(|| Some(stream.segments())));
         stream.try_flush()?;
         // Output queued during the previous write has already consumed its wakeup.
         if stream.try_read(&mut input)? || stream.is_flushed() && conn.has_output() {

@@ -6,6 +6,7 @@ mod addresses;
 mod auth;
 mod certificates;
 mod concurrency;
+mod degraded;
 mod deployment;
 mod etcd;
 mod etcd_behaviour;

@@ -7,6 +7,7 @@ use crate::node::identity;
 use crate::node::incarnations::Incarnations;
 use crate::node::joining::is_election;
 use crate::node::rpc::{GREETING_VERSION, Rpc};
+use crate::node::state_files::Wait;
 use crate::node::state_machine::StateMachine;
 
 impl<M: StateMachine> Host<M> {
@@ -42,14 +43,16 @@ impl<M: StateMachine> Host<M> {
             // The lost run had a clock that was ahead, and a copy from it accepts all lower
             // incarnations. If this process has met peers before, the other one is its successor.
             if is_starting && seen > self.incarnations.latest() {
-                self.update_incarnations(|file| file.record_start(seen.saturating_add(1)));
+                self.update_incarnations(Wait::UntilDurable, |file| {
+                    file.record_start(seen.saturating_add(1))
+                });
             }
             self.io.transport.send_rpc(from, &Rpc::Incarnation(self.incarnations.latest()));
         }
     }
 
     pub(super) fn record_incarnation(&mut self, peer: NodeId, incarnation: u64) {
-        self.update_incarnations(|file| file.record_seen(peer, incarnation));
+        self.update_incarnations(Wait::Briefly, |file| file.record_seen(peer, incarnation));
     }
 
     /// Records whether the other voters could rebuild this node.
@@ -60,13 +63,15 @@ impl<M: StateMachine> Host<M> {
         // A node that is catching up may have an outdated configuration.
         if !self.replica.is_catching_up() && self.incarnations.is_redundant() != Some(is_redundant)
         {
-            self.update_incarnations(|file| file.set_redundant(is_redundant));
+            // A stale `true` would let a repair discard the last copy.
+            let wait = if is_redundant { Wait::Briefly } else { Wait::UntilDurable };
+            self.update_incarnations(wait, |file| file.set_redundant(is_redundant));
         }
         self.record_lost_log();
     }
 
-    fn update_incarnations(&mut self, change: impl FnOnce(&mut Incarnations)) {
-        if let Err(error) = self.incarnations.update(&self.config.data, change) {
+    fn update_incarnations(&mut self, wait: Wait, change: impl FnOnce(&mut Incarnations)) {
+        if let Err(error) = self.incarnations.update(&mut self.files, wait, change) {
             tracing::warn!(%error, "failed to update the PEERS file");
         }
     }
@@ -87,9 +92,10 @@ impl<M: StateMachine> Host<M> {
         }
         let deadline = Tick(self.replica.core().now().0 + self.config.request_ticks());
         let (data, identity) = (&self.config.data, &mut self.identity);
-        let incarnations = &mut self.incarnations;
+        let (incarnations, files) = (&mut self.incarnations, &mut self.files);
         self.replica.check_caught_up(deadline, || {
-            let recorded = incarnations.update(data, Incarnations::record_caught_up);
+            let recorded =
+                incarnations.update(files, Wait::UntilDurable, Incarnations::record_caught_up);
             let recorded = recorded.and_then(|()| identity::mark_caught_up(data, identity));
             if recorded.inspect_err(log_identity_error).is_err() {
                 return false;

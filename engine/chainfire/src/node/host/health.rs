@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use net::Impairment;
 use raft_core::{Index, NodeId, Role, Tick};
 use tokio::sync::watch;
 
@@ -69,7 +70,7 @@ impl HealthMonitor {
         if now - since < WARNING_DELAY || self.warned.as_ref().is_some_and(is_repeat) {
             return;
         }
-        let working = health.count(Condition::Healthy) + health.count(Condition::Corrupt);
+        let working = health.voters.values().filter(|it| it.is_serving()).count();
         if health.voters.is_empty() {
             tracing::warn!("this node has not been contacted by a leader");
         } else if working < health.quorum() {
@@ -99,18 +100,28 @@ impl<M: StateMachine> Host<M> {
         core.leader().filter(|_| core.role() == Role::Leader || core.now().0 < deadline)
     }
 
+    pub(super) fn is_lagging(&self) -> bool {
+        self.health.tracker.is_lagging(self.replica.applied().index)
+    }
+
     fn condition(&self) -> Condition {
-        let applied = self.replica.applied().index;
+        let impairment = self.io.transport.monitor().impairment();
         if self.io.log.is_full() {
             Condition::DiskFull
         } else if self.replica.is_catching_up() {
             Condition::CatchingUp
+        } else if impairment == Some(Impairment::StalledDisk) {
+            Condition::DiskStalled
         } else if self.live_leader().is_none() {
             Condition::NoLeader
-        } else if self.health.tracker.is_lagging(applied) {
+        } else if self.is_lagging() {
             Condition::Lagging
         } else if self.scrub.has_unrepaired_entries() {
             Condition::Corrupt
+        } else if impairment == Some(Impairment::SlowDisk) {
+            Condition::SlowDisk
+        } else if impairment == Some(Impairment::PacketLoss) {
+            Condition::PacketLoss
         } else {
             Condition::Healthy
         }

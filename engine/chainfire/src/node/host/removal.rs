@@ -50,6 +50,9 @@ impl<M: StateMachine> Host<M> {
                 self.store_versions();
             }
             Rpc::Report { condition, commit } => self.handle_report(from, condition, commit),
+            Rpc::Measurements(report) => {
+                self.io.transport.monitor().receive((from, 0), &report, self.started.elapsed());
+            }
             Rpc::Query { request_id, data } => self.handle_query(from, request_id, &data),
             Rpc::Answer { request_id, data } => self.queries.complete(from, request_id, data),
             rpc => self.replica.handle_rpc(from, rpc, &mut self.io),

@@ -13,6 +13,8 @@ use crate::node::state_machine::StateMachine;
 
 /// How long a caller waits for the target to become leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stopping node runs after its leadership has ended, in heartbeat intervals.
+const LINGER_HEARTBEATS: u64 = 3;
 
 impl<M: StateMachine> Host<M> {
     /// Starts a transfer and reports its outcome on `reply_tx`.
@@ -39,10 +41,16 @@ impl<M: StateMachine> Host<M> {
         });
     }
 
-    pub(super) fn is_ready_to_stop(&self) -> bool {
-        let core = self.replica.core();
+    /// A former leader stays for a moment, to reject the proposals that are still on their way.
+    /// Their outcome would otherwise be unknown.
+    pub(super) fn is_ready_to_stop(&mut self) -> bool {
+        let (core, now) = (self.replica.core(), self.now());
+        if core.role() != Role::Leader {
+            let linger = LINGER_HEARTBEATS * self.config.heartbeat_interval_ticks;
+            return self.led_at.is_none_or(|at| now.0 >= at.0 + linger);
+        }
+        self.led_at = Some(now);
         let no_target = core.peers().all(|peer| !peer.voter || !peer.active);
-        let timed_out = self.stop_deadline.is_some_and(|deadline| deadline <= self.now());
-        core.role() != Role::Leader || no_target || timed_out
+        no_target || self.stop_deadline.is_some_and(|deadline| deadline <= now)
     }
 }

@@ -61,7 +61,7 @@ async fn peer_that_stops_reading_is_disconnected() {
         one.set_peer_address(NodeId(2), address);
         other.set_peer_address(NodeId(1), address);
         let (stream, _) = listener.accept().await.unwrap();
-        let (_, mut stalled) = accept_handshake(&other.0, stream).await.unwrap();
+        let (_, mut stalled) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
         stalled.try_flush().unwrap();
         assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
         // An RPC is not sent to a peer whose version predates it.

@@ -11,10 +11,11 @@ use crate::node::stream::PeerStream;
 
 impl Shared {
     /// Records an accepted hello.
-    pub(super) fn observe(&self, conn: &PeerConnection, theirs: &Hello) {
+    pub(super) fn observe(&self, conn: &PeerConnection, theirs: &Hello, is_relayed: bool) {
         self.peers.borrow_mut().observe(theirs);
         conn.version.set(theirs.command_version);
-        conn.takes_versions.set(theirs.features & FEATURE_VERSIONS != 0);
+        conn.features.set(theirs.features);
+        conn.is_relayed.set(is_relayed);
         if self.versions.borrow_mut().observe(theirs) {
             self.versions_changed.set(true);
         }
@@ -33,11 +34,7 @@ impl Shared {
             // With a full queue, the next notice follows soon.
             let _ = self.inbound.try_send(Inbound::Busy(theirs.node));
         }
-        stream.write(&mut reply)?;
-        while !stream.is_flushed() {
-            stream.ready().await?;
-            stream.try_flush()?;
-        }
+        stream.write_all(&mut reply).await?;
         Err(io::Error::other(format!("node {} only sent an inquiry", theirs.node)))
     }
 }
@@ -59,7 +56,8 @@ impl Transport {
     /// Sends the table to the connected peers that take it.
     pub(crate) fn send_versions(&self) {
         let rpc = Rpc::Versions(self.0.versions.borrow().clone());
-        for conn in self.0.connections.borrow().values().filter(|c| c.takes_versions.get()) {
+        let connections = self.0.connections.borrow();
+        for conn in connections.values().filter(|c| c.features.get() & FEATURE_VERSIONS != 0) {
             self.send_rpc(conn.peer, &rpc);
         }
     }
