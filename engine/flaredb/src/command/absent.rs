@@ -9,7 +9,6 @@ const ADVICE: &[(&str, &str)] = &[
     ("replicaof slaveof", "use `flaredb import` to follow Redis, or `flaredb admin node add`"),
     ("failover", "to move a leader, run `flaredb admin group transfer`"),
     ("migrate", "use `flaredb admin` to move slots, or DUMP and RESTORE to copy a key"),
-    ("sentinel", "failover is built in; use a cluster client or the standalone port"),
     ("swapdb", "databases cannot be swapped; use MOVE or RENAME"),
     ("shutdown", "send SIGTERM to the node"),
     ("function fcall fcall_ro", "functions are not supported; use EVAL"),
@@ -18,7 +17,7 @@ const ADVICE: &[(&str, &str)] = &[
 /// The absent commands of Redis 6 to 8.8 that have no advice.
 const OTHERS: &str = "\
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget \
-    armset arnext arop arring arscan arseek arset debug digest host: hotkeys increx lolwut \
+    armset arnext arop arring arscan arseek arset debug digest host: increx lolwut \
     pfselftest post restore-asking stralgo trimslots vadd vcard vdim vemb vgetattr vinfo \
     vismember vlinks vrandmember vrange vrem vsetattr vsim xcfgset xidmprecord xnack";
 

@@ -2,10 +2,10 @@
 
 use super::connection::checked_name;
 use super::session::{Replies, Session};
-use super::{Action, Call, CommandError, CommandResult, Spec};
+use super::{Action, Call, CommandError, CommandResult, SPECS, Spec};
 use crate::resp::number::parse_i64;
 use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE, tip};
-use crate::state::{ClientEntry, Server};
+use crate::state::{ClientActivity, ClientEntry, Server};
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("client", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
@@ -106,23 +106,52 @@ fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
     call.status("OK")
 }
 
-/// What Redis says of buffers and open transactions, as nobody counts them here: there are clients
-/// that fail if one of these numbers is missing.
-const UNCOUNTED: &str =
-    "multi=-1 watch=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0";
+/// Returns the name of a client's last command, as `get` or `client|list`.
+fn last_command(activity: &ClientActivity) -> String {
+    let spec = SPECS.get(activity.command.read() as usize);
+    let Some(spec) = spec.filter(|_| activity.active_at.read() > 0) else { return "NULL".into() };
+    match spec.subs.get(activity.subcommand.read() as usize) {
+        Some(subcommand) => format!("{}|{}", spec.name, subcommand.name),
+        None => spec.name.to_owned(),
+    }
+}
+
+/// Redis's fixed buffers do not exist here, so `qbuf-free`, `rbs`, `rbp` and `obl` are 0.
+fn buffers(ClientEntry { activity, stats, inbox, .. }: &ClientEntry) -> String {
+    let [qbuf, argv, multi, unsent] =
+        [&stats.input_bytes, &stats.request_bytes, &activity.multi_bytes, &stats.output_bytes]
+            .map(engine::Counter::read);
+    let (messages, message_bytes) = inbox.read();
+    let omem = unsent + activity.queued_bytes.read() + message_bytes;
+    let oll = activity.queued_replies.read() + messages;
+    let events = if unsent > 0 { "rw" } else { "r" };
+    format!(
+        "qbuf={qbuf} qbuf-free=0 argv-mem={argv} multi-mem={multi} rbs=0 rbp=0 obl=0 oll={oll} \
+         omem={omem} tot-mem={} events={events}",
+        qbuf + argv + multi + omem
+    )
+}
 
 fn line(server: &Server, id: u64, entry: &ClientEntry, now: u64) -> String {
-    let ClientEntry { addr, name, lib_name, lib_ver, resp, since, .. } = entry;
+    let ClientEntry { addr, name, lib_name, lib_ver, resp, since, activity, stats, .. } = entry;
     let (age, db) = (since.elapsed().as_secs(), entry.database.number());
     let (idle, user) = (entry.idle(now), String::from_utf8_lossy(&entry.user));
     let [sub, psub, ssub] = server.pubsub().subscriptions(id);
     let flags = if sub + psub + ssub > 0 { 'P' } else { 'N' };
     let flags = if server.pubsub().is_monitor(id) { 'O' } else { flags };
     let flags = if server.waiters().is_blocked(id) { 'b' } else { flags };
+    let (multi, watch) = (activity.multi_commands.read() as i64 - 1, activity.watched_keys.read());
+    let flags = if multi >= 0 { 'x' } else { flags };
+    let laddr = stats.local_addr.map(|addr| addr.to_string()).unwrap_or_default();
+    let (fd, buffers, cmd) = (stats.fd.unwrap_or(-1), buffers(entry), last_command(activity));
+    let [net_in, net_out, commands] =
+        [&stats.total_input_bytes, &stats.total_output_bytes, &activity.commands]
+            .map(engine::Counter::read);
     format!(
-        "id={id} addr={addr} name={name} age={age} idle={idle} flags={flags} db={db} sub={sub} \
-         psub={psub} ssub={ssub} {UNCOUNTED} user={user} lib-name={lib_name} lib-ver={lib_ver} \
-         resp={resp}\n"
+        "id={id} addr={addr} laddr={laddr} fd={fd} name={name} age={age} idle={idle} \
+         flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} watch={watch} \
+         {buffers} cmd={cmd} user={user} redir=-1 resp={resp} lib-name={lib_name} \
+         lib-ver={lib_ver} tot-net-in={net_in} tot-net-out={net_out} tot-cmds={commands}\n"
     )
 }
 
@@ -241,8 +270,10 @@ fn kill_filter(call: &Call<'_>) -> Result<KillFilter, CommandError> {
 fn client_kill(call: &mut Call<'_>) -> CommandResult {
     let KillFilter { id, addr, local_addr, user, age, client_type, skip_me } = kill_filter(call)?;
     let me = call.session.id;
-    let port_of = |entry: &ClientEntry| {
-        call.server().listen_addr(call.view, entry.standalone).map(|addr| addr.to_string())
+    let has_local_addr = |entry: &ClientEntry, wanted: &str| {
+        let known =
+            [entry.stats.local_addr, call.server().listen_addr(call.view, entry.standalone)];
+        known.into_iter().flatten().any(|addr| addr.to_string() == wanted)
     };
     let found: Vec<u64> = {
         let clients = call.server().clients();
@@ -250,7 +281,7 @@ fn client_kill(call: &mut Call<'_>) -> CommandResult {
             has_type(call, **other, client_type)
                 && id.is_none_or(|id| id == **other)
                 && addr.as_ref().is_none_or(|addr| *addr == entry.addr.to_string())
-                && (local_addr.is_none() || local_addr == port_of(entry))
+                && local_addr.as_ref().is_none_or(|addr| has_local_addr(entry, addr))
                 && user.as_ref().is_none_or(|user| *user == entry.user)
                 && entry.since.elapsed().as_secs() >= age
                 && !(skip_me && **other == me)

@@ -25,6 +25,8 @@ const FAMILIES: &[(Category, &[Spec])] = &[
     (Category::Server, super::config::COMMANDS),
     (Category::Server, super::objects::SERVER_COMMANDS),
     (Category::Server, super::latency::COMMANDS),
+    (Category::Server, super::hot_keys::COMMANDS),
+    (Category::Connection, super::sentinel::COMMANDS),
     (Category::Cluster, super::cluster::COMMANDS),
     (Category::Cluster, super::connection::CLUSTER_COMMANDS),
     (Category::Cluster, super::admin::COMMANDS),

@@ -19,6 +19,7 @@ mod fields;
 mod handoffs;
 mod hashes;
 mod hints;
+mod hot_keys;
 mod info;
 mod introspection;
 mod keys;
@@ -30,6 +31,7 @@ mod once;
 pub(crate) mod permissions;
 pub(crate) mod pubsub;
 pub(crate) mod scripts;
+mod sentinel;
 mod server;
 pub(crate) mod session;
 mod spec;
@@ -267,7 +269,13 @@ impl Call<'_> {
 /// Executes the subcommand that the second word names.
 fn dispatch(call: &mut Call<'_>) -> CommandResult {
     match call.spec.sub(&call.args)? {
-        Some(sub) => (sub.handler)(call),
+        Some(sub) => {
+            let position = call.spec.subs.iter().position(|other| other.name == sub.name);
+            call.session.activity.subcommand.set(position.unwrap_or(call.spec.subs.len()) as u64);
+            // CLIENT LIST must find its own connection up to date.
+            call.session.publish_activity(call.spec.number, call.now);
+            (sub.handler)(call)
+        }
         None => Err(CommandError::arity(call.spec.name)),
     }
 }

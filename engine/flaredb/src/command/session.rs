@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use engine::{ConnectionInfo, NodeView};
@@ -16,7 +15,7 @@ use crate::config::tuning::Tunable;
 use crate::database::Database;
 use crate::resp::{Args, KeptArgs, Version};
 use crate::slots::slot_of;
-use crate::state::{ClientEntry, Server};
+use crate::state::{ClientActivity, ClientEntry, Server};
 
 /// The ID of the sessions of scripts, which are not in the list of clients.
 const SCRIPT_ID: u64 = u64::MAX;
@@ -28,8 +27,7 @@ pub(crate) struct Session {
     pub(crate) addr: SocketAddr,
     /// The core that holds the connection.
     pub(crate) shard: usize,
-    /// When the client last sent anything, in seconds since 1970.
-    pub(crate) active: Arc<AtomicU64>,
+    pub(crate) activity: Arc<ClientActivity>,
     pub(crate) version: Version,
     pub(super) login: Login,
     pub(crate) name: Vec<u8>,
@@ -212,7 +210,9 @@ impl Session {
             lib_ver: String::new(),
             resp: 2,
             since: Instant::now(),
-            active: Arc::clone(&self.active),
+            activity: Arc::clone(&self.activity),
+            stats: Arc::default(),
+            inbox: Default::default(),
             standalone: false,
             database: self.database,
             known: false,
@@ -234,7 +234,7 @@ impl Session {
             id,
             addr,
             shard,
-            active: Arc::default(),
+            activity: Arc::default(),
             version: Version::Two,
             login: Login::default(),
             name: Vec::new(),
@@ -278,6 +278,16 @@ impl Session {
         if std::mem::replace(&mut self.database, database) != database && self.id != SCRIPT_ID {
             self.note(|entry| entry.database = database);
         }
+    }
+
+    /// Publishes the state of the connection after the command with this number.
+    pub(crate) fn publish_activity(&self, command: u16, unix_ms: u64) {
+        let (activity, transaction) = (&self.activity, self.transaction.as_ref());
+        activity.active_at.set(unix_ms / 1000);
+        activity.command.set(command.into());
+        activity.multi_commands.set(transaction.map_or(0, |open| open.steps.len() as u64 + 1));
+        activity.multi_bytes.set(transaction.map_or(0, |open| open.bytes as u64));
+        activity.watched_keys.set(self.watched.versions.len() as u64);
     }
 
     /// What the connections of this node share.

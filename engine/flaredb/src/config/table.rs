@@ -75,6 +75,9 @@ settings! {
     /// HOST:PORT for clients without cluster support, where the whole cluster looks like one Redis
     /// server
     standalone: SocketAddr, address();
+    /// Master name under which the standalone port answers Sentinel clients
+    sentinel_name: String = "mymaster".into(), text("NAME")
+        .require(|name| !name.is_empty(), "must not be empty");
     /// Failure domain of this node, such as a rack; the autopilot spreads voters over zones
     zone: String, text("NAME").require(
         |name| (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic()),

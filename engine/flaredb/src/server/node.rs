@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::server::addresses::Addresses;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
-use crate::server::http::{Access, Http, Source};
+use crate::server::http::{Access, Http, Source, cluster};
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::{InFlight, Periodic, Thread};
 use crate::server::sequencer::Sequencer;
@@ -24,6 +24,7 @@ pub struct Node {
     http: Option<Http>,
     threads: Vec<Periodic>,
     users: Thread<users::Stop>,
+    responder: Thread<cluster::Stop>,
     engine: Engine,
     server: Arc<Server>,
 }
@@ -47,9 +48,11 @@ impl Node {
         let standalone = config.standalone.map(engine::bind_listener).transpose()?;
         let values = config.values();
         let http_tls = values.http_tls.map(|tls| tls.files().load()).transpose()?;
-        let access = Access::new(values.http_password.as_deref(), http_tls);
+        let is_loopback = config.http.is_some_and(|addr| addr.ip().is_loopback());
+        let access = Access::new(values.http_password.as_deref(), http_tls, is_loopback);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
+        server.set_sentinel_name(values.sentinel_name);
         let mut engine_config = config.engine();
         server.set_entry_bytes_max(engine_config.effective_entry_bytes_max());
         prepare(&server);
@@ -93,6 +96,7 @@ impl Node {
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
         let users = users.start(&server, &engine.client()).map_err(no_thread)?;
+        let responder = cluster::start_responder(source.clone()).map_err(no_thread)?;
         let threads = [
             addresses.start(engine.client()),
             idle::start(Arc::clone(&server)),
@@ -103,7 +107,7 @@ impl Node {
         ];
         let threads = threads.into_iter().collect::<Result<_, _>>().map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source, access)).transpose();
-        Ok(Self { http: http.map_err(no_thread)?, threads, users, engine, server })
+        Ok(Self { http: http.map_err(no_thread)?, threads, users, responder, engine, server })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -157,7 +161,7 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.threads, self.users));
+        drop((self.http, self.threads, self.users, self.responder));
         self.engine.shutdown();
     }
 }
@@ -175,8 +179,11 @@ fn watch_memory(server: Arc<Server>) -> std::io::Result<Periodic> {
 /// Starts the thread that runs the node's [`Maintenance`].
 fn maintain(server: Arc<Server>, client: &Client) -> std::io::Result<Periodic> {
     let (client, mut maintenance) = (client.forwarding(), Maintenance::default());
-    let mut in_flight = InFlight::default();
+    let (mut in_flight, mut generation) = (InFlight::default(), 0);
     Periodic::start("maintenance", Duration::from_millis(Maintenance::INTERVAL_MS), move || {
+        if std::mem::replace(&mut generation, server.messenger().generation()) != generation {
+            server.announce_standalone_addr();
+        }
         let (view, now_ms) = (client.view(), client.view().uptime().as_millis() as u64);
         in_flight.send(&client, maintenance.poll(&server, view, now_ms));
         // Most replies come at once. The others are collected in a later round.

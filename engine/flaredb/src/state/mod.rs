@@ -1,14 +1,17 @@
 //! State shared by the client connections of a node: settings, statistics and the client list.
 
 mod backups;
+mod clients;
 pub(crate) mod command_stats;
 pub(crate) mod error_stats;
 mod groups;
+pub(crate) mod hot_keys;
 pub(crate) mod loading;
 pub(crate) mod memory;
 pub(crate) mod metrics;
 mod node_messages;
 mod notifications;
+pub(crate) mod peers;
 mod per_core;
 pub(crate) mod process;
 pub(crate) mod pubsub;
@@ -28,6 +31,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
+pub(crate) use self::clients::{ClientActivity, ClientEntry};
 use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView, TransactionStats};
 
 use self::command_stats::CommandTimes;
@@ -63,37 +67,6 @@ pub struct DoorCounters {
     pub times: CommandTimes,
     /// When a slow command was last recorded, in Unix milliseconds.
     pub slow_ms: Counter,
-}
-
-/// A client in the list of clients.
-#[derive(Clone, Debug)]
-pub(crate) struct ClientEntry {
-    pub(crate) addr: SocketAddr,
-    pub(crate) name: String,
-    pub(crate) lib_name: String,
-    pub(crate) lib_ver: String,
-    pub(crate) resp: i64,
-    pub(crate) since: Instant,
-    /// When it last sent anything, in seconds since 1970.
-    pub(crate) active: Arc<AtomicU64>,
-    /// Whether it connected to the standalone port.
-    pub(crate) standalone: bool,
-    pub(crate) database: crate::database::Database,
-    /// Whether it has logged in, or need not.
-    pub(crate) known: bool,
-    pub(crate) user: Vec<u8>,
-    /// Called when the users change. `None` until the client has sent something.
-    pub(crate) waker: Option<engine::ConnectionWaker>,
-}
-
-impl ClientEntry {
-    /// For how many seconds it has sent nothing, at this second since 1970.
-    pub(crate) fn idle(&self, now: u64) -> u64 {
-        match self.active.load(Ordering::Relaxed) {
-            0 => self.since.elapsed().as_secs(),
-            active => now.saturating_sub(active),
-        }
-    }
 }
 
 /// What was counted when CONFIG RESETSTAT was called last.
@@ -136,6 +109,8 @@ pub struct Server {
     messenger: engine::Messenger,
     pubsub: pubsub::PubSub,
     standalone_addr: OnceLock<SocketAddr>,
+    peers: peers::Peers,
+    hot_keys: hot_keys::HotKeys,
     /// When totals were noted last, in milliseconds since 1970.
     sampled: AtomicU64,
     /// When this node last told its peers that it is full. `None` if they know that it has room.
@@ -189,6 +164,8 @@ impl Server {
             pubsub: pubsub::PubSub::new(messenger.clone()),
             messenger,
             standalone_addr: OnceLock::new(),
+            peers: Default::default(),
+            hot_keys: Default::default(),
             sampled: AtomicU64::new(0),
             announced_full_ms: Mutex::default(),
             sessions: AtomicU64::new(0),

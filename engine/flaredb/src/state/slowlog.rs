@@ -15,7 +15,7 @@ pub(crate) struct SlowCommand {
     pub(crate) at: u64,
     /// How long its client waited.
     pub(crate) micros: u64,
-    /// Its name, the beginning of its first key, and what more there was.
+    /// Its words, shortened as Redis does.
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) client: SocketAddr,
     pub(crate) client_name: Vec<u8>,

@@ -42,6 +42,7 @@ scenarios=("$@")
 if [ $# -eq 0 ]; then
     scenarios=("${python_scenarios[@]}" taskiq faststream "${node_scenarios[@]}")
     scenarios+=({go-redis,jedis,lettuce,redisson}{,-cluster})
+    scenarios+=({go-redis,lettuce}-sentinel)
     # Runs last because it leaves keyspace notifications enabled.
     scenarios+=(spring-session)
 elif [ "$*" = backlog ]; then
@@ -65,6 +66,7 @@ build_go() (
     if [ ! -e go.mod ]; then go mod init scenario; fi
     go get "$go_package"
     go build -o go_redis .
+    go build -o sentinel "$here/sentinel/client.go"
 )
 
 build_java() (
@@ -82,7 +84,7 @@ build_java() (
     } > pom.xml
     rm -rf jars
     mvn --quiet --batch-mode dependency:copy-dependencies -DoutputDirectory=jars >&2
-    javac -Xlint:all -Werror -proc:none -cp 'jars/*' -d . "$here"/java/*.java
+    javac -Xlint:all -Werror -proc:none -cp 'jars/*' -d . "$here"/{java,sentinel}/*.java
 )
 
 # Runs a command until its output matches a pattern, for at most a minute.
@@ -123,9 +125,11 @@ start_redis_cluster() {
 }
 
 # Node N has the standalone port PORT+N, the cluster port PORT+3+N and the peer port PORT+6+N.
+# Starts those that do not run.
 start_flaredb() {
     local node peer
     for node in 1 2 3; do
+        if kill -0 "$(cat "$work/run/node-$node.pid" 2>&1)" 2> /dev/null; then continue; fi
         {
             printf 'node = %d\ncluster = "libraries"\n' "$node"
             printf 'data = "%s"\n' "$work/run/node-$node"
@@ -161,6 +165,10 @@ run_scenario() {
         "$python" "$here/backlog/backlog.py" "$flaredb" "$work/run" "$@"
     elif [[ $scenario =~ $uses_streams ]]; then
         timeout 300 "$python" "$here/streams.py" "$@"
+    elif [ "$scenario" = go-redis-sentinel ]; then
+        timeout 300 "$work/go/sentinel" "${@:2}"
+    elif [ "$scenario" = lettuce-sentinel ]; then
+        timeout 300 java -cp "$work/java:$work/java/jars/*" Client "${@:2}"
     elif [[ $scenario =~ $uses_go ]]; then
         timeout 300 "$work/go/go_redis" "$@"
     elif [[ $scenario =~ $uses_java ]]; then
@@ -186,7 +194,7 @@ status=0
 for scenario in "${scenarios[@]}"; do
     for server in $servers; do
         case $server:$scenario in
-            redis:bullmq-soak) continue ;;
+            redis:bullmq-soak | redis:*-sentinel) continue ;;
             redis:*-cluster) ports=($((port + 10)) $((port + 11)) $((port + 12))) ;;
             redis:*) ports=("$port" "$port" "$port") ;;
             *-cluster) ports=($((port + 4)) $((port + 5)) $((port + 6))) ;;
@@ -202,6 +210,7 @@ for scenario in "${scenarios[@]}"; do
             *) result=FAILED summary="${summary:+$summary; }see $log" status=1 ;;
         esac
         printf '%-22s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
+        if [[ $scenario == *-sentinel ]]; then start_flaredb; fi
     done
 done
 exit $status

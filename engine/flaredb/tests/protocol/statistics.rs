@@ -22,16 +22,14 @@ fn slow_commands_are_remembered_with_what_they_were() {
     let mut client = host.connect();
     client.text(&mut host, "CLIENT SETNAME me");
     after(&mut client, &mut host, "SET quick 1", 99);
-    let long = "k".repeat(40);
+    let long = "k".repeat(136);
     after(&mut client, &mut host, &format!("HSET {long} f v"), 250);
     assert_eq!(client.text(&mut host, "SLOWLOG LEN"), ":1");
     let at = host.unix_ms / 1000;
-    let key = format!("{}... (8 more bytes)", "k".repeat(32));
+    let key = format!("{}... (8 more bytes)", "k".repeat(128));
     assert_eq!(
         client.text(&mut host, "SLOWLOG GET"),
-        format!(
-            "[[:0 :{at} :250000 ['hset' '{key}' '... (2 more arguments)'] '127.0.0.1:5000' 'me']]"
-        )
+        format!("[[:0 :{at} :250000 ['HSET' '{key}' 'f' 'v'] '127.0.0.1:5000' 'me']]")
     );
     assert_eq!(client.text(&mut host, "LATENCY LATEST"), format!("[['command' :{at} :250 :250]]"));
     assert_eq!(client.text(&mut host, "LATENCY HISTORY command"), format!("[[:{at} :250]]"));
@@ -219,4 +217,38 @@ fn a_client_may_end_itself() {
     assert!(client.text(&mut host, "CLIENT KILL MAXAGE 0").starts_with("-ERR maxage should be"));
     assert_eq!(client.text(&mut host, "CLIENT KILL ID 1 SKIPME no"), ":1");
     assert!(client.closed);
+}
+
+#[test]
+fn a_slow_log_threshold_of_zero_logs_each_command_with_up_to_32_words() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    client.text(&mut host, "CONFIG SET slowlog-log-slower-than 0");
+    client.text(&mut host, "GET a");
+    client.text(&mut host, &format!("RPUSH list{}", " x".repeat(40)));
+    let log = client.text(&mut host, "SLOWLOG GET");
+    let long = format!("['RPUSH' 'list'{} '... (11 more arguments)']", " 'x'".repeat(29));
+    assert!(log.contains(&long) && log.contains("['GET' 'a']"), "{log}");
+}
+
+#[test]
+fn hotkeys_counts_commands_time_and_bytes_between_start_and_stop() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    for bad in
+        ["", "METRICS 2 CPU", "METRICS 1 CPU COUNT 65", "METRICS 1 NET SLOTS 1 16384", "COUNT"]
+    {
+        assert!(client.text(&mut host, format!("HOTKEYS START {bad}").trim()).starts_with("-ERR"));
+    }
+    assert_eq!(client.text(&mut host, "HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
+    assert!(client.text(&mut host, "HOTKEYS RESET").starts_with("-ERR"));
+    after(&mut client, &mut host, "GET slow", 7);
+    let large = format!("SET large {}", "v".repeat(1000));
+    for command in [&large, "GET hot", "MULTI", "INCR hot", "EXEC", "HOTKEYS STOP", "GET hot"] {
+        client.text(&mut host, command);
+    }
+    let result = client.text(&mut host, "HOTKEYS GET");
+    let top =
+        "'by-commands' ['hot' :2] 'by-cpu-time-us' ['slow' :7000] 'by-net-bytes' ['large' :10";
+    assert!(result.contains("'tracking-active' :0") && result.contains(top), "{result}");
 }

@@ -19,7 +19,7 @@ use test_support::wait::wait_for;
 use super::node::{PROGRAM, ask, info};
 use super::resp::{Reply, slot};
 
-/// Nodes that a cluster begins with.
+/// The number of nodes that a cluster usually begins with.
 const FOUNDERS: usize = 3;
 
 /// The settings of a cluster under test.
@@ -41,6 +41,10 @@ pub(crate) struct Layout {
     pub(crate) clients: Vec<SocketAddr>,
     /// The standalone ports; empty for none.
     pub(crate) standalone: Vec<SocketAddr>,
+    /// The number of nodes that the cluster begins with.
+    pub(crate) founders: usize,
+    /// Further lines for the first nodes.
+    pub(crate) settings: Vec<String>,
 }
 
 impl Layout {
@@ -62,6 +66,8 @@ impl Layout {
             peers: addresses,
             clients,
             standalone: Vec::new(),
+            founders: FOUNDERS,
+            settings: Vec::new(),
         }
     }
 
@@ -81,6 +87,7 @@ impl Layout {
         if let Some(addr) = self.standalone.get(node - 1) {
             text.push_str(&format!("standalone = \"{addr}\"\n"));
         }
+        text.extend(self.settings.get(node - 1).cloned());
         if self.read_leases {
             text.push_str("read_leases = true\n");
         }
@@ -90,13 +97,13 @@ impl Layout {
         if let Some(connections) = self.connections_max {
             text.push_str(&format!("limits.connections_max = {connections}\n"));
         }
-        if node > FOUNDERS {
+        if node > self.founders {
             text.push_str("join = true\n");
         }
         for (place, (peer, client)) in self.peers.iter().zip(&self.clients).enumerate() {
             let id = place + 1;
             // Who was there from the start has not heard of the others.
-            if id > FOUNDERS && id != node {
+            if id > self.founders && id != node {
                 continue;
             }
             text.push_str(&format!(

@@ -2,7 +2,9 @@
 
 mod causes;
 mod check;
+mod degraded;
 mod expiry;
+mod failover;
 mod full_disks;
 mod memory;
 mod readiness;
@@ -35,7 +37,11 @@ struct Monitored {
 impl Monitored {
     /// Starts three nodes and waits until they are ready.
     fn start(cluster: Cluster, environment: &[(&'static str, &'static str)]) -> Self {
-        let mut nodes = Self { cluster, http: addresses(4), environment: environment.to_vec() };
+        let http = match cluster.hosts {
+            Some(_) => cluster.layout.clients.iter().map(|it| (it.ip(), 9700).into()).collect(),
+            None => addresses(4),
+        };
+        let mut nodes = Self { cluster, http, environment: environment.to_vec() };
         (1..=3).for_each(|node| nodes.start_node(node));
         nodes.settled()
     }
@@ -107,6 +113,11 @@ impl Monitored {
     fn console(&self, words: &[&str]) -> Result<String, String> {
         let at: Vec<_> = self.http[..3].iter().map(SocketAddr::to_string).collect();
         flaredb(&[words, &["--at", &at.join(",")]].concat())
+    }
+
+    /// Runs `status` with the address of one node. Returns its text as an error if it fails.
+    fn status(&self, node: usize) -> Result<String, String> {
+        flaredb(&["status", "--at", &self.http[node - 1].to_string()])
     }
 
     /// Returns a key of `group`.

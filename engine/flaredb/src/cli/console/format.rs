@@ -1,6 +1,7 @@
 //! Human-readable formatting of counts, sizes and durations.
 
 use crate::server::http::ownership::HandoffStats;
+use crate::server::http::state::HotKey;
 
 /// A number with a unit of thousands: `980`, `12.3k`, `4.56M`.
 pub(super) fn count(n: u64) -> String {
@@ -53,6 +54,12 @@ pub(super) fn handoff(handoff: &HandoffStats) -> String {
     let HandoffStats { from, to, percent, .. } = handoff;
     let (phase, copied) = (handoff.phase(), bytes(handoff.copied_bytes));
     format!("group {from} -> {to}: {phase}, {percent}%, {copied}, slots {}", handoff.slots)
+}
+
+/// Describes a hot key in one line.
+pub(super) fn hot_key(HotKey { key, slot, group, commands_per_second }: &HotKey) -> String {
+    let key = key.clone().unwrap_or_else(|| format!("a key in slot {slot}"));
+    format!("{key}: {} commands/s, group {group}", count(*commands_per_second))
 }
 
 #[cfg(test)]

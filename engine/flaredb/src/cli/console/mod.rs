@@ -20,15 +20,14 @@ use crate::cli::load;
 use crate::cli::print_stdout;
 
 /// Output width of `top --once`.
-const COLUMNS: u16 = 110;
-/// The delay before `status` confirms that a group is under-replicated.
+const COLUMNS: u16 = 132;
+/// How long `status` samples the busiest keys, and waits to confirm an under-replicated group.
 const CONFIRM_AFTER: Duration = Duration::from_millis(300);
 
 /// Options shared by `status` and `top`.
 #[derive(Clone, Debug, Args)]
 struct CommonOptions {
-    /// Comma-separated HTTP addresses of nodes (their `http` setting). One is enough if every node
-    /// has the same offset between its client and HTTP ports
+    /// Comma-separated HTTP addresses of nodes (their `http` setting). One is enough
     /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]. FLAREDB_HTTP_PASSWORD is sent if set
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     #[arg(value_parser = server_common::address::parse_server)]
@@ -80,7 +79,7 @@ pub enum ConsoleError {
 }
 
 /// Prints cluster health. Returns exit code 1 if a node or a leader is missing, a group is
-/// under-replicated, or a node is close to its memory limit or over it.
+/// under-replicated, or a node is impaired, relayed, or close to its memory limit or over it.
 ///
 /// # Errors
 /// See [`ConsoleError`].
@@ -90,6 +89,7 @@ pub fn status(options: &StatusOptions) -> Result<ExitCode, ConsoleError> {
         let sample = nodes.sample();
         Overview::between(&sample, &sample)
     };
+    std::thread::sleep(CONFIRM_AFTER);
     let mut overview = observe();
     // The followers of a new leader count as behind for one round trip.
     if overview.missing.is_empty() && overview.under_replicated().next().is_some() {

@@ -1,4 +1,4 @@
-//! Discovers the nodes' HTTP addresses and samples `/v1/state` from all of them concurrently.
+//! Samples the state of all nodes: through one node if it can, and else from each HTTP port.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::BytesMut;
 use engine::{BlockingStream, NodeTls, Secure, TlsError};
+use serde::de::DeserializeOwned;
 
 use super::ConsoleError;
 use crate::cli::dial::DialOptions;
+use crate::server::http::cluster::ClusterState;
 use crate::server::http::state::{NodeState, PeerState};
 
 /// How long a node may take to answer.
@@ -30,6 +32,8 @@ pub(super) struct Sample {
 /// The HTTP ports of a cluster, and the credentials for them.
 pub(super) struct Poller {
     nodes: Vec<SocketAddr>,
+    /// The node that each address should belong to. Empty if several were given.
+    ids: Vec<u64>,
     tls: Option<NodeTls>,
     /// A header line, or nothing.
     authorization: String,
@@ -45,35 +49,46 @@ impl Poller {
         let authorization = std::env::var("FLAREDB_HTTP_PASSWORD").map(|password| {
             format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!(":{password}")))
         });
-        let poller =
-            Self { nodes: given.to_vec(), tls, authorization: authorization.unwrap_or_default() };
+        let poller = Self {
+            nodes: given.to_vec(),
+            ids: Vec::new(),
+            tls,
+            authorization: authorization.unwrap_or_default(),
+        };
         if given.len() > 1 {
             return Ok(poller);
         }
-        let ask = |addr: &SocketAddr| poller.fetch(*addr).map(|state| neighbours(*addr, &state));
+        let ask =
+            |addr: &SocketAddr| poller.fetch(*addr, "state").map(|state| neighbours(*addr, &state));
         let nodes = ask(&candidates[0]).or_else(|error| {
             let other = candidates[1..].iter().find_map(|addr| ask(addr).ok());
             other.ok_or_else(|| nobody(error.to_string()))
         })?;
-        Ok(Self { nodes, ..poller })
+        let (ids, nodes) = nodes.into_iter().unzip();
+        Ok(Self { nodes, ids, ..poller })
     }
 
-    /// Asks all nodes at once.
+    /// Asks the first node about all, and then the HTTP ports of those that it has left out.
     pub(super) fn sample(&self) -> Sample {
-        let nodes = thread::scope(|scope| {
-            let ask = |addr| move || self.fetch(addr).map_err(|error| error.to_string());
-            let asked = Vec::from_iter(self.nodes.iter().map(|at| (*at, scope.spawn(ask(*at)))));
+        let cluster = self.ids.first().and_then(|_| self.fetch(self.nodes[0], "cluster").ok());
+        let known = cluster.map(|ClusterState { nodes, .. }| nodes).unwrap_or_default();
+        let is_known = |place| known.iter().any(|state| self.ids.get(place) == Some(&state.node));
+        let others = self.nodes.iter().enumerate().filter(|(place, _)| !is_known(*place));
+        let mut nodes: Vec<_> = thread::scope(|scope| {
+            let ask = |addr| move || self.fetch(addr, "state").map_err(|error| error.to_string());
+            let asked = Vec::from_iter(others.map(|(_, at)| (*at, scope.spawn(ask(*at)))));
             let answer = |asked: thread::ScopedJoinHandle<'_, _>| {
                 asked.join().unwrap_or_else(|_| Err("request thread panicked".into()))
             };
             asked.into_iter().map(|(addr, asked)| (addr, answer(asked))).collect()
         });
+        nodes.splice(..0, known.into_iter().map(|state| (self.nodes[0], Ok(state))));
         Sample { at: Instant::now(), nodes }
     }
 
-    fn fetch(&self, addr: SocketAddr) -> io::Result<NodeState> {
+    fn fetch<T: DeserializeOwned>(&self, addr: SocketAddr, route: &str) -> io::Result<T> {
         let request = format!(
-            "GET /v1/state HTTP/1.1\r\nHost: {addr}\r\n{}Connection: close\r\n\r\n",
+            "GET /v1/{route} HTTP/1.1\r\nHost: {addr}\r\n{}Connection: close\r\n\r\n",
             self.authorization
         );
         let secure = self.tls.as_ref().map(|tls| tls.dial(addr.ip())).transpose();
@@ -105,7 +120,7 @@ fn exchange(addr: SocketAddr, secure: Option<Secure>, request: &[u8]) -> io::Res
 
 /// Where the nodes have their http ports if those are as far apart as the ports for clients: on
 /// machines of their own all have the same as a rule, and on one machine one follows the other.
-fn neighbours(one: SocketAddr, state: &NodeState) -> Vec<SocketAddr> {
+fn neighbours(one: SocketAddr, state: &NodeState) -> Vec<(u64, SocketAddr)> {
     let client_port = |node: &PeerState| {
         let addr = node.client_addr.as_ref()?.parse::<SocketAddr>().ok()?;
         Some(i32::from(addr.port()))
@@ -114,10 +129,10 @@ fn neighbours(one: SocketAddr, state: &NodeState) -> Vec<SocketAddr> {
     let other = |node: &PeerState| {
         let apart = client_port(node).zip(own).map_or(0, |(port, own)| port - own);
         let port = u16::try_from(i32::from(one.port()) + apart).ok()?;
-        Some(SocketAddr::new(node.peer_addr.parse::<SocketAddr>().ok()?.ip(), port))
+        Some((node.id, SocketAddr::new(node.peer_addr.parse::<SocketAddr>().ok()?.ip(), port)))
     };
     let others = state.nodes.iter().filter(|node| node.id != state.node).filter_map(other);
-    std::iter::once(one).chain(others).collect()
+    std::iter::once((state.node, one)).chain(others).collect()
 }
 
 #[cfg(test)]
@@ -138,7 +153,7 @@ mod tests {
                 "groups": [], "cores": [], "stages": {}
             }));
             let all = neighbours(one.parse().unwrap(), &state.unwrap());
-            all.iter().map(SocketAddr::to_string).collect::<Vec<_>>()
+            all.iter().map(|(_, addr)| addr.to_string()).collect::<Vec<_>>()
         };
         let here = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
         assert_eq!(

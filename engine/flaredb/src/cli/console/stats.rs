@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::poll::Sample;
+use crate::server::http::cluster::Summary;
 use crate::server::http::cross_group::CrossGroupWork;
 use crate::server::http::ownership::{HandoffStats, Ranges, TransactionState};
 use crate::server::http::state::{GroupState, NodeState, StageState};
@@ -20,18 +21,25 @@ pub(super) struct Overview {
     pub(super) silent: BTreeMap<String, String>,
     /// Nodes of the cluster that were not asked or do not answer, and where clients reach them.
     pub(super) missing: BTreeMap<u64, Option<String>>,
+    #[serde(flatten)]
+    pub(super) summary: Summary,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct NodeStats {
     pub(super) node: u64,
     pub(super) version: String,
+    pub(super) zone: Option<String>,
     pub(super) client_addr: Option<String>,
     pub(super) uptime_seconds: u64,
     /// It sees a reachable leader for every slot.
     pub(super) ok: bool,
     /// What a durable write took when it started.
     pub(super) fsync_micros: Option<u64>,
+    /// What its latest WAL writes took. Before the first, it is `fsync_micros`.
+    pub(super) disk_micros: u64,
+    /// The median round-trip time to its peers, or zero if that is unknown.
+    pub(super) peer_micros: u64,
     /// Upper bound on the p99 WAL write latency between the samples.
     pub(super) log_p99_micros: u64,
     /// The same, from proposal to commit.
@@ -73,6 +81,8 @@ pub(super) struct GroupStats {
     pub(super) last_slot: u16,
     pub(super) slots: Ranges,
     pub(super) leader: Option<u64>,
+    /// Sampled on all nodes. A command counts once for each key.
+    pub(super) commands_per_second: u64,
     pub(super) core: usize,
     pub(super) keys: u64,
     pub(super) bytes: u64,
@@ -109,7 +119,8 @@ impl Overview {
         }
         nodes.sort_by_key(|node| node.node);
         let missing = missing(now);
-        Self { nodes, groups: groups(now), handoffs: handoffs(now), silent, missing }
+        let summary = Summary::of(&Vec::from_iter(now.nodes.iter().flat_map(|(_, state)| state)));
+        Self { nodes, groups: groups(now), handoffs: handoffs(now), silent, missing, summary }
     }
 
     /// How many nodes there should be: as many as the nodes know of, or were asked.
@@ -141,13 +152,14 @@ impl Overview {
         }
     }
 
-    /// Whether every node answers and has memory to spare, every slot has a leader and no group is
-    /// under-replicated.
+    /// Whether every node answers, is unimpaired and has memory to spare, every slot has a leader
+    /// and no group is under-replicated.
     pub(super) fn is_healthy(&self) -> bool {
         self.nodes_expected() == self.nodes.len()
             && self.under_replicated().next().is_none()
             && self.short_of_memory().next().is_none()
             && self.nodes.iter().all(|node| node.ok)
+            && self.summary.problems.is_empty()
             && !self.nodes.is_empty()
     }
 
@@ -169,8 +181,15 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
     let core = |(core, counters): (usize, &BTreeMap<String, u64>)| {
         self::core(core, before.cores.get(core).unwrap_or(&idle), counters, seconds)
     };
+    let round_trips = now.nodes.iter().map(|peer| peer.condition.round_trip_micros);
+    let mut round_trips = Vec::from_iter(round_trips.filter(|micros| *micros > 0));
+    round_trips.sort_unstable();
+    let disk_micros = own.map(|own| own.condition.disk_micros).filter(|micros| *micros > 0);
     NodeStats {
         node: now.node,
+        zone: now.zone.clone(),
+        disk_micros: disk_micros.or(now.fsync_micros).unwrap_or(0),
+        peer_micros: round_trips.get(round_trips.len().saturating_sub(1) / 2).map_or(0, |it| *it),
         version: now.version.clone(),
         client_addr: own.and_then(|node| node.client_addr.clone()),
         uptime_seconds: now.uptime_seconds,
@@ -244,13 +263,18 @@ fn groups(now: &Sample) -> Vec<GroupStats> {
     let states = now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
     for (state, group) in states.flat_map(|state| state.groups.iter().map(move |g| (state, g))) {
         let leads = group.leader == Some(state.node);
-        if leads || !all.contains_key(&group.id) {
+        let earlier = all.get(&group.id).map_or(0, |known| known.commands_per_second);
+        let commands_per_second = earlier + group.commands_per_second;
+        if let Some(known) = all.get_mut(&group.id).filter(|_| !leads) {
+            known.commands_per_second = commands_per_second;
+        } else {
             let stats = GroupStats {
                 group: group.id,
                 first_slot: group.first_slot,
                 last_slot: group.last_slot,
                 slots: group.slots(),
                 leader: group.leader,
+                commands_per_second,
                 core: group.core,
                 keys: group.keys,
                 bytes: group.bytes,

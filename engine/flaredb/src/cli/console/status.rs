@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 
-use super::format::{age, bytes, count, handoff, micros};
+use super::format::{age, bytes, count, handoff, hot_key, micros};
 use super::stats::{GroupStats, NodeStats, Overview};
 
 /// Groups with trouble that are named.
 const GROUPS_NAMED: usize = 10;
+/// The busiest groups and keys that are named.
+const BUSIEST_NAMED: usize = 3;
 
 /// The whole text.
 pub(super) fn text(overview: &Overview) -> String {
-    let Overview { nodes, groups, handoffs, silent, missing } = overview;
+    let Overview { nodes, groups, handoffs, silent, missing, summary } = overview;
     let (up, all) = (nodes.len(), overview.nodes_expected());
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -18,16 +20,24 @@ pub(super) fn text(overview: &Overview) -> String {
     if !nodes.is_empty() {
         let _ = writeln!(
             text,
-            "\n{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9}",
-            "node", "client address", "uptime", "leads", "keys", "memory", "clients", "fsync"
+            "\n{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9} {:>9}  zone",
+            "node",
+            "client address",
+            "uptime",
+            "leads",
+            "keys",
+            "memory",
+            "clients",
+            "fsync",
+            "peer RTT"
         );
     }
     for node in nodes {
-        let NodeStats { client_addr, fsync_micros, .. } = node;
+        let NodeStats { client_addr, zone, .. } = node;
         let clients: u64 = node.cores.iter().map(|core| core.clients).sum();
         let _ = writeln!(
             text,
-            "{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9}",
+            "{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9} {:>9}  {}",
             node.node,
             client_addr.as_deref().unwrap_or("-"),
             age(node.uptime_seconds),
@@ -35,9 +45,15 @@ pub(super) fn text(overview: &Overview) -> String {
             count(node.keys),
             bytes(node.bytes),
             clients,
-            micros(fsync_micros.unwrap_or(0)),
+            micros(node.disk_micros),
+            micros(node.peer_micros),
+            zone.as_deref().unwrap_or("-"),
         );
     }
+    text += &section("problems", summary.problems.iter().cloned());
+    text += &section("warnings", summary.warnings.iter().cloned());
+    text += &section("busiest groups", busiest_groups(groups));
+    text += &section("busiest keys", summary.hot_keys.iter().take(BUSIEST_NAMED).map(hot_key));
     let open = nodes.iter().filter(|node| node.peer_port_open).map(|node| node.node.to_string());
     let open = Vec::from_iter(open).join(", ");
     if !open.is_empty() {
@@ -105,4 +121,19 @@ pub(super) fn text(overview: &Overview) -> String {
         let _ = writeln!(text, "  and {} more groups", degraded.len() - GROUPS_NAMED);
     }
     text
+}
+
+/// Returns nothing if there are no lines.
+fn section(title: &str, lines: impl Iterator<Item = String>) -> String {
+    let lines = Vec::from_iter(lines).join("\n  ");
+    if lines.is_empty() { lines } else { format!("\n{title}:\n  {lines}\n") }
+}
+
+fn busiest_groups(groups: &[GroupStats]) -> impl Iterator<Item = String> {
+    let mut busy = Vec::from_iter(groups.iter().filter(|group| group.commands_per_second > 0));
+    busy.sort_by_key(|group| std::cmp::Reverse(group.commands_per_second));
+    let line = |it: &GroupStats| {
+        format!("group {}: {} commands/s", it.group, count(it.commands_per_second))
+    };
+    busy.into_iter().take(BUSIEST_NAMED).map(line)
 }

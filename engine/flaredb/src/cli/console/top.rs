@@ -13,7 +13,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 
 use super::ConsoleError;
-use super::format::{age, bytes, count, handoff, micros};
+use super::format::{age, bytes, count, handoff, hot_key, micros};
 use super::poll::Poller;
 use super::stats::{GroupStats, Overview};
 
@@ -25,6 +25,7 @@ const GAP: u16 = 2;
 const SLOTS_WIDTH_MAX: usize = 35;
 /// The widest list of replica faults. A longer one is cut off.
 const FAULTS_WIDTH_MAX: usize = 38;
+const HOT_KEYS_SHOWN: usize = 3;
 
 /// Draws until somebody wants to leave.
 pub(super) fn run(nodes: &Poller, every: Duration) -> Result<(), ConsoleError> {
@@ -74,7 +75,7 @@ fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
 pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io::Error> {
     let cores = overview.cores().count();
     let lines = 8 + overview.nodes_expected() + cores + overview.groups.len();
-    let lines = lines + handoff_lines(overview).len();
+    let lines = lines + notices(overview).len();
     let height = u16::try_from(lines).unwrap_or(u16::MAX).min(u16::MAX / columns);
     let mut terminal = Terminal::new(TestBackend::new(columns, height))?;
     let drawn = terminal.draw(|frame| screen(frame, overview, &VecDeque::new()))?;
@@ -89,8 +90,8 @@ pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io:
 fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
     let height = |rows: usize| Constraint::Length(u16::try_from(rows).unwrap_or(u16::MAX));
     let chart = if history.is_empty() { 0 } else { 3 };
-    let handoffs = handoff_lines(overview);
-    let [title, load, _, by_node, _, by_core, _, by_handoff, by_group] = Layout::vertical([
+    let notices = notices(overview);
+    let [title, load, _, by_node, _, by_core, _, by_notice, by_group] = Layout::vertical([
         height(1),
         height(chart),
         height(1),
@@ -98,7 +99,7 @@ fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
         height(1),
         height(overview.cores().count() + 1),
         height(1),
-        height(handoffs.len()),
+        height(notices.len()),
         Constraint::Fill(1),
     ])
     .areas(frame.area());
@@ -108,15 +109,22 @@ fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
     frame.render_widget(chart, load);
     frame.render_widget(node_table(overview, by_node.width), by_node);
     frame.render_widget(core_table(overview, by_core.width), by_core);
-    frame.render_widget(Paragraph::new(handoffs), by_handoff);
+    frame.render_widget(Paragraph::new(notices), by_notice);
     group_table(frame, overview, by_group);
 }
 
-/// One line per running handoff, and a blank line after them.
-fn handoff_lines(overview: &Overview) -> Vec<Line<'static>> {
-    let line = |running| Line::from(format!("handoff {}", handoff(running))).fg(Color::Cyan);
-    let blank = overview.handoffs.first().map(|_| Line::default());
-    overview.handoffs.iter().map(line).chain(blank).collect()
+/// One line per problem, warning, handoff and hot key, and a blank line after them.
+fn notices(Overview { summary, handoffs, .. }: &Overview) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    let mut add = |text: String, colour| lines.push(Line::from(text).fg(colour));
+    summary.problems.iter().for_each(|text| add(text.clone(), Color::Red));
+    summary.warnings.iter().for_each(|text| add(text.clone(), Color::Yellow));
+    handoffs.iter().for_each(|it| add(format!("handoff {}", handoff(it)), Color::Cyan));
+    for hot in summary.hot_keys.iter().take(HOT_KEYS_SHOWN) {
+        add(format!("hot key {}", hot_key(hot)), Color::Reset);
+    }
+    lines.extend((!lines.is_empty()).then(Line::default));
+    lines
 }
 
 fn headline(overview: &Overview, has_keys: bool) -> Paragraph<'_> {
@@ -147,7 +155,7 @@ fn table<'t, const N: usize>(
     let shown = (0..N).take_while(|column| end(*column) <= room).count();
     let cell = |column: usize, text: String| {
         let line = Line::from(text);
-        let is_name = column == 0 || ["address", "faults"].contains(&head[column]);
+        let is_name = column == 0 || ["address", "zone", "faults"].contains(&head[column]);
         Cell::from(if is_name { line } else { line.right_aligned() })
     };
     let cells = |texts: [String; N]| {
@@ -162,8 +170,19 @@ fn table<'t, const N: usize>(
 }
 
 fn node_table(overview: &Overview, room: u16) -> Table<'static> {
-    let head =
-        ["node", "address", "uptime", "leads", "keys", "memory", "commit p99", "WAL p99", "fsync"];
+    let head = [
+        "node",
+        "address",
+        "uptime",
+        "leads",
+        "keys",
+        "memory",
+        "commit p99",
+        "WAL p99",
+        "fsync",
+        "peer RTT",
+        "zone",
+    ];
     let answering = overview.nodes.iter().map(|node| {
         let style = if node.ok { Style::new() } else { Style::new().fg(Color::Yellow) };
         let texts = [
@@ -175,7 +194,9 @@ fn node_table(overview: &Overview, room: u16) -> Table<'static> {
             bytes(node.bytes),
             micros(node.commit_p99_micros),
             micros(node.log_p99_micros),
-            micros(node.fsync_micros.unwrap_or(0)),
+            micros(node.disk_micros),
+            micros(node.peer_micros),
+            node.zone.clone().unwrap_or_default(),
         ];
         (style, texts)
     });
@@ -183,14 +204,15 @@ fn node_table(overview: &Overview, room: u16) -> Table<'static> {
     let missing = overview.missing.iter().map(|(id, addr)| (id.to_string(), addr.clone()));
     let asked = overview.silent.keys().map(|addr| ("?".to_owned(), Some(addr.clone())));
     let absent = missing.chain(asked.skip(overview.missing.len())).map(|(node, addr)| {
-        let mut texts = [const { String::new() }; 9];
+        let mut texts = [const { String::new() }; 11];
         (texts[0], texts[1], texts[2]) = (node, addr.unwrap_or_default(), "missing".into());
         (Style::new().fg(Color::Red), texts)
     });
     let rows: Vec<_> = answering.chain(absent).collect();
     let addresses = rows.iter().map(|(_, texts)| texts[1].len()).max().unwrap_or(0);
     let address = u16::try_from(addresses).unwrap_or(u16::MAX).clamp(7, 47);
-    table(room, head, [4, address, 8, 5, 7, 10, 10, 8, 8], rows.into_iter())
+    let zone = rows.iter().map(|(_, [.., zone])| zone.len() as u16).fold(4, u16::max);
+    table(room, head, [4, address, 8, 5, 7, 10, 10, 8, 8, 8, zone], rows.into_iter())
 }
 
 fn core_table(overview: &Overview, room: u16) -> Table<'static> {
@@ -222,11 +244,17 @@ fn core_table(overview: &Overview, room: u16) -> Table<'static> {
     table(room, head, [9, 10, 8, 7, 7, 12, 9, 11, 5], rows)
 }
 
-/// The groups that need a look first; then the others, as far as there is room.
+/// The groups that need a look first; then the busiest, as far as there is room.
 fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
     let lag = |group: &GroupStats| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
     let mut groups: Vec<&GroupStats> = overview.groups.iter().collect();
-    groups.sort_by_key(|group| (group.leader.is_some(), group.faults.is_empty(), group.group));
+    groups.sort_by_key(|group| {
+        (
+            group.leader.is_some(),
+            group.faults.is_empty(),
+            std::cmp::Reverse(group.commands_per_second),
+        )
+    });
     let slots = |group: &GroupStats| match group.slots.to_string() {
         ranges if ranges.len() <= SLOTS_WIDTH_MAX => ranges,
         _ => format!("{} slots", group.slots.slot_count()),
@@ -248,11 +276,13 @@ fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
             bytes(group.bytes),
             lag(group).map_or("?".into(), |entries| format!("{} entries", count(entries))),
             group.fault_list(),
+            count(group.commands_per_second),
         ];
         (style, texts)
     });
-    let head = ["group", "slots", "leader", "keys", "memory", "max replica lag", "faults"];
-    let widths = [5, width, 6, 7, 10, 15, faults_width];
+    let head =
+        ["group", "slots", "leader", "keys", "memory", "max replica lag", "faults", "commands/s"];
+    let widths = [5, width, 6, 7, 10, 15, faults_width, 10];
     frame.render_widget(table(area.width, head, widths, rows), area);
 }
 
@@ -282,6 +312,9 @@ mod tests {
             uptime_seconds: 1_000_000,
             ok: true,
             fsync_micros: Some(250),
+            zone: None,
+            disk_micros: 250,
+            peer_micros: 120,
             log_p99_micros: 8_192,
             commit_p99_micros: 131_072,
             groups_led: 2,
@@ -296,8 +329,8 @@ mod tests {
             cores: vec![core],
         };
         let missing = BTreeMap::from([(2, Some("10.20.30.42:7000".into()))]);
-        let (groups, handoffs) = (Vec::new(), Vec::new());
-        Overview { nodes: vec![node], groups, handoffs, silent: BTreeMap::new(), missing }
+        let (groups, handoffs, silent, summary) = Default::default();
+        Overview { nodes: vec![node], groups, handoffs, silent, missing, summary }
     }
 
     #[test]

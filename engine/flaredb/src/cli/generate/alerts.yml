@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}"
           description: The peer or the network path to it is down. Groups may lose quorum if another node fails.
+      - alert: FlareDBNodeImpaired
+        expr: max by (instance) (flaredb_impaired) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than its peers"
+          description: Leaders avoid the node. `flaredb status` names the cause, such as its disk or packet loss.
       - alert: FlareDBRefusesRequests
         expr: sum by (instance) (rate(flaredb_requests_refused_total[5m])) > 1
         for: 10m

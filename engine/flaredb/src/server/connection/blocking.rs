@@ -96,7 +96,7 @@ impl Connection {
             self.blocking.ended = Some(Box::new(job.registrations().clone()));
         }
         context.wake_after(Duration::MAX);
-        self.mark_active(context);
+        self.mark_active(0, context);
         self.end_blocking(outcome, context);
     }
 

@@ -4,7 +4,6 @@ use engine::{Op, ProtocolContext, RequestError};
 
 use super::Connection;
 use super::routing::RouteCheck;
-use super::timing::CommandTrace;
 use crate::command::session::Span;
 use crate::command::{
     self, Action, Call, Category, CommandError, Once, Role, Spec, Transform, audit,
@@ -37,7 +36,7 @@ impl Connection {
             return self.order.drain();
         }
         let own = spec.slots(&args);
-        self.trace = CommandTrace::new(spec, &args, context.unix_micros());
+        self.begin_trace(spec, &args, context.unix_micros());
         let span = self.span_of(spec, own);
         if (span == Span::Many || spec.has(COLLECTIONS) || spec.role == Role::Watch)
             && !(spec.role == Role::Select && args.at(1) == b"0")
@@ -61,6 +60,7 @@ impl Connection {
             let (now, micros, view) = (self.now, context.unix_micros(), context.view());
             let (session, mut out) = (&mut self.session, Vec::new());
             let executed = Call { args, spec, now, micros, view, session, out: &mut out }.invoke();
+            self.sample_keys(&self.trace, 0, micros);
             self.enqueue(own, executed, out, context);
         }
     }

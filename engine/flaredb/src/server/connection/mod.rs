@@ -92,6 +92,7 @@ pub struct Connection {
     budget: ReplyBudget,
     /// The command that was taken in last.
     trace: CommandTrace,
+    kept_words: timing::KeptWords,
     /// Bytes of finished replies in the queue.
     waiting_bytes: usize,
     scratch: Vec<u8>,
@@ -170,6 +171,7 @@ impl Connection {
             now: 0,
             budget: ReplyBudget::default(),
             trace: CommandTrace::default(),
+            kept_words: Default::default(),
             waiting_bytes: 0,
             scratch: Vec::new(),
             denied,
@@ -361,10 +363,15 @@ impl Connection {
             pending.state = State::Known(outcome);
         }
         self.record_latency(&trace, context);
+        self.sample_keys(&trace, length, context.unix_micros());
     }
 }
 
 impl Protocol for Connection {
+    fn on_open(&mut self, stats: Arc<engine::ConnectionStats>) {
+        self.session.note(|entry| entry.stats = stats);
+    }
+
     fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
         if !self.follow_users(context) {
             return input.clear();
@@ -409,7 +416,7 @@ impl Protocol for Connection {
         self.parser = parser;
         self.start_forwarded(context);
         if commands > 0 {
-            self.mark_active(context);
+            self.mark_active(commands, context);
         }
         self.server.door(self.shard).commands.add(commands);
         self.server.sample(context.view(), context.unix_ms());
@@ -441,6 +448,9 @@ impl Protocol for Connection {
             }
         }
         self.advance(context);
+        if self.queue.is_empty() {
+            self.kept_words.clear();
+        }
     }
 
     fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
@@ -469,7 +479,11 @@ impl Protocol for Connection {
     }
 
     fn kept_bytes(&self) -> usize {
-        self.held_back_bytes()
+        // The engine asks after every callback.
+        let (held_back, activity) = (self.held_back_bytes(), &self.session.activity);
+        activity.queued_replies.set(self.queue.len() as u64);
+        activity.queued_bytes.set(self.waiting_bytes.saturating_sub(held_back) as u64);
+        held_back
             + self.pubsub.kept_bytes()
             + usize::from(self.barrier.is_some() || self.access.is_changing_users())
     }

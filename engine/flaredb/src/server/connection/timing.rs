@@ -1,27 +1,33 @@
-//! Measures command latency for the statistics, SLOWLOG and LATENCY.
+//! Measures commands for the statistics, SLOWLOG, LATENCY and HOTKEYS.
 
-use std::sync::atomic::Ordering;
-
+use bytes::Buf;
 use engine::ProtocolContext;
 
 use super::Connection;
-use crate::command::session::Session;
-use crate::command::{SPECS, Spec, Transform};
+use crate::command::{Category, SPECS, Spec, Transform};
 use crate::config::tuning::Tunable;
 use crate::resp::Args;
-use crate::state::Server;
+use crate::state::hot_keys::Purpose;
 use crate::state::slowlog::SlowCommand;
 
-/// Of a command's first key, this beginning is kept.
-const KEY_BYTES: usize = 32;
+/// As in Redis, the slow log has this many words of a command, and this many bytes of a word.
+const WORDS_MAX: usize = 32;
+const WORD_BYTES_MAX: usize = 128;
+/// The words of completed commands are dropped once they have this many bytes.
+const STALE_BYTES_MAX: usize = 16 << 10;
+/// Above this, only the names of further commands are kept.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+/// With a threshold of at least this, a core logs one slow command per millisecond.
+const SLOW_MICROS: u64 = 1000;
 
 /// The start time and a summary of a command, kept until its result arrives.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CommandTrace {
     micros: u64,
+    /// The position of its words in [`KeptWords`].
+    offset: usize,
     words: u32,
-    key_length: u32,
-    key: [u8; KEY_BYTES],
+    kept_words: u8,
     /// Its number in the table.
     pub(super) command: u16,
     /// What the client is told in place of the answer.
@@ -29,80 +35,129 @@ pub(super) struct CommandTrace {
 }
 
 impl CommandTrace {
-    pub(super) fn new(spec: &Spec, args: &Args<'_>, micros: u64) -> Self {
-        let key = spec.keys.fixed_range(args.len()).next().map_or(&b""[..], |first| args.at(first));
-        let mut trace = Self {
-            micros,
-            words: args.len() as u32,
-            key_length: key.len() as u32,
-            key: [0; KEY_BYTES],
-            command: spec.number,
-            transform: None,
-        };
-        let kept = key.len().min(KEY_BYTES);
-        trace.key[..kept].copy_from_slice(&key[..kept]);
-        trace
-    }
-
     /// The time since the command was parsed.
     pub(super) fn age_ms(&self, context: &ProtocolContext<'_>) -> u64 {
         context.unix_micros().abs_diff(self.micros) / 1000
     }
+}
 
-    /// The words that are known: the name, the beginning of the first key, and how much more there
-    /// was.
-    fn words(&self) -> Vec<Vec<u8>> {
-        let spec = SPECS.get(usize::from(self.command));
-        let mut words = vec![spec.map_or("", |spec| spec.name).as_bytes().to_vec()];
-        let length = self.key_length as usize;
-        if length > 0 {
-            let mut key = self.key[..length.min(KEY_BYTES)].to_vec();
-            if length > KEY_BYTES {
-                key.extend(format!("... ({} more bytes)", length - KEY_BYTES).into_bytes());
-            }
-            words.push(key);
+/// The words of the commands in flight, each as its length and its first bytes.
+#[derive(Debug, Default)]
+pub(super) struct KeptWords {
+    bytes: Vec<u8>,
+    /// The number of bytes that were dropped before these.
+    start: usize,
+}
+
+impl KeptWords {
+    /// Call it when no command is in flight. It also frees what a deep pipeline has needed.
+    #[inline]
+    pub(super) fn clear(&mut self) {
+        self.start += self.bytes.len();
+        self.bytes.clear();
+        self.bytes.shrink_to(STALE_BYTES_MAX);
+    }
+
+    /// Returns the words as the slow log shows them, and their full size.
+    fn of(&self, trace: &CommandTrace) -> (Vec<Vec<u8>>, usize) {
+        let rest = trace.offset.checked_sub(self.start).and_then(|at| self.bytes.get(at..));
+        let (mut rest, mut size) = (rest.unwrap_or_default(), 0);
+        let mut words = Vec::from_iter((0..trace.kept_words).map_while(|_| {
+            let length = rest.try_get_u32_le().ok()? as usize;
+            let word;
+            (word, rest) = rest.split_at_checked(length.min(WORD_BYTES_MAX))?;
+            size += length;
+            Some(match length - word.len() {
+                0 => word.to_vec(),
+                more => [word, format!("... ({more} more bytes)").as_bytes()].concat(),
+            })
+        }));
+        if words.is_empty() {
+            words.push(SPECS[usize::from(trace.command)].name.into());
         }
-        let more = (self.words as usize).saturating_sub(words.len());
-        if more > 0 {
-            words.push(format!("... ({more} more arguments)").into_bytes());
-        }
-        words
+        (words, size)
     }
 }
 
 impl Connection {
+    /// Starts the trace of a command.
+    pub(super) fn begin_trace(&mut self, spec: &Spec, args: &Args<'_>, micros: u64) {
+        if self.queue.is_empty() {
+            self.kept_words.clear();
+        }
+        let KeptWords { bytes, start } = &mut self.kept_words;
+        let stale =
+            self.queue.front().map_or(0, |oldest| oldest.trace.offset.saturating_sub(*start));
+        if stale >= STALE_BYTES_MAX {
+            *start += bytes.drain(..stale).len();
+        }
+        // The arguments of these may hold passwords.
+        let is_private = matches!(spec.category, Category::Server | Category::Connection);
+        let kept = match args.len() {
+            _ if is_private || bytes.len() > KEPT_BYTES_MAX => 0,
+            all @ ..=WORDS_MAX => all,
+            _ => WORDS_MAX - 1,
+        };
+        let (offset, words, kept_words) = (*start + bytes.len(), args.len() as u32, kept as u8);
+        for word in args.from(0).take(kept) {
+            bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(&word[..word.len().min(WORD_BYTES_MAX)]);
+        }
+        let command = spec.number;
+        self.trace = CommandTrace { micros, offset, words, kept_words, command, transform: None };
+    }
+
     /// Records the latency of a command whose result has arrived.
     pub(super) fn record_latency(&self, trace: &CommandTrace, context: &ProtocolContext<'_>) {
         let (now, counters) = (context.unix_micros(), self.server.door(self.shard));
         let took = now.saturating_sub(trace.micros);
         counters.times.record(trace.command, took);
-        // Of many that were slow at the same time one tells enough.
-        if took >= SLOW_MICROS_MIN && counters.slow_ms.read() != now / 1000 {
+        let logs_all =
+            (0..SLOW_MICROS as i64).contains(&self.server.tuning().get(Tunable::SlowMicros));
+        if logs_all || took >= SLOW_MICROS && counters.slow_ms.read() != now / 1000 {
             counters.slow_ms.set(now / 1000);
-            note_slow(&self.server, &self.session, trace, now, took);
+            self.note_slow(trace, now, took);
         }
     }
 
-    /// Resets the client's idle time.
-    pub(super) fn mark_active(&self, context: &ProtocolContext<'_>) {
-        self.session.active.store(context.unix_ms() / 1000, Ordering::Relaxed);
+    /// Offers a completed or queued command to the samples of hot keys that are running.
+    #[inline]
+    pub(super) fn sample_keys(&self, trace: &CommandTrace, reply_bytes: usize, unix_micros: u64) {
+        let describe = || {
+            let (words, bytes) = self.kept_words.of(trace);
+            let keys =
+                SPECS[usize::from(trace.command)].keys.positions(words.len(), &|at| &words[at]);
+            let usage = [1, unix_micros.saturating_sub(trace.micros), (bytes + reply_bytes) as u64];
+            (keys.filter_map(|at| words.get(at).cloned()).collect(), usage)
+        };
+        for purpose in [Purpose::Status, Purpose::Command] {
+            if self.now < self.server.key_sample_end(purpose) {
+                self.server.sample_keys(purpose, self.shard, describe);
+            }
+        }
     }
-}
 
-/// Nothing shorter is looked at, whatever is set.
-const SLOW_MICROS_MIN: u64 = 1000;
-
-fn note_slow(server: &Server, session: &Session, trace: &CommandTrace, now: u64, took: u64) {
-    let (at, tuning) = (now / 1_000_000, server.tuning());
-    let limit = |tunable| u64::try_from(tuning.get(tunable)).ok();
-    if limit(Tunable::SlowMicros).is_some_and(|limit| took >= limit) {
-        let length = usize::try_from(tuning.get(Tunable::SlowCommands)).unwrap_or(0);
-        let (client, client_name) = (session.addr, session.name.clone());
-        let words = trace.words();
-        let slow = SlowCommand { id: 0, at, micros: took, words, client, client_name };
-        server.slow().note(slow, length);
+    /// Resets the client's idle time, and updates its line in CLIENT LIST.
+    pub(super) fn mark_active(&self, commands: u64, context: &ProtocolContext<'_>) {
+        self.session.publish_activity(self.trace.command, context.unix_ms());
+        self.session.activity.commands.add(commands);
     }
-    if limit(Tunable::SpikeMillis).is_some_and(|limit| limit > 0 && took / 1000 >= limit) {
-        server.slow().spike(at, took / 1000);
+
+    fn note_slow(&self, trace: &CommandTrace, now: u64, took: u64) {
+        let (at, tuning) = (now / 1_000_000, self.server.tuning());
+        let limit = |tunable| u64::try_from(tuning.get(tunable)).ok();
+        if limit(Tunable::SlowMicros).is_some_and(|limit| took >= limit) {
+            let length = usize::try_from(tuning.get(Tunable::SlowCommands)).unwrap_or(0);
+            let (client, client_name) = (self.session.addr, self.session.name.clone());
+            let (mut words, _) = self.kept_words.of(trace);
+            if let more @ 1.. = (trace.words as usize).saturating_sub(words.len()) {
+                words.push(format!("... ({more} more arguments)").into_bytes());
+            }
+            let slow = SlowCommand { id: 0, at, micros: took, words, client, client_name };
+            self.server.slow().note(slow, length);
+        }
+        if limit(Tunable::SpikeMillis).is_some_and(|limit| limit > 0 && took / 1000 >= limit) {
+            self.server.slow().spike(at, took / 1000);
+        }
     }
 }

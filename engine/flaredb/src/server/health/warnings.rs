@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use engine::{Client, ClusterHealth, GroupHealth, NodeId, NodeView};
+use engine::{Client, ClusterHealth, GroupHealth, NodeCondition, NodeId, NodeView};
 
 use super::{collect, named};
 use crate::server::periodic::Periodic;
@@ -37,13 +37,14 @@ pub(crate) fn start(client: Client, server: Arc<Server>) -> std::io::Result<Peri
             }
             None => {}
         }
-        let unreachable = unreachable_nodes(view);
+        let (unreachable, impaired) = (unreachable_nodes(view), describe_conditions(view));
         let count = count_signs(view);
         let has_changed = std::mem::replace(&mut signs, count) != count;
-        if !has_changed && unreachable.is_empty() && warnings.current.is_empty() {
+        let is_quiet = !has_changed && unreachable.is_empty() && impaired.is_empty();
+        if is_quiet && warnings.current.is_empty() {
             return;
         }
-        match warnings.update(describe(&unreachable, &collect(&client)), Instant::now()) {
+        match warnings.update(describe(impaired, &unreachable, &collect(&client)), Instant::now()) {
             Some("") => tracing::info!("all peers are reachable and all groups are healthy again"),
             Some(text) => tracing::warn!("cluster degraded: {text}; see `flaredb status`"),
             None => {}
@@ -64,6 +65,14 @@ fn describe_memory(server: &Server, view: &NodeView) -> String {
     parts.join("; ")
 }
 
+fn describe_conditions(view: &NodeView) -> Vec<String> {
+    let describe = |NodeCondition { node, impairment, is_relayed, .. }| {
+        let impaired = impairment.map(|cause| format!("{cause} on node {node}"));
+        impaired.or_else(|| is_relayed.then(|| format!("node {node} reached only through a relay")))
+    };
+    view.conditions().into_iter().filter_map(describe).collect()
+}
+
 fn unreachable_nodes(view: &NodeView) -> Vec<NodeId> {
     view.nodes().iter().map(|node| node.id).filter(|node| !view.is_connected(*node)).collect()
 }
@@ -79,8 +88,7 @@ fn count_signs(view: &NodeView) -> u64 {
 }
 
 /// Returns an empty text if all is well.
-fn describe(unreachable: &[NodeId], health: &ClusterHealth) -> String {
-    let mut parts = Vec::new();
+fn describe(mut parts: Vec<String>, unreachable: &[NodeId], health: &ClusterHealth) -> String {
     if !unreachable.is_empty() {
         parts.push(format!("{} unreachable", named("node", unreachable)));
     }

@@ -7,18 +7,19 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::ClientTls;
 
-use crate::acl::PasswordHash;
+use crate::acl::{PasswordHash, Users};
 
 /// What a request needs, unless it is a probe.
 #[derive(Clone)]
 pub(crate) struct Access {
     password: Option<PasswordHash>,
     tls: Option<ClientTls>,
+    is_loopback: bool,
 }
 
 impl Access {
-    pub(crate) fn new(password: Option<&str>, tls: Option<ClientTls>) -> Self {
-        Self { password: password.map(|text| PasswordHash::of(text.as_bytes())), tls }
+    pub(crate) fn new(password: Option<&str>, tls: Option<ClientTls>, is_loopback: bool) -> Self {
+        Self { password: password.map(|text| PasswordHash::of(text.as_bytes())), tls, is_loopback }
     }
 
     pub(super) fn tls(&self) -> Option<&ClientTls> {
@@ -28,6 +29,11 @@ impl Access {
     /// Whether a page of another site could read the responses after DNS rebinding.
     pub(super) fn is_open(&self) -> bool {
         self.password.is_none() && self.tls.is_none()
+    }
+
+    /// Whether responses may name keys: their readers have a password, or could list all keys.
+    pub(super) fn shows_keys(&self, users: &Users) -> bool {
+        self.password.is_some() || self.is_loopback && users.is_default_passwordless()
     }
 
     fn admits(&self, headers: &HeaderMap) -> bool {

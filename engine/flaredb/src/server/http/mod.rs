@@ -1,9 +1,10 @@
 //! The HTTP port: health checks, metrics, node state as JSON, and a status page.
 //!
-//! It is read-only and runs on its own thread, off the data path. It exposes no keys or values, but
-//! it shows the cluster topology, which a password and TLS can protect.
+//! It is read-only and runs on its own thread, off the data path. It exposes no values, but it
+//! shows the cluster topology, which a password and TLS can protect.
 
 mod access;
+pub(crate) mod cluster;
 pub(crate) mod cross_group;
 pub(crate) mod ownership;
 mod ready;
@@ -18,11 +19,13 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
-use engine::{Client, ClusterHealth, Metrics, NodeView};
+use engine::{Client, ClusterHealth, GroupId, Metrics, NodeView};
 use tokio::sync::oneshot;
 
 pub(crate) use self::access::Access;
+use self::cluster::{ClusterState, Summary};
 use self::ready::Probes;
+use self::state::NodeState;
 use crate::server::http_listener::Routes;
 use crate::server::periodic::Thread;
 use crate::server::{health, http_listener};
@@ -97,17 +100,22 @@ fn routes(source: Source, access: &Access) -> Routes {
     let probes = Arc::new(Probes::default());
     let probes = Router::new()
         .route("/livez", get(async || "ok\n"))
+        .route("/servingz", get(serving))
         .route("/readyz", get(move |State(source)| readiness(source, Arc::clone(&probes))));
-    let is_open = access.is_open();
+    let state_of = |scope| {
+        let access = access.clone();
+        get(move |State(source), headers| state(source, headers, access, scope))
+    };
     let all = Router::new()
         .route("/", get(page))
         .route("/metrics", get(metrics))
-        .route("/v1/state", get(move |State(source), headers| state(source, headers, is_open)))
+        .route("/v1/state", state_of(Scope::Node))
+        .route("/v1/cluster", state_of(Scope::Cluster))
         .route_layer(middleware::from_fn_with_state(access.clone(), access::guard))
         .merge(probes.clone())
         .with_state(source.clone());
     let Some(tls) = access.tls() else { return Routes { plaintext: all, secure: None } };
-    let refuse = async || (StatusCode::FORBIDDEN, "only /livez and /readyz work without TLS\n");
+    let refuse = async || (StatusCode::FORBIDDEN, "only the health checks work without TLS\n");
     let plaintext = probes.fallback(refuse).with_state(source);
     Routes { plaintext, secure: Some((tls.clone(), all)) }
 }
@@ -124,6 +132,14 @@ async fn readiness(source: Source, probes: Arc<Probes>) -> (StatusCode, String) 
     response.unwrap_or_else(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
+/// For load balancers: unlike readiness, it does not depend on every group having a quorum.
+async fn serving(State(source): State<Source>) -> (StatusCode, String) {
+    match source.server.reason_not_to_serve(&source.view) {
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+        None => (StatusCode::OK, "ok\n".to_owned()),
+    }
+}
+
 /// Collects the cluster's health without blocking other requests.
 async fn cluster_health(source: &Source) -> Result<ClusterHealth, Failure> {
     let client = source.client.clone();
@@ -138,17 +154,48 @@ async fn metrics(State(source): State<Source>) -> Result<impl IntoResponse, Fail
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
-async fn state(source: Source, headers: HeaderMap, is_open: bool) -> Response {
-    if is_open && !is_trusted_host(&headers) {
+/// Whose state a request wants.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Node,
+    Cluster,
+}
+
+/// Returns this node's state, and then those of its peers.
+async fn states(source: &Source, scope: Scope) -> Result<Vec<NodeState>, Failure> {
+    let server = Some(Arc::clone(&source.server)).filter(|_| scope == Scope::Cluster);
+    let collect = || server.map(|server| server.collect_states(cluster::REPLY_TIMEOUT));
+    let (peers, health) = (tokio::task::spawn_blocking(collect), cluster_health(source).await?);
+    let mut states = vec![NodeState::of(source, &health).await];
+    let documents = peers.await.into_iter().flatten().flatten();
+    states.extend(documents.filter_map(|(_, json)| serde_json::from_slice(&json).ok()));
+    for group in states[1..].iter_mut().flat_map(|state| &mut state.groups) {
+        group.faults = state::faults(&health, GroupId(group.id));
+    }
+    Ok(states)
+}
+
+async fn state(source: Source, headers: HeaderMap, access: Access, scope: Scope) -> Response {
+    if access.is_open() && !is_trusted_host(&headers) {
         let text = "/v1/state rejects host names that contain a dot, to prevent DNS rebinding; \
             use the node's IP address\n";
         return (StatusCode::FORBIDDEN, text).into_response();
     }
-    let seen = match cluster_health(&source).await {
-        Ok(health) => state::NodeState::of(&source, &health).await,
+    let mut nodes = match states(&source, scope).await {
+        Ok(nodes) => nodes,
         Err(failure) => return failure.into_response(),
     };
-    match serde_json::to_string(&seen) {
+    if !access.shows_keys(&source.server.users()) {
+        nodes.iter_mut().flat_map(|node| &mut node.hot_keys).for_each(|hot| hot.key = None);
+    }
+    let json = match scope {
+        Scope::Node => serde_json::to_string(&nodes[0]),
+        Scope::Cluster => {
+            let summary = Summary::of(&Vec::from_iter(&nodes));
+            serde_json::to_string(&ClusterState { nodes, summary })
+        }
+    };
+    match json {
         Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }

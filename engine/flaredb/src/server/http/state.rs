@@ -1,15 +1,16 @@
 //! The `/v1/state` document.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use engine::{AdminStep, ClusterHealth, Durations, GroupId, GroupReport};
+use engine::{AdminStep, ClusterHealth, Durations, GroupId, GroupReport, NodeCondition};
 use serde::{Deserialize, Serialize};
 
 use super::Source;
 use super::cross_group::CrossGroupWork;
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
-use crate::slots::SlotRange;
+use crate::slots::{SlotRange, slot_of};
+use crate::state::hot_keys::COMMANDS;
 use crate::state::memory::MemoryState;
 use crate::state::topology::Health;
 
@@ -17,12 +18,14 @@ use crate::state::topology::Health;
 const POWERS: u32 = 24;
 /// `first_slot` and `last_slot` of a group without slots. Older tools require numbers there.
 const EMPTY_RANGE: (u16, u16) = (1, 0);
+pub(super) const HOT_KEYS_MAX: usize = 10;
 
 /// A node and what it sees.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(crate) struct NodeState {
     pub(crate) version: String,
     pub(crate) node: u64,
+    pub(crate) zone: Option<String>,
     pub(crate) uptime_seconds: u64,
     /// One durable write to the data folder, measured at the start.
     pub(crate) fsync_micros: Option<u64>,
@@ -51,6 +54,9 @@ pub(crate) struct NodeState {
     /// The nodes that are known to be over their memory limit.
     #[serde(default)]
     pub(crate) full_nodes: Vec<u64>,
+    /// The busiest keys of this node's clients. Sampling starts with the first request for them.
+    #[serde(default)]
+    pub(crate) hot_keys: Vec<HotKey>,
     /// Counters and gauges by name, for each core.
     pub(crate) cores: Vec<BTreeMap<String, u64>>,
     /// How long requests stay in each stage, all cores together.
@@ -63,6 +69,42 @@ pub(crate) struct PeerState {
     pub(crate) peer_addr: String,
     pub(crate) client_addr: Option<String>,
     pub(crate) connected: bool,
+    #[serde(flatten)]
+    pub(crate) condition: ConditionState,
+}
+
+/// A [`NodeCondition`]. It has the defaults for a node that is down or of an older version.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct ConditionState {
+    pub(crate) impairment: Option<String>,
+    pub(crate) avoids_leading: bool,
+    pub(crate) disk_micros: u64,
+    pub(crate) round_trip_micros: u64,
+    pub(crate) loss_per_mille: u64,
+    pub(crate) relayed: bool,
+}
+
+impl From<&NodeCondition> for ConditionState {
+    fn from(condition: &NodeCondition) -> Self {
+        Self {
+            impairment: condition.impairment.map(|cause| cause.to_string()),
+            avoids_leading: condition.avoids_leading,
+            disk_micros: condition.disk_latency.as_micros() as u64,
+            round_trip_micros: condition.round_trip.as_micros() as u64,
+            loss_per_mille: condition.loss_per_mille,
+            relayed: condition.is_relayed,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct HotKey {
+    /// With unprintable bytes escaped. `None` if the HTTP port must not name keys.
+    pub(crate) key: Option<String>,
+    pub(crate) slot: u16,
+    pub(crate) group: u64,
+    pub(crate) commands_per_second: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -74,6 +116,11 @@ pub(crate) struct GroupState {
     /// All its ranges. Older nodes omit this; use [`GroupState::slots`].
     slots: Option<Ranges>,
     pub(crate) leader: Option<u64>,
+    #[serde(default)]
+    pub(crate) voters: Vec<u64>,
+    /// The keys per second that this node's clients use in it, sampled like the hot keys.
+    #[serde(default)]
+    pub(crate) commands_per_second: u64,
     /// The core that has it, the same on every node.
     pub(crate) core: usize,
     /// Whether a replica is here; only then the rest is known.
@@ -110,6 +157,15 @@ impl NodeState {
         let (view, server) = (&source.view, &source.server);
         let reports = reports(source).await;
         let owned = ownership::slots_by_group(server);
+        let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let ((sample, sample_ms), conditions) = (server.status_sample(unix_ms), view.conditions());
+        let rate = |commands: &u64| commands * 1000 / sample_ms;
+        let hot_key = |(key, commands): (&[u8], u64)| HotKey {
+            key: Some(key.escape_ascii().to_string()),
+            slot: slot_of(key),
+            group: server.slot_table().group_of(slot_of(key)).number(),
+            commands_per_second: rate(&commands),
+        };
         let group = |spec: &engine::GroupSpec| {
             let slots = owned.get(&spec.id.number()).cloned().unwrap_or_default();
             let (first_slot, last_slot) = slots.first().unwrap_or(EMPTY_RANGE);
@@ -127,6 +183,8 @@ impl NodeState {
                 last_slot,
                 slots: Some(slots),
                 leader: view.leader(spec.id).map(|node| node.0),
+                voters: spec.replicas.iter().map(|node| node.0).collect(),
+                commands_per_second: sample.groups.get(&spec.id.number()).map_or(0, rate),
                 core: view.shard_of(spec.id),
                 here: report.is_some(),
                 keys: gauges.map_or(0, |gauges| gauges.keys.read()),
@@ -141,6 +199,11 @@ impl NodeState {
             peer_addr: spec.peer_addr.to_string(),
             client_addr: spec.client_addr.map(|addr| addr.to_string()),
             connected: view.is_connected(spec.id),
+            condition: conditions
+                .iter()
+                .find(|it| it.node == spec.id)
+                .map(Into::into)
+                .unwrap_or_default(),
         };
         let core = |(number, shard): (usize, &std::sync::Arc<engine::ShardMetrics>)| {
             let commands = ("commands", server.door(number).commands.read());
@@ -151,6 +214,8 @@ impl NodeState {
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: view.node().0,
+            zone: server.exchange().zone.get().cloned(),
+            hot_keys: sample.top(COMMANDS, HOT_KEYS_MAX).into_iter().map(hot_key).collect(),
             uptime_seconds: view.uptime().as_secs(),
             fsync_micros: view.fsync().map(|time| time.as_micros() as u64),
             ok: Health::of(view, server.slot_table()).is_ok(),
@@ -171,7 +236,7 @@ impl NodeState {
     }
 }
 
-fn faults(health: &ClusterHealth, group: GroupId) -> BTreeMap<u64, String> {
+pub(super) fn faults(health: &ClusterHealth, group: GroupId) -> BTreeMap<u64, String> {
     let found = health.groups.binary_search_by_key(&group.number(), |group| group.group.number());
     let faults = found.into_iter().flat_map(|place| &health.groups[place].voter_faults);
     faults.map(|(node, fault)| (node.0, fault.to_string())).collect()

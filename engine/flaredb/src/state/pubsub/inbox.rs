@@ -95,6 +95,19 @@ struct Queue {
     eviction: Option<&'static str>,
 }
 
+/// Tells CLIENT LIST what waits in an inbox. The default has nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct InboxGauge(pub(super) std::sync::Weak<Inbox>);
+
+impl InboxGauge {
+    /// Returns the number and the size of the messages.
+    pub(crate) fn read(&self) -> (u64, u64) {
+        let Some(inbox) = self.0.upgrade() else { return (0, 0) };
+        let queue = lock(&inbox.queue);
+        (queue.frames.len() as u64, queue.bytes as u64)
+    }
+}
+
 impl Inbox {
     pub(super) fn new(waker: ConnectionWaker) -> Self {
         Self { waker, queue: Mutex::default() }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use engine::{ConnectionWaker, Messenger, NodeId};
 
+pub(crate) use self::inbox::InboxGauge;
 use self::registry::Registry;
 pub(crate) use self::subscriber::{LONG_PATTERN, Subscriber};
 use self::survey::Surveys;

@@ -40,6 +40,10 @@ impl Subscriber {
         }
     }
 
+    pub(crate) fn gauge(&self) -> super::InboxGauge {
+        super::InboxGauge(Arc::downgrade(&self.inbox))
+    }
+
     pub(crate) fn is_subscribed(&self) -> bool {
         self.bytes > 0
     }

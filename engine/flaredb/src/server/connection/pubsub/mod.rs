@@ -17,7 +17,6 @@ use self::publish::PendingExec;
 use self::surveys::PendingSurvey;
 use super::Connection;
 use super::order::FENCE_BYTES_MAX;
-use super::timing::CommandTrace;
 use crate::command::{Category, CommandError, Role, Spec};
 use crate::resp::{Args, Version, Writer};
 use crate::state::Server;
@@ -112,9 +111,11 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) -> bool {
         let mut active = self.pubsub.active.take().unwrap_or_else(|| {
+            let subscriber = Subscriber::new(self.session.id, context.waker());
+            self.session.note(|entry| entry.inbox = subscriber.gauge());
             Box::new(Active {
                 server: Arc::clone(&self.server),
-                subscriber: Subscriber::new(self.session.id, context.waker()),
+                subscriber,
                 has_backlog: false,
                 is_evicted: false,
                 surveys: VecDeque::new(),
@@ -124,7 +125,7 @@ impl Connection {
                 first_step: None,
             })
         });
-        self.trace = CommandTrace::new(spec, args, context.unix_micros());
+        self.begin_trace(spec, args, context.unix_micros());
         let is_done =
             self.run_pubsub(&mut active, spec, args, is_once, context).unwrap_or_else(|error| {
                 self.reject(&error, context);

@@ -1,0 +1,158 @@
+//! What a node learns from the others for operators and Sentinel clients: their standalone
+//! addresses, and on request their `/v1/state` documents.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::mpsc::{self, Sender, SyncSender};
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use engine::{Impairment, NodeId, NodeView};
+
+use super::Server;
+use super::loading::Loading;
+use super::topology::Health;
+use crate::slots::SLOTS;
+use crate::sync::lock;
+
+/// The first byte of these node messages. The second is one of the kinds below.
+pub(super) const TAG: u8 = 9;
+/// Continues with the sender's standalone address as text, or nothing if it has none.
+const ADDRESS: u8 = 0;
+/// Continues with an ID.
+const STATE_REQUEST: u8 = 1;
+/// Continues with that ID and the document.
+const STATE: u8 = 2;
+
+/// The node that asks for this node's state, and the ID of its request.
+pub(crate) type StateRequest = (NodeId, [u8; 8]);
+type StateReply = (NodeId, Vec<u8>);
+
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    sentinel_name: OnceLock<String>,
+    /// Has each node that understands these messages.
+    standalone: Mutex<BTreeMap<NodeId, Option<SocketAddr>>>,
+    responder: Mutex<Option<SyncSender<StateRequest>>>,
+    /// The last ID, and where the replies to each request go.
+    requests: Mutex<(u64, BTreeMap<u64, Sender<StateReply>>)>,
+}
+
+impl Server {
+    pub(crate) fn set_sentinel_name(&self, name: String) {
+        let _ = self.peers.sentinel_name.set(name);
+    }
+
+    pub(crate) fn sentinel_name(&self) -> &str {
+        self.peers.sentinel_name.get().map_or("mymaster", String::as_str)
+    }
+
+    /// Returns the standalone address of a node. A wildcard stands for the IP address that the node
+    /// advertises to cluster clients.
+    pub(crate) fn standalone_addr_of(&self, view: &NodeView, node: NodeId) -> Option<SocketAddr> {
+        let mut addr = match node == view.node() {
+            true => self.standalone_addr()?,
+            false => (*lock(&self.peers.standalone).get(&node)?)?,
+        };
+        if addr.ip().is_unspecified() {
+            addr.set_ip(view.node_spec(node)?.client_addr?.ip());
+        }
+        Some(addr)
+    }
+
+    /// Call it whenever a peer has connected.
+    pub(crate) fn announce_standalone_addr(&self) {
+        let addr = self.standalone_addr().map(|addr| addr.to_string()).unwrap_or_default();
+        self.messenger().broadcast(&[&[TAG, ADDRESS], addr.as_bytes()].concat().into());
+    }
+
+    /// Returns why new clients should go to another node. A group without a quorum is no reason,
+    /// because no other node could serve it either.
+    pub(crate) fn reason_not_to_serve(&self, view: &NodeView) -> Option<String> {
+        let nodes = view.nodes();
+        let connected = nodes.iter().filter(|node| view.is_connected(node.id)).count();
+        let conditions = view.conditions();
+        let own = conditions.iter().find(|it| it.node == view.node()).and_then(|it| it.impairment);
+        let own = own.filter(|_| conditions.iter().any(|other| other.impairment.is_none()));
+        if Loading::of(view).is_some() {
+            Some("this node is replaying its WAL".to_owned())
+        } else if !self.users().is_confirmed() {
+            Some("this node has not confirmed the cluster's users".to_owned())
+        } else if let Some(cause @ (Impairment::PacketLoss | Impairment::StalledDisk)) = own {
+            Some(format!("this node is impaired: {cause}"))
+        } else {
+            let is_cut_off = 2 * connected <= nodes.len()
+                && Health::of(view, self.slot_table()).reachable < SLOTS / 2;
+            is_cut_off.then(|| format!("this node reaches {connected} of {} nodes", nodes.len()))
+        }
+    }
+
+    /// Sets the queue of the peers' requests. Each needs a call of [`Server::send_state`].
+    pub(crate) fn set_state_responder(&self, responder: Option<SyncSender<StateRequest>>) {
+        *lock(&self.peers.responder) = responder;
+    }
+
+    pub(crate) fn send_state(&self, (to, id): StateRequest, document: &[u8]) {
+        self.send_to_node(to, [&[TAG, STATE][..], &id, document].concat());
+    }
+
+    /// Returns the documents of the peers that reply within `timeout`. Blocks.
+    pub(crate) fn collect_states(&self, timeout: Duration) -> BTreeMap<NodeId, Vec<u8>> {
+        let ((sender, replies), deadline) = (mpsc::channel(), Instant::now() + timeout);
+        let id = {
+            let (last_id, pending) = &mut *lock(&self.peers.requests);
+            *last_id += 1;
+            pending.insert(*last_id, sender);
+            *last_id
+        };
+        let request = [&[TAG, STATE_REQUEST][..], &id.to_le_bytes()].concat();
+        let nodes = Vec::from_iter(lock(&self.peers.standalone).keys().copied());
+        let asked = nodes.into_iter().filter(|node| self.send_to_node(*node, request.clone()));
+        let next =
+            |_| replies.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
+        let documents = (0..asked.count()).map_while(next).collect();
+        lock(&self.peers.requests).1.remove(&id);
+        documents
+    }
+
+    pub(super) fn receive_from_peer(&self, from: NodeId, message: &[u8]) -> Option<()> {
+        match message.split_first()? {
+            (&ADDRESS, text) => {
+                lock(&self.peers.standalone)
+                    .insert(from, std::str::from_utf8(text).ok()?.parse().ok());
+                Some(())
+            }
+            (&STATE_REQUEST, id) => {
+                lock(&self.peers.responder).as_ref()?.try_send((from, *id.first_chunk()?)).ok()
+            }
+            (&STATE, rest) => {
+                let (id, document) = rest.split_first_chunk()?;
+                let (_, pending) = &*lock(&self.peers.requests);
+                pending.get(&u64::from_le_bytes(*id))?.send((from, document.to_vec())).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::settings::Settings;
+
+    #[test]
+    fn the_bytes_of_the_messages_do_not_change() {
+        let (server, peer) = (Server::new(Settings::for_tests()), NodeId(2));
+        let (responder, requests) = mpsc::sync_channel(1);
+        server.messenger().connect(peer);
+        server.set_state_responder(Some(responder));
+        server.receive_from_node(peer, b"\x09\x0010.0.0.2:6379");
+        assert_eq!(lock(&server.peers.standalone)[&peer], Some(([10, 0, 0, 2], 6379).into()));
+        assert!(server.collect_states(Duration::ZERO).is_empty());
+        let request = server.messenger().take(peer).unwrap();
+        assert_eq!(request, &b"\x09\x01\x01\0\0\0\0\0\0\0"[..]);
+        server.receive_from_node(peer, &request);
+        server.send_state(requests.try_recv().unwrap(), b"{}");
+        assert_eq!(server.messenger().take(peer).unwrap(), &b"\x09\x02\x01\0\0\0\0\0\0\0{}"[..]);
+    }
+}

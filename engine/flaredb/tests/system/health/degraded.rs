@@ -1,0 +1,158 @@
+//! Nodes that are slow or half reachable lose their leaders, and are reported.
+
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use test_support::certs::peer_settings;
+use test_support::hanging_disk::HangingDisk;
+use test_support::hosts::{Hosts, PASSWORD};
+use test_support::wait::{TIMEOUT, wait_for};
+
+use super::{Monitored, repeating, wait_for_text};
+use crate::support::cluster::Cluster;
+use crate::support::resp::{Connection, Reply};
+
+/// Longer than the balancer waits before it gives leaders to a node.
+const BALANCER_DELAY: Duration = Duration::from_secs(5);
+const MSET: [&str; 13] = ["MSET", "a", "1", "b", "1", "c", "1", "d", "1", "e", "1", "f", "1"];
+
+fn prepare(hosts: Option<&Hosts>) -> Cluster {
+    let mut cluster = Cluster::prepare("degraded");
+    (cluster.layout.segment_bytes, cluster.layout.snapshot_log_bytes) = (Some(4 << 20), 1 << 20);
+    if hosts.is_some() {
+        cluster.hosts = hosts.cloned();
+        (cluster.layout.peers, cluster.layout.clients) = (Hosts::peers(), Hosts::clients());
+    }
+    cluster.with_standalone()
+}
+
+/// Node 3 has the disk. Bind it after the nodes, so that it is dropped first.
+fn start_with_disk() -> Option<(Monitored, HangingDisk)> {
+    let cluster = prepare(None);
+    let disk = HangingDisk::mount(&cluster.data(3))?;
+    Some((Monitored::start(cluster, &[]), disk))
+}
+
+impl Monitored {
+    fn connect(&self, node: usize) -> Connection {
+        Connection::open(self.cluster.standalone_addr(node), TIMEOUT).unwrap()
+    }
+
+    /// The number of groups that each node leads, as node 1 sees it.
+    fn leaders(&self) -> [usize; 3] {
+        let groups = self.cluster.groups(1).unwrap_or_default();
+        [1, 2, 3].map(|node| groups.values().filter(|group| group.leader == node).count())
+    }
+
+    /// Runs `work` while clients of nodes 1 and 2 write across groups. None may get an error.
+    fn without_errors(&self, work: impl FnOnce()) {
+        let client = |node| {
+            let mut connection = self.connect(node);
+            move || {
+                assert_eq!(connection.call(&MSET).unwrap().text(), "OK");
+                thread::sleep(Duration::from_millis(10));
+            }
+        };
+        repeating(client(1), || repeating(client(2), work));
+    }
+
+    fn assert_leaders_leave_node_3(&self, cause: &str) {
+        let problem = format!("node 3: {cause}, so leaders avoid it");
+        wait_for_text(&[&problem], || self.status(1).err().unwrap_or_default());
+        wait_for("the leaders leave", || self.leaders() == [3, 3, 0]);
+        let won = || self.metric(3, "elections_won_total{core=\"0\"}").unwrap();
+        let before = won();
+        thread::sleep(BALANCER_DELAY);
+        assert_eq!(won(), before, "the leaders stay away");
+    }
+}
+
+#[test]
+fn every_node_serves_every_key_while_one_link_is_cut() {
+    let Some(hosts) = Hosts::enter() else { return };
+    let (mut cluster, directory) = (prepare(Some(&hosts)), test_support::temp_dir());
+    (cluster.layout.cores, cluster.layout.settings) = (2, peer_settings(directory.path()).into());
+    let mut nodes = Monitored::start(cluster, &[]);
+    hosts.cut(1, 2);
+    hosts.cut(2, 1);
+    let relayed = ["nodes 1 and 2 reach each other only through a relay"];
+    wait_for_text(&relayed, || nodes.status(3).err().unwrap_or_default());
+    wait_for("the node that reaches both leads", || nodes.leaders() == [0, 0, 6]);
+    for mut client in [1, 2, 3].map(|node| nodes.connect(node)) {
+        assert_eq!(client.call(&MSET).unwrap().text(), "OK");
+        assert_eq!(client.call(&["DBSIZE"]).unwrap(), Reply::Integer(6));
+    }
+    // Messages between the nodes take the relay too. These exceed its buffer.
+    let (mut subscriber, mut publisher) = (nodes.connect(2), nodes.connect(1));
+    subscriber.call(&["SUBSCRIBE", "news"]).unwrap();
+    let message = "x".repeat(900_000);
+    (0..4).for_each(|_| drop(publisher.call(&["PUBLISH", "news", &message]).unwrap()));
+    (0..4).for_each(|_| assert!(subscriber.receive().unwrap().list()[2].text() == message));
+    // A node returns with another number of cores, and a group splits.
+    nodes.cluster.kill(2);
+    nodes.cluster.layout.cores = 3;
+    nodes.start_node(2);
+    wait_for_text(&relayed, || nodes.status(3).err().unwrap_or_default());
+    let at = nodes.cluster.client(1).to_string();
+    let mut split = Command::new(&nodes.cluster.program);
+    split.args(["admin", "--at", &at, "group", "split", "1"]).env("FLAREDB_PASSWORD", PASSWORD);
+    nodes.wait_until_ready(2);
+    test_support::process::run(&mut split);
+    assert_eq!(nodes.connect(2).retry(&["DBSIZE"]), Reply::Integer(6));
+    nodes.without_errors(|| {
+        hosts.heal();
+        wait_for("the direct path returns", || nodes.status(1));
+    });
+}
+
+#[test]
+fn leaders_leave_a_node_that_loses_packets() {
+    let Some(hosts) = Hosts::enter() else { return };
+    let nodes = Monitored::start(prepare(Some(&hosts)), &[]);
+    hosts.lose_packets(3);
+    nodes.assert_leaders_leave_node_3("packet loss");
+    nodes.without_errors(|| wait_for("balancers drop it", || nodes.get(3, "/servingz").0 == 503));
+}
+
+#[test]
+fn leaders_leave_a_slow_disk_and_return_after_it_recovers() {
+    let Some((nodes, mut disk)) = start_with_disk() else { return };
+    nodes.without_errors(|| {
+        disk.slow_down();
+        nodes.assert_leaders_leave_node_3("slow disk");
+    });
+    disk.recover();
+    wait_for_text(&["node 3 was recently impaired"], || nodes.status(1).unwrap_or_default());
+    wait_for("the leaders return", || nodes.leaders() == [2, 2, 2]);
+}
+
+#[test]
+fn a_follower_with_a_hanging_disk_is_reported() {
+    let Some((mut nodes, mut disk)) = start_with_disk() else { return };
+    // The slow disk makes it a follower in all groups.
+    nodes.without_errors(|| {
+        disk.slow_down();
+        wait_for("the leaders leave", || nodes.leaders() == [3, 3, 0]);
+        disk.recover();
+        disk.hang();
+        let parts = ["node 3: stalled disk", "6 under-replicated", "node 3 on a stalled disk"];
+        wait_for_text(&parts, || nodes.status(2).err().unwrap_or_default());
+        wait_for("it is not ready", || nodes.get(3, "/readyz").0 == 503);
+        assert_eq!([1, 3].map(|node| nodes.get(node, "/servingz").0), [200, 503]);
+    });
+    nodes.cluster.process(3).wait_for_output("this node is impaired: stalled disk");
+    nodes.cluster.process(1).wait_for_output("stalled disk on node 3");
+}
+
+#[test]
+fn transactions_continue_when_the_disk_of_a_leader_hangs() {
+    let Some((nodes, mut disk)) = start_with_disk() else { return };
+    nodes.without_errors(|| {
+        wait_for("the clients write", || {
+            nodes.connect(1).call(&["GET", "a"]).unwrap() != Reply::Nil
+        });
+        disk.hang();
+        wait_for("the leaders leave", || nodes.leaders() == [3, 3, 0]);
+    });
+}
