@@ -9,6 +9,7 @@ use raft_core::{ConfState, GroupId, Index, NodeId, RaftCore, Role, Storage};
 use crate::beyond::Beyond;
 use crate::clients::Clocks;
 use crate::cores::Cores;
+use crate::degraded::Degraded;
 use crate::faults::{Fault, Plan, Step};
 use crate::lives::Lives;
 use crate::messaging::Messaging;
@@ -73,6 +74,7 @@ pub(crate) struct Cluster {
     pub(crate) new_disk: Option<NewDisk>,
     pub(crate) repair: Repair,
     pub(crate) stalls: Option<Stalls>,
+    pub(crate) degraded: Option<Degraded>,
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
     pub(crate) quiet: bool,
@@ -103,6 +105,7 @@ impl Cluster {
                 plan.overlap_follower_reads();
             }
         }
+        let degraded = Degraded::new(scenario, &mut plan, &mut rng);
         let repair = Repair::new(scenario, &mut plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
@@ -165,6 +168,7 @@ impl Cluster {
             new_disk: None,
             repair,
             stalls,
+            degraded,
             healed: None,
             quiet: false,
             served: BTreeMap::new(),
@@ -198,6 +202,7 @@ impl Cluster {
         self.plan_new_disk();
         self.start_repair();
         self.start_stalls();
+        self.start_degraded();
         self.start_messaging();
         self.start_reshard();
         while let Some((at, event)) = self.queue.pop() {

@@ -1,6 +1,8 @@
 //! Peer connections: the real handshake, outbox, inbox and backoff over the simulated network. As
 //! in production, the node with the lower ID dials.
 
+mod paths;
+
 use bytes::BytesMut;
 use multi_raft::PeerShard;
 use net::{
@@ -48,6 +50,7 @@ struct Lane {
     number: u32,
     state: State,
     backoff: Backoff,
+    finder: net::relay::PathFinder,
     outbox: Outbox,
     inbox: Inbox,
     beat: Option<Beat>,
@@ -83,6 +86,7 @@ impl Lane {
             number,
             state: State::Down { again },
             backoff: Backoff::new(seed),
+            finder: Default::default(),
             outbox: Outbox::new(OutboxLimits::default()),
             inbox: Inbox::new(),
             beat: None,
@@ -297,7 +301,7 @@ impl Lanes {
                 State::Down { again: Some(at) } if *at <= now && !never_again => {
                     let [from, to] = [own, lane.peer.node()]
                         .map(|node| wire.network.place_of(node, lane.number));
-                    let conn = wire.network.dial(wire.now, from, to, wire.queue);
+                    let conn = wire.network.dial(wire.now, [from, to], None, wire.queue);
                     lane.state = State::Dialing { conn, until: now + DIAL_WAIT };
                 }
                 State::Dialing { conn, until } | State::Greeting { conn, until, .. }

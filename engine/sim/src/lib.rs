@@ -31,6 +31,7 @@ mod cluster;
 mod cores;
 mod counts;
 mod damage;
+mod degraded;
 mod disk;
 mod door;
 mod effects;
@@ -67,6 +68,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
+pub use degraded::DegradedPlant;
 pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
 pub use messaging::{MessagingCounts, MessagingPlant};
@@ -99,6 +101,7 @@ pub const INVARIANTS: &[(&str, &[&str])] = &[
     ("With --cores", cores::INVARIANTS),
     ("With --repair", repair::INVARIANTS),
     ("With --stalls", stalls::INVARIANTS),
+    ("With --degraded", degraded::INVARIANTS),
 ];
 
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.

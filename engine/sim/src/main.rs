@@ -113,6 +113,9 @@ struct One {
     /// Also stall single shards, and end time slices after a few entries or reads.
     #[arg(long)]
     stalls: bool,
+    /// Run health checks and relays; without another workload, inject one lasting fault.
+    #[arg(long)]
+    degraded: bool,
     /// With --messaging, send the reads of forwarded clients to followers.
     #[arg(long)]
     follower_reads: bool,
@@ -134,6 +137,7 @@ impl One {
         scenario.scripts = self.scripts;
         scenario.short_turns = self.short_turns;
         scenario.stalls = self.stalls;
+        scenario.degraded = self.degraded;
         scenario.on_disk = self.on_disk;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
@@ -201,6 +205,9 @@ struct Many {
     /// Also stall single shards, and end time slices after a few entries or reads.
     #[arg(long)]
     stalls: bool,
+    /// Run health checks and relays; without another workload, inject one lasting fault.
+    #[arg(long)]
+    degraded: bool,
     /// With --messaging, send the reads of forwarded clients to followers.
     #[arg(long)]
     follower_reads: bool,

@@ -76,6 +76,11 @@ impl Plan {
         self.messaging = Some(MessagingPlan { plant, entry_bytes, low_limits, closes_late });
     }
 
+    /// Keeps requests from being refused as busy.
+    pub(crate) fn use_default_limits(&mut self) {
+        self.messaging.iter_mut().for_each(|messaging| messaging.low_limits = false);
+    }
+
     /// Adds clients and slow links, so that reads arrive while their follower awaits a read index.
     pub(crate) fn overlap_follower_reads(&mut self) {
         (self.clients, self.groups) = (self.clients + 4, self.groups.min(2));

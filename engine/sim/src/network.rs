@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use net::health::Segments;
 use net::{DIALED_KEEPALIVE, DIALED_SILENCE_MAX};
 use raft_core::NodeId;
 
@@ -53,6 +54,9 @@ struct Way {
     /// Whether it is due to go on.
     queues: bool,
     last_arrival: Nanos,
+    /// The pieces that were sent, and those that had to be sent again.
+    sent: u32,
+    lost: u32,
 }
 
 /// A connection.
@@ -61,6 +65,8 @@ pub(crate) struct Conn {
     /// The places at its ends.
     pub(crate) nodes: [usize; 2],
     pub(crate) open: [bool; 2],
+    /// The node that relays it.
+    pub(crate) via: Option<usize>,
     ways: [Way; 2],
     /// Probes of the dialer that nobody answered.
     unanswered: u128,
@@ -112,15 +118,48 @@ impl Network {
         from % self.nodes * self.nodes + to % self.nodes
     }
 
-    /// A node dials another.
-    pub(crate) fn dial(&mut self, now: Nanos, from: usize, to: usize, queue: &mut Queue) -> u64 {
+    /// Whether the link between two nodes works in both directions.
+    pub(crate) fn connects(&self, a: usize, b: usize) -> bool {
+        !self.links[self.way(a, b)].cut && !self.links[self.way(b, a)].cut
+    }
+
+    pub(crate) fn is_relayed(&self, conn: u64) -> bool {
+        self.conns.get(&conn).is_some_and(|c| c.via.is_some())
+    }
+
+    pub(crate) fn segments(&self, (conn, side): (u64, Side)) -> Option<Segments> {
+        self.conns.get(&conn).map(|c| Segments::new(c.ways[side].sent, c.ways[side].lost))
+    }
+
+    /// The link that carries what one side sends. That of a relayed connection combines two.
+    fn path(&self, conn: u64, side: Side) -> Link {
+        let Conn { nodes, via, .. } = self.conns[&conn];
+        let (from, to) = (nodes[side], nodes[1 - side]);
+        let Some(via) = via else { return self.links[self.way(from, to)] };
+        let (first, second) = (self.links[self.way(from, via)], self.links[self.way(via, to)]);
+        Link {
+            cut: first.cut || second.cut,
+            delay: first.delay + second.delay,
+            jitter: first.jitter + second.jitter,
+            loss: first.loss + second.loss,
+            bandwidth: first.bandwidth.min(second.bandwidth),
+        }
+    }
+
+    /// The first of two places dials the second.
+    pub(crate) fn dial(
+        &mut self,
+        now: Nanos,
+        nodes: [usize; 2],
+        via: Option<usize>,
+        queue: &mut Queue,
+    ) -> u64 {
         self.next += 1;
         let conn = self.next;
         let ways = [Way::default(), Way::default()];
-        let made = Conn { nodes: [from, to], open: [true, false], ways, unanswered: 0 };
-        self.conns.insert(conn, made);
-        if !self.link(from, to).cut && !self.link(to, from).cut {
-            let there = now + self.flight(from, to);
+        self.conns.insert(conn, Conn { nodes, open: [true, false], via, ways, unanswered: 0 });
+        if !self.path(conn, 0).cut && !self.path(conn, 1).cut {
+            let there = now + self.flight(conn, 0);
             queue.push(there, Event::Knock { conn });
         }
         conn
@@ -128,8 +167,10 @@ impl Network {
 
     /// The other side has taken the connection.
     pub(crate) fn accepted(&mut self, now: Nanos, conn: u64, queue: &mut Queue) {
-        let Some(nodes) = self.conns.get(&conn).map(|c| c.nodes) else { return };
-        let back = now + self.flight(nodes[1], nodes[0]);
+        if !self.conns.contains_key(&conn) {
+            return;
+        }
+        let back = now + self.flight(conn, 1);
         if let Some(c) = self.conns.get_mut(&conn) {
             c.open[1] = true;
             c.ways[1].last_arrival = back;
@@ -141,10 +182,10 @@ impl Network {
     /// Asks whether the other end of a connection exists. A machine that runs says so; `runs` is
     /// whether that one does. If it came back meanwhile it knows nothing of the connection.
     pub(crate) fn probe(&mut self, now: Nanos, conn: u64, runs: bool, queue: &mut Queue) {
-        let Some(nodes) = self.conns.get(&conn).filter(|c| c.open[0]).map(|c| c.nodes) else {
+        if !self.is_open(conn, 0) {
             return;
-        };
-        let cut = self.link(nodes[0], nodes[1]).cut || self.link(nodes[1], nodes[0]).cut;
+        }
+        let cut = self.path(conn, 0).cut || self.path(conn, 1).cut;
         let Some(c) = self.conns.get_mut(&conn) else { return };
         let answered = runs && !cut;
         c.unanswered = if answered { 0 } else { c.unanswered + 1 };
@@ -154,8 +195,8 @@ impl Network {
         queue.push(now + PROBE, Event::Probe { conn });
     }
 
-    fn flight(&mut self, from: usize, to: usize) -> Nanos {
-        let link = *self.link(from, to);
+    fn flight(&mut self, conn: u64, side: Side) -> Nanos {
+        let link = self.path(conn, side);
         link.delay + self.rng.below(link.jitter + 1)
     }
 
@@ -185,7 +226,7 @@ impl Network {
             return;
         };
         let (from, to) = (nodes[side], nodes[1 - side]);
-        let link = *self.link(from, to);
+        let link = self.path(conn, side);
         if link.cut {
             return;
         }
@@ -208,9 +249,10 @@ impl Network {
             let bytes = way.waiting.split_to(piece).to_vec();
             let lost = self.rng.per_mille(link.loss);
             self.resent += u64::from(lost);
+            (way.sent, way.lost) = (way.sent + 1, way.lost + u32::from(lost));
             let left = now.max(free_at) + piece as u64 * NANOS_PER_MS / link.bandwidth.max(1);
             self.free_at[number] = left;
-            let at = left + self.flight(from, to) + if lost { RESEND } else { 0 };
+            let at = left + self.flight(conn, side) + if lost { RESEND } else { 0 };
             let Some(c) = self.conns.get_mut(&conn) else { return };
             let arrival = at.max(c.ways[side].last_arrival + 1);
             c.ways[side].last_arrival = arrival;
@@ -236,7 +278,7 @@ impl Network {
         for (conn, c) in &mut self.conns {
             for side in 0..2 {
                 let this = c.nodes[side] % nodes == from && c.nodes[1 - side] % nodes == to;
-                if this && !c.ways[side].waiting.is_empty() {
+                if (this || c.via.is_some()) && !c.ways[side].waiting.is_empty() {
                     c.ways[side].queues = true;
                     queue.push(again, Event::Carry { conn: *conn, side });
                 }
@@ -255,21 +297,22 @@ impl Network {
     ) {
         let Some(c) = self.conns.get_mut(&conn) else { return };
         c.open[side] = false;
-        let (from, to, other_open) = (c.nodes[side], c.nodes[1 - side], c.open[1 - side]);
-        if !other_open {
+        if !c.open[1 - side] {
             self.conns.remove(&conn);
-        } else if !silent && !self.link(from, to).cut {
-            let at = now + self.flight(from, to);
+        } else if !silent && !self.path(conn, side).cut {
+            let at = now + self.flight(conn, side);
             queue.push(at, Event::Closed { conn, side: 1 - side });
         }
     }
 
     /// The connection breaks in the middle, for both sides at times of their own.
     pub(crate) fn reset(&mut self, now: Nanos, conn: u64, queue: &mut Queue) {
-        let Some(nodes) = self.conns.get(&conn).map(|c| c.nodes) else { return };
+        if !self.conns.contains_key(&conn) {
+            return;
+        }
         self.broken += 1;
         for side in 0..2 {
-            let at = now + self.flight(nodes[1 - side], nodes[side]);
+            let at = now + self.flight(conn, 1 - side);
             queue.push(at, Event::Closed { conn, side });
         }
     }

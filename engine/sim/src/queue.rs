@@ -77,6 +77,10 @@ pub(crate) enum Event {
     Repair(RepairEvent),
     /// An event of the stall scenario.
     Stall(StallEvent),
+    /// The lasting fault of a run begins.
+    LastingFault,
+    /// Each node writes to each group during that fault.
+    ProbeRound,
     /// What went wrong ends.
     Mend(Ending),
     /// A node starts.

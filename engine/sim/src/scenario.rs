@@ -65,6 +65,10 @@ pub struct Scenario {
     pub on_disk: bool,
     /// The bug to plant in on-disk state machines, if any. Implies `on_disk`.
     pub disk_plant: Option<crate::DiskPlant>,
+    /// Run health checks and relays. Without another workload, the run has one lasting fault.
+    pub degraded: bool,
+    /// The bug to plant in the handling of lasting faults, if any. Implies `degraded`.
+    pub degraded_plant: Option<crate::DegradedPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -207,6 +211,9 @@ impl Scenario {
         }
         if let Some(plant) = self.stall_plant.and_then(crate::StallPlant::in_engine) {
             engine::plant::set(Some(plant));
+        }
+        if self.degraded_plant == Some(crate::DegradedPlant::FlappingBalancer) {
+            engine::plant::set(Some(engine::plant::Plant::FlappingBalancer));
         }
         if let Some(plant) = self.disk_plant {
             engine::plant::set(Some(plant.in_engine()));

@@ -2,6 +2,7 @@
 //! WAL writes, then sends.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use multi_raft::PeerShard;
 use raft_core::{Index, Message, NodeId, Tick};
@@ -55,6 +56,7 @@ impl Cluster {
             host.lane_down(peer);
         }
         host.look_after_sending(clock);
+        self.watch_health(&mut host, clock, &mut effect);
         let own = self.nodes[place].id();
         let plant = self.plant;
         let busy = with_shard(&mut host, own, plant, &mut effect, |shard, io| {
@@ -206,6 +208,8 @@ impl Cluster {
             learn_versions(&host.view);
             host.shard.peer_shard_up(peer, self.plan.has_forwarding());
             host.shard.enable_read_terms(peer);
+            let (reports, is_relayed) = (self.degraded.is_some(), self.network.is_relayed(conn));
+            host.shard.monitor().connected((peer.node(), peer.shard()), reports, is_relayed);
             let lanes = &host.lanes;
             host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
             host.shard.greet_peer_shard(peer);
@@ -248,6 +252,11 @@ impl Cluster {
                     }
                     [engine::bare::REPAIR_TAG, ..] => {
                         self.receive_repair(host, (own, peer.node()), &bytes, effect);
+                    }
+                    [net::health::HEALTH_TAG, ..] => {
+                        let (from, now) =
+                            ((peer.node(), peer.shard()), Duration::from_nanos(clock));
+                        assert!(host.shard.monitor().receive(from, &bytes, now), "a valid report");
                     }
                     message => self.noted(host, own, peer, message, effect),
                 },
@@ -356,6 +365,10 @@ impl Cluster {
                 host.beacon_at = None;
             }
         }
+        if self.degraded.is_some() && log.writer().appended() > log.writer().durable() {
+            let timer = host.shard.monitor().disk();
+            timer.submitted(log.writer().appended().0, Duration::from_nanos(clock));
+        }
         let (now, rng) = (self.now, &mut self.rng);
         for job in host.jobs.drain(..) {
             // In order: work on files is done by one thread.
@@ -411,8 +424,10 @@ impl Cluster {
 
     /// When the node turns next, if nothing comes in.
     fn sleep(&mut self, place: usize, busy: bool) {
-        let node = &self.nodes[place];
-        let Some(host) = &node.host else { return };
+        let asleep = ticks_asleep(self.lease_ticks());
+        let node = &mut self.nodes[place];
+        let Some(host) = &mut node.host else { return };
+        let check = host.shard.monitor().next_deadline().map(|at| at.as_nanos() as Nanos);
         let log = host.log.log.borrow();
         let busy = busy || log.is_relocating() && log.writer().is_idle();
         drop(log);
@@ -420,10 +435,10 @@ impl Cluster {
             let at = self.now + 20_000;
             return self.wake(place, at);
         }
-        let asleep = ticks_asleep(self.lease_ticks());
         let ticks = |at: Tick| at.0.saturating_sub(host.shard.now().0).min(asleep);
         let raft = host.shard.next_deadline().map(|at| host.ticked + TICK * ticks(at));
-        let due = [raft, host.lanes.next_deadline(), host.beacon_at].into_iter().flatten().min();
+        let due =
+            [raft, host.lanes.next_deadline(), host.beacon_at, check].into_iter().flatten().min();
         if let Some(due) = due {
             let at = node.when(due).max(self.now + 1000);
             self.wake(place, at);

@@ -36,7 +36,10 @@ impl Cluster {
                 self.deliver(conn, side, Input::Closed { conn });
                 self.network.close(self.now, conn, side, true, &mut self.queue);
             }
-            Event::DiskDone { node, life, op } => self.disk_done(node, life, op),
+            Event::DiskDone { node, life, op } => match self.disk_hangs_until(node) {
+                Some(end) => self.queue.push(end, event),
+                None => self.disk_done(node, life, op),
+            },
             Event::Segment { node, life } => self.segment(node, life),
             Event::DiskTask { node, life, group } => self.run_disk_task(node, life, group),
             Event::Work { node, life } => self.work(node, life),
@@ -63,6 +66,8 @@ impl Cluster {
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
             Event::Stall(event) => self.stall_event(event),
+            Event::LastingFault => self.begin_lasting_fault(),
+            Event::ProbeRound => self.probe_round(),
             Event::Mend(ending) => self.mend(ending),
             Event::Start { node } if self.reshard.keeps_down(node) => {}
             Event::Start { node } => self.start(node),
@@ -92,8 +97,10 @@ impl Cluster {
     }
 
     fn knock(&mut self, conn: u64) {
-        let Some(nodes) = self.network.conns.get(&conn).map(|c| c.nodes) else { return };
-        if self.nodes[nodes[1]].host.is_some() {
+        let Some((nodes, via)) = self.network.conns.get(&conn).map(|c| (c.nodes, c.via)) else {
+            return;
+        };
+        if via.into_iter().chain([nodes[1]]).all(|place| self.nodes[place].host.is_some()) {
             self.network.accepted(self.now, conn, &mut self.queue);
             self.give(nodes[1], Input::Knock { conn });
         } else {

@@ -11,8 +11,8 @@ use std::sync::LazyLock;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use sim::{
-    AutopilotPlant, CutPlant, DiskPlant, MessagingPlant, Plant, RepairPlant, ReshardPlant,
-    Scenario, StallPlant, TransactionPlant,
+    AutopilotPlant, CutPlant, DegradedPlant, DiskPlant, MessagingPlant, Plant, RepairPlant,
+    ReshardPlant, Scenario, StallPlant, TransactionPlant,
 };
 
 /// A value of `--plant`.
@@ -30,6 +30,7 @@ pub(crate) enum Bug {
     Autopilot(AutopilotPlant),
     Stall(StallPlant),
     Disk(DiskPlant),
+    Degraded(DegradedPlant),
 }
 
 impl Bug {
@@ -42,6 +43,7 @@ impl Bug {
             Self::Repair(_) => RepairPlant::SEEDS,
             Self::Stall(_) => StallPlant::SEEDS,
             Self::Disk(_) => DiskPlant::SEEDS,
+            Self::Degraded(_) => DegradedPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
@@ -61,6 +63,7 @@ impl Bug {
             | Self::Cut(_)
             | Self::Stall(_)
             | Self::Disk(_)
+            | Self::Degraded(_)
             | Self::Autopilot(_) => false,
         }
     }
@@ -85,7 +88,8 @@ impl ValueEnum for Bug {
             let stalls = StallPlant::value_variants().iter().copied().map(Bug::Stall);
             let disks = DiskPlant::value_variants().iter().copied().map(Bug::Disk);
             let all = all.chain(autopilot).chain(collections.map(Bug::Collection));
-            all.chain(stalls).chain(disks).collect()
+            let degraded = DegradedPlant::value_variants().iter().copied().map(Bug::Degraded);
+            all.chain(stalls).chain(disks).chain(degraded).collect()
         });
         &ALL
     }
@@ -100,6 +104,7 @@ impl ValueEnum for Bug {
             Self::Autopilot(plant) => plant.to_possible_value(),
             Self::Stall(plant) => plant.to_possible_value(),
             Self::Disk(plant) => plant.to_possible_value(),
+            Self::Degraded(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Script(plant) => plant.to_possible_value(),
@@ -137,6 +142,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
             scenario.messaging |= plant == StallPlant::LaggingReplicaAccepts;
         }
         Some(Bug::Disk(plant)) => scenario.disk_plant = Some(plant),
+        Some(Bug::Degraded(plant)) => scenario.degraded_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
         Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),

@@ -53,6 +53,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
         .with_transactions(plant.needs_transactions());
     sound.collections = matches!(plant, Bug::Collection(_));
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
+    sound.degraded = matches!(plant, Bug::Degraded(_));
     sound.stalls = matches!(plant, Bug::Stall(_));
     sound.on_disk = matches!(plant, Bug::Disk(_));
     sound.follower_reads = matches!(plant, Bug::Messaging(it) if it.in_follower_reads().is_some());

@@ -49,6 +49,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     scenario.scripts = many.scripts;
     scenario.short_turns = many.short_turns;
     scenario.stalls = many.stalls;
+    scenario.degraded = many.degraded;
     scenario.on_disk = many.on_disk;
     scenario.follower_reads = many.follower_reads;
     let scenario = if many.combined { scenario.combined() } else { scenario };

@@ -11,6 +11,7 @@ use super::host::Caller;
 use super::pipeline_check::Sequence;
 use super::{Count, MessagingPlant};
 use crate::cluster::Cluster;
+use crate::degraded::Probe;
 use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos};
 
@@ -73,7 +74,8 @@ impl Cluster {
         }
         if repeat {
             let c = self.messaging.clients[client];
-            let idle_ms = if self.healed.is_some() { 2000 } else { 300 };
+            let idle_ms =
+                if self.healed.is_some() || self.has_lasting_fault() { 2000 } else { 300 };
             let pause = if c.unsent > 0 { c.pause } else { idle_ms * NANOS_PER_MS };
             self.queue.push(self.now + self.rng.between(1, pause), Event::Burst { client, repeat });
         }
@@ -150,6 +152,19 @@ impl Cluster {
         let options = RequestOptions::default().forward(forward).connection(client as u64, id);
         let caller = Caller::Client { client, request, group, command };
         self.dispatch(node, group, command.op(), options, caller);
+    }
+
+    /// Forwards one append, as a pipeline of its own.
+    pub(crate) fn send_probe(&mut self, probe @ Probe { node, group }: Probe) {
+        let (pipeline, request) = (self.next_request(), self.next_request());
+        let sequence = Sequence { pipeline, group, fenced: false, forward: true };
+        self.messaging.pipelines.submitted(sequence, request, true);
+        self.forward(
+            node,
+            group,
+            Command::Append { request }.op(),
+            Caller::Probe { probe, request },
+        );
     }
 
     pub(super) fn pipelined_outcome(

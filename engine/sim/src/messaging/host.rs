@@ -37,6 +37,7 @@ pub(crate) fn is_messaging(ticket: u64) -> bool {
 pub(super) enum Caller {
     Client { client: usize, request: u64, group: GroupId, command: Command },
     Mail { place: usize, ticket: u64 },
+    Probe { probe: crate::degraded::Probe, request: u64 },
     Nobody,
 }
 
@@ -116,6 +117,11 @@ impl Cluster {
                     format!("node {} packet {ticket} -> {outcome:?}", self.plan.name(place))
                 });
                 self.give(place, Input::MailOutcome { ticket, outcome });
+            }
+            Some(Caller::Probe { probe, request }) => {
+                let checked = self.messaging.pipelines.completed(request, &outcome);
+                self.hold(checked);
+                self.finish_probe(probe, &outcome);
             }
             // `Effects::reply` reports a second outcome.
             Some(Caller::Nobody) | None => {}

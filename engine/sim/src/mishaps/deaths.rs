@@ -71,6 +71,10 @@ impl Cluster {
         if self.plant == Some(Plant::HashOrder) {
             conns = conns.into_iter().collect::<HashSet<_>>().into_iter().collect();
         }
+        let relayed = self.network.conns.iter().filter(|(_, c)| c.via == Some(node));
+        for conn in Vec::from_iter(relayed.map(|(conn, _)| *conn)) {
+            self.network.reset(self.now, conn, &mut self.queue);
+        }
         for (conn, side) in conns {
             self.network.close(self.now, conn, side, silent, &mut self.queue);
         }

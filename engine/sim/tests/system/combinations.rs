@@ -49,3 +49,14 @@ fn all_features_hold_with_short_turns() {
         "no short turn ran"
     );
 }
+
+#[test]
+fn the_cluster_serves_while_a_fault_lasts() {
+    let plain = Scenario::default();
+    for (mut scenario, seeds) in [(plain, 0..16), (plain.combined(), 1..3)] {
+        scenario.degraded = true;
+        for seed in seeds {
+            assert_eq!(scenario.run(seed).report.failure, None, "seed {seed}");
+        }
+    }
+}

@@ -4,9 +4,9 @@
 use std::fmt::Debug;
 
 use sim::{
-    AUTOPILOT_PLANT_SEEDS, AutopilotPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant, DiskPlant,
-    MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant, ReshardPlant, Scenario,
-    StallPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
+    AUTOPILOT_PLANT_SEEDS, AutopilotPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant, DegradedPlant,
+    DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant, ReshardPlant,
+    Scenario, StallPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
 };
 
 use crate::seeds;
@@ -290,5 +290,18 @@ fn stall_bugs_are_found() {
         scenario.stall_plant = Some(plant);
         scenario.messaging = plant == StallPlant::LaggingReplicaAccepts;
         assert_found(plant, scenario, StallPlant::SEEDS, invariant);
+    }
+}
+
+#[test]
+fn bugs_under_lasting_faults_are_found() {
+    for (plant, invariant) in [
+        (DegradedPlant::FlappingBalancer, "Stable Leaders"),
+        (DegradedPlant::NoRelays, "Reachable Leaders Serve"),
+        (DegradedPlant::LossNotMeasured, "Impaired Nodes Do Not Lead"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.degraded_plant = Some(plant);
+        assert_found(plant, scenario, DegradedPlant::SEEDS, invariant);
     }
 }

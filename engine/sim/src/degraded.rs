@@ -1,0 +1,263 @@
+//! Health checks, relayed connections, and faults that last.
+//!
+//! A run without another workload has one lasting fault, and is judged while the fault is there.
+//! The other runs add the health checks and relays to their usual faults.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use engine::Outcome;
+use raft_core::{GroupId, Role, Term};
+
+use crate::cluster::Cluster;
+use crate::faults::Plan;
+use crate::node::Host;
+use crate::queue::Event;
+use crate::rng::Rng;
+use crate::turn::{Effect, with_shard};
+use crate::{NANOS_PER_MS, Nanos, Scenario};
+
+/// The invariants of lasting faults.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Reachable Leaders Serve: From 10 s after a lasting fault, a healthy node completes writes to \
+     each group whose leader is at most two hops away. A group has a leader if a voter is that \
+     close to a quorum.",
+    "Impaired Nodes Do Not Lead: By then, a node with a slow disk or packet loss leads no group.",
+    "Stable Leaders: Leaders then stay in place. Equally slow disks move none at all.",
+];
+
+const SECOND: Nanos = 1000 * NANOS_PER_MS;
+/// By then the first elections and transfers are over.
+const FAULT_AT: Nanos = 8 * SECOND;
+const SETTLED_AT: Nanos = FAULT_AT + 10 * SECOND;
+const HEALED_AT: Nanos = SETTLED_AT + 9 * SECOND;
+/// The interval between rounds of probes, and the time in which each must complete.
+const ROUND: Nanos = 2 * SECOND;
+/// The elections of a group after [`SETTLED_AT`] that the last evening out of counts may need.
+const LATE_ELECTIONS_MAX: u64 = 2;
+
+/// A deliberate bug in the handling of lasting faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[non_exhaustive]
+pub enum DegradedPlant {
+    /// The balancer gives leaders to a shard with a higher penalty, which returns them.
+    FlappingBalancer,
+    /// No connection goes through a relay.
+    NoRelays,
+    /// Lost segments are not counted.
+    LossNotMeasured,
+}
+
+impl DegradedPlant {
+    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
+    pub const SEEDS: u64 = 100;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LastingFault {
+    CutLinks,
+    SlowDisk(usize),
+    HungDisk(usize),
+    PacketLoss(usize),
+    AllDisksSlow,
+}
+
+/// A write that one node sends to one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Probe {
+    pub(crate) node: usize,
+    pub(crate) group: GroupId,
+}
+
+/// The state of the scenario.
+#[derive(Debug)]
+pub(crate) struct Degraded {
+    plant: Option<DegradedPlant>,
+    fault: Option<LastingFault>,
+    /// The probes of this round that have not succeeded, each with its state.
+    unserved: BTreeMap<Probe, String>,
+    /// The term of each group at the first round.
+    terms: BTreeMap<GroupId, Term>,
+}
+
+impl Degraded {
+    /// Returns `None` unless the scenario has health checks.
+    pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Option<Self> {
+        use LastingFault::{AllDisksSlow, CutLinks, HungDisk, PacketLoss, SlowDisk};
+
+        if !scenario.degraded && scenario.degraded_plant.is_none() {
+            return None;
+        }
+        let has_others = scenario.repair || scenario.cores || scenario.stalls;
+        let is_plain = !plan.has_forwarding() && !has_others && !scenario.options.beyond;
+        let fault = is_plain.then(|| {
+            (plan.nodes, plan.replicas) = [(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)][rng.place(5)];
+            (plan.shards, plan.groups) = (plan.shards.min(2), rng.between(2, 8));
+            (plan.faults, plan.faults_for) = (Vec::new(), HEALED_AT);
+            (plan.wish_ms, plan.new_disk, plan.write_nanos) = (None, false, 4 * NANOS_PER_MS);
+            plan.add_messaging(None, rng);
+            plan.use_default_limits();
+            // The probes do the checking, so the other clients can be few.
+            (plan.clients, plan.think_ms, plan.recovery_ms) = (2, 300, 5000);
+            let node = rng.place(plan.nodes);
+            let others = [SlowDisk(node), HungDisk(node), PacketLoss(node), AllDisksSlow];
+            others.get(rng.place(10)).copied().unwrap_or(CutLinks)
+        });
+        let (unserved, terms) = Default::default();
+        Some(Self { plant: scenario.degraded_plant, fault, unserved, terms })
+    }
+}
+
+impl Cluster {
+    pub(crate) fn has_lasting_fault(&self) -> bool {
+        self.lasting_fault().is_some()
+    }
+
+    fn lasting_fault(&self) -> Option<LastingFault> {
+        self.degraded.as_ref()?.fault
+    }
+
+    pub(crate) fn start_degraded(&mut self) {
+        if self.has_lasting_fault() {
+            self.queue.push(FAULT_AT, Event::LastingFault);
+            for at in (SETTLED_AT..HEALED_AT).step_by(ROUND as usize) {
+                self.queue.push(at, Event::ProbeRound);
+            }
+        }
+    }
+
+    /// Does what the real host does for the shard's monitor in each turn.
+    pub(crate) fn watch_health(&mut self, host: &mut Host, clock: Nanos, effect: &mut Effect) {
+        let Some(Degraded { plant, .. }) = self.degraded else { return };
+        let (now, durable) =
+            (Duration::from_nanos(clock), host.log.log.borrow().writer().durable());
+        host.shard.monitor().disk().durable(durable.0, now);
+        if !host.shard.monitor().is_due(now) {
+            return;
+        }
+        if host.flying.is_empty() {
+            host.shard.monitor().disk().cancel();
+        }
+        let mut segments = host.lanes.segments(&self.network);
+        segments.retain(|_, _| plant != Some(DegradedPlant::LossNotMeasured));
+        let reports = with_shard(host, host.view.node(), self.plant, effect, |shard, io| {
+            shard.check_health(now, |id| segments.get(&id).copied(), io)
+        });
+        reports.into_iter().for_each(|(id, report)| host.lanes.push_report(id, report));
+        if plant != Some(DegradedPlant::NoRelays) {
+            let closed = host.lanes.check_paths(host.shard.monitor(), clock, &mut self.wire());
+            closed.into_iter().for_each(|peer| host.lane_down(peer));
+        }
+    }
+
+    pub(crate) fn begin_lasting_fault(&mut self) {
+        let Some(fault) = self.lasting_fault() else { return };
+        self.trace.note(self.now, &[41], || format!("FAULT {fault:?}, until the end"));
+        let (nodes, share) = (self.plan.nodes, self.rng.between(150, 600));
+        for (a, b) in (0..nodes).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            if fault == LastingFault::CutLinks && self.rng.per_mille(share) {
+                self.trace.note(self.now, &[42], || format!("link {}-{} is cut", a + 1, b + 1));
+                let directions = self.rng.between(1, 3);
+                self.network.link(a, b).cut = directions & 1 != 0;
+                self.network.link(b, a).cut = directions & 2 != 0;
+            } else if [a, b].map(LastingFault::PacketLoss).contains(&fault) {
+                self.network.link(a, b).loss = 200;
+                self.network.link(b, a).loss = 200;
+            }
+        }
+        for shard in &mut self.nodes {
+            if [LastingFault::SlowDisk(shard.node), LastingFault::AllDisksSlow].contains(&fault) {
+                shard.disk_slowness = 25;
+            }
+        }
+        if fault == LastingFault::AllDisksSlow {
+            self.groups().into_iter().for_each(|group| self.check_stable(group, 0));
+        }
+    }
+
+    /// Returns when the disk of a shard completes its writes, if it hangs now.
+    pub(crate) fn disk_hangs_until(&self, place: usize) -> Option<Nanos> {
+        let hangs = self.lasting_fault() == Some(LastingFault::HungDisk(self.nodes[place].node));
+        (hangs && (FAULT_AT..HEALED_AT).contains(&self.now)).then_some(HEALED_AT)
+    }
+
+    /// Judges the last round of probes and the leaders, and starts the next round.
+    pub(crate) fn probe_round(&mut self) {
+        let Some(Degraded { fault: Some(fault), unserved, .. }) = &mut self.degraded else {
+            return;
+        };
+        let (fault, unserved) = (*fault, std::mem::take(unserved));
+        for (Probe { node, group }, state) in unserved {
+            // The leader may have moved out of reach since.
+            if self.must_serve(node, group) {
+                let node = node + 1;
+                self.fail(format!("Reachable Leaders Serve: node {node}, group {group}: {state}"));
+            }
+        }
+        if self.now + ROUND >= HEALED_AT {
+            // Slower clients might send some group no request after the fault ends.
+            self.plan.think_ms = 40;
+        }
+        let impaired = match fault {
+            LastingFault::CutLinks | LastingFault::AllDisksSlow => None,
+            LastingFault::SlowDisk(node)
+            | LastingFault::HungDisk(node)
+            | LastingFault::PacketLoss(node) => Some(node),
+        };
+        for group in self.groups() {
+            let is_uniform = fault == LastingFault::AllDisksSlow;
+            self.check_stable(group, if is_uniform { 0 } else { LATE_ELECTIONS_MAX });
+            if self.latest_leader(group).is_some_and(|(_, node)| Some(node) == impaired) {
+                self.fail(format!("Impaired Nodes Do Not Lead: group {group} with {fault:?}"));
+            }
+            let is_probed = |node: &usize| Some(*node) != impaired && self.must_serve(*node, group);
+            for node in Vec::from_iter((0..self.plan.nodes).filter(is_probed)) {
+                self.note_probe(Probe { node, group }, Some("no reply".to_owned()));
+                self.send_probe(Probe { node, group });
+            }
+        }
+    }
+
+    pub(crate) fn finish_probe(&mut self, probe: Probe, outcome: &Outcome) {
+        self.note_probe(probe, outcome.as_ref().err().map(ToString::to_string));
+    }
+
+    fn note_probe(&mut self, probe: Probe, failure: Option<String>) {
+        let Some(Degraded { unserved, .. }) = &mut self.degraded else { return };
+        unserved.remove(&probe);
+        unserved.extend(failure.map(|failure| (probe, failure)));
+    }
+
+    fn check_stable(&mut self, group: GroupId, elections_max: u64) {
+        let Some(((term, _), degraded)) = self.latest_leader(group).zip(self.degraded.as_mut())
+        else {
+            return;
+        };
+        let elections = term.0.saturating_sub(degraded.terms.entry(group).or_insert(term).0);
+        if elections > elections_max {
+            self.fail(format!("Stable Leaders: group {group} has had {elections} more elections"));
+        }
+    }
+
+    fn latest_leader(&self, group: GroupId) -> Option<(Term, usize)> {
+        let leads = |node| self.replica_at(node, group).filter(|it| it.role() == Role::Leader);
+        (0..self.plan.nodes).filter_map(|node| Some((leads(node)?.term(), node))).max()
+    }
+
+    /// Without a leader, a node must serve if it is close to every voter that could be elected.
+    fn must_serve(&self, node: usize, group: GroupId) -> bool {
+        let nodes = || 0..self.plan.nodes;
+        let is_close = |a, b| {
+            nodes().any(|via| self.network.connects(a, via) && self.network.connects(via, b))
+        };
+        if let Some((_, leader)) = self.latest_leader(group) {
+            return is_close(node, leader);
+        }
+        let voters = || nodes().filter(|node| self.replica_at(*node, group).is_some());
+        let has_quorum =
+            |a: &usize| 2 * voters().filter(|b| is_close(*a, *b)).count() > voters().count();
+        let electable = Vec::from_iter(voters().filter(has_quorum));
+        !electable.is_empty() && electable.iter().all(|voter| is_close(node, *voter))
+    }
+}
