@@ -1,0 +1,67 @@
+//! Gives the shard's health monitor its measurements, and carries its reports.
+
+use std::time::{Duration, Instant};
+
+use multi_raft::PeerShard;
+
+use super::Host;
+
+impl Host {
+    fn uptime(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.work.timings.begun)
+    }
+
+    /// Call it in each turn, after the completions have been reaped.
+    #[inline]
+    pub(super) fn watch_health(&mut self, now: Instant) {
+        let uptime = self.uptime(now);
+        self.shard.monitor_mut().disk().durable(self.wal.durable().0, uptime);
+        if self.shard.monitor().is_due(uptime) {
+            self.check_health(uptime);
+        }
+    }
+
+    #[cold]
+    fn check_health(&mut self, uptime: Duration) {
+        if self.wal.in_flight() == 0 {
+            self.shard.monitor_mut().disk().cancel();
+        }
+        let segments = |id| self.peers.segments(id, &self.sockets);
+        for (id, report) in self.shard.check_health(uptime, segments) {
+            self.peers.push_report(id, report);
+        }
+        self.with_shard(|shard, io| shard.react_to_disk_health(io));
+        self.peers.check_paths(self.shard.monitor(), &self.view, &mut self.sockets);
+    }
+
+    /// Starts timing the pending WAL writes. The work since `began` was not time of the disk.
+    #[inline]
+    pub(super) fn time_disk(&mut self, began: Instant) {
+        let appended = self.work.timings.appended;
+        if appended > self.wal.durable().0 {
+            let now = Instant::now();
+            let uptime = self.uptime(now);
+            let timer = self.shard.monitor_mut().disk();
+            timer.worked(now.saturating_duration_since(began));
+            timer.submitted(appended, uptime);
+        }
+    }
+
+    /// Runs a slice of the shard's backlog, which is not time of the disk either.
+    pub(super) fn run_backlog(&mut self) {
+        let began = Instant::now();
+        self.with_shard(|shard, io| shard.run_backlog(io));
+        self.shard.monitor_mut().disk().worked(began.elapsed());
+    }
+
+    pub(super) fn next_health_check(&self) -> Option<Instant> {
+        Some(self.work.timings.begun + self.shard.monitor().next_deadline()?)
+    }
+
+    pub(super) fn receive_health_report(&mut self, from: PeerShard, report: &[u8]) {
+        let uptime = self.uptime(self.work.now);
+        if !self.shard.monitor_mut().receive((from.node(), from.shard()), report, uptime) {
+            self.metrics.peers_refused.add(1);
+        }
+    }
+}
