@@ -6,12 +6,14 @@ trap '' INT TERM PIPE
 PATH=$PATH:/sbin:/usr/sbin
 
 # Lets the waiting writes pass every 200 ms, until there is input. Two calls of fsfreeze would leave
-# a gap for many more.
-thaw_briefly() {
+# a gap for many more. The first freeze follows the start of Python, which can take seconds.
+slow_down() {
     python3 -c '
 import fcntl, os, select, sys
 FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 directory = os.open(sys.argv[1], os.O_RDONLY)
+fcntl.ioctl(directory, FIFREEZE)
+print(flush=True)
 while not select.select([0], [], [], 0.2)[0]:
     fcntl.ioctl(directory, FITHAW)
     fcntl.ioctl(directory, FIFREEZE)' "$1"
@@ -22,9 +24,11 @@ command -v fsfreeze > /dev/null && mkdir "$1" && truncate -s 8G "$1.image" &&
     exit
 rmdir "$1/lost+found"
 echo
-while read -r fault && fsfreeze -f "$1"; do
-    echo
-    if [ "$fault" = slow ]; then thaw_briefly "$1"; fi
+while read -r fault; do
+    if [ "$fault" = slow ]; then slow_down "$1"; else fsfreeze -f "$1" && echo; fi || {
+        fsfreeze -u "$1"
+        break
+    }
     read -r _
     fsfreeze -u "$1"
     echo 2> /dev/null
