@@ -185,6 +185,12 @@ impl Wal {
         self.shared.log.borrow().writer().durable()
     }
 
+    /// Returns the errno of the last attempt to create a segment, if that failed.
+    #[must_use]
+    pub fn segment_error(&self) -> Option<i32> {
+        self.no_spare
+    }
+
     /// Pushes ready operations onto `sq` and returns their number. If the queue is full, the next
     /// call retries. Call it once per loop iteration, even if nothing was appended.
     ///

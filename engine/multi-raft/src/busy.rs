@@ -30,6 +30,13 @@ impl BusyNodes {
 }
 
 impl<S: Storage> MultiRaft<S> {
+    /// Reports that the disk of all groups has just completed a write; see
+    /// [`RaftCore::note_disk_progress`].
+    #[inline]
+    pub fn note_disk_progress(&mut self) {
+        self.disk_progress = self.now();
+    }
+
     /// Reports that `node` is alive at tick `at` but may be unable to send. Its groups count their
     /// timeouts from `at`; see [`RaftCore::excuse_busy`]. Repeat the report while that holds.
     ///

@@ -70,6 +70,8 @@ pub struct MultiRaft<S: Storage> {
     electing: u64,
     /// Many groups were awake at the last tick.
     pub(crate) is_crowded: bool,
+    /// When the disk last completed a write, if the host reports that.
+    pub(crate) disk_progress: Tick,
     pub(crate) prefetcher: Prefetcher,
     /// The distinct group configs. Nearly all groups share one.
     configs: Vec<Arc<Config>>,
@@ -97,6 +99,7 @@ impl<S: Storage> MultiRaft<S> {
             receipts: Receipts::default(),
             electing: 0,
             is_crowded: false,
+            disk_progress: Tick(0),
             prefetcher: Prefetcher::NONE,
             configs: Vec::new(),
             confs: SharedConfs::default(),
@@ -202,6 +205,7 @@ impl<S: Storage> MultiRaft<S> {
             let Slot { group, core: Some(core), .. } = &mut self.slots[slot as usize] else {
                 continue;
             };
+            core.note_disk_progress(self.disk_progress);
             // A retry already counts as in flight and uses no budget. Otherwise groups without a
             // quorum would use it up forever.
             if core.election_due(self.now) && !core.is_electing() {

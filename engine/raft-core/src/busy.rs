@@ -9,6 +9,16 @@ use crate::storage::Storage;
 use crate::timer::Timer;
 
 impl<S: Storage> RaftCore<S> {
+    /// Reports that the local disk last completed a write at tick `at`, for any group. A leader
+    /// then does not step down for a write that merely waits in a long queue. Call it before
+    /// [`RaftCore::handle_time`], after the receipts.
+    #[inline]
+    pub fn note_disk_progress(&mut self, at: Tick) {
+        if self.role == Role::Leader {
+            self.persist.note_progress(at);
+        }
+    }
+
     /// Postpones the election, or the leader's step-down, that advancing the clock to `now` would
     /// cause, if it is due to the silence of busy nodes. Call it before [`RaftCore::handle_time`].
     ///

@@ -31,7 +31,7 @@ struct Batch {
     /// The last index that this batch makes durable. Truncation lowers it: an entry appended later
     /// at the same index, even an identical one, is durable only with its own batch.
     last: Index,
-    /// When it was issued.
+    /// When it was issued, or when the disk last made progress since.
     since: Tick,
 }
 
@@ -97,7 +97,13 @@ impl Persist {
         self.hard <= self.durable
     }
 
-    /// When the oldest batch in flight was issued.
+    /// Counts the wait for the oldest batch in flight from `at`, unless it was issued later.
+    pub(crate) fn note_progress(&mut self, at: Tick) {
+        let oldest = self.older.as_mut().and_then(|it| it.front_mut()).unwrap_or(&mut self.newest);
+        oldest.since = oldest.since.max(at);
+    }
+
+    /// Since when the oldest batch in flight has waited.
     pub(crate) fn waiting_since(&self) -> Option<Tick> {
         let oldest = self.older.as_ref().and_then(|older| older.front()).unwrap_or(&self.newest);
         self.is_in_flight().then_some(oldest.since)

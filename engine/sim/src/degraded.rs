@@ -121,7 +121,10 @@ impl Cluster {
     pub(crate) fn start_degraded(&mut self) {
         if self.has_lasting_fault() {
             self.queue.push(FAULT_AT, Event::LastingFault);
-            for at in (SETTLED_AT..HEALED_AT).step_by(ROUND as usize) {
+            // With the smallest WAL batches, slow disks write 20 KB a second and build up queues.
+            let is_slow = self.lasting_fault() == Some(LastingFault::AllDisksSlow);
+            let round = if is_slow { 2 * ROUND } else { ROUND };
+            for at in (SETTLED_AT..HEALED_AT).step_by(round as usize) {
                 self.queue.push(at, Event::ProbeRound);
             }
         }

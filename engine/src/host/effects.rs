@@ -97,6 +97,10 @@ impl Effects for HostEffects<'_> {
         }
     }
 
+    fn is_preparing_segment(&self) -> bool {
+        self.wal.segment_error().is_none()
+    }
+
     fn prefetch_logs(&self, groups: impl Iterator<Item = GroupId>, cache: Prefetcher) {
         self.wal.prefetch(groups, cache);
     }

@@ -47,6 +47,11 @@ pub(crate) trait Effects {
         entries: &[Entry],
     ) -> Persisted;
 
+    /// Whether [`Persisted::Later`] only means that the next segment is still being created.
+    fn is_preparing_segment(&self) -> bool {
+        false
+    }
+
     /// Prefetches the WAL's state of the groups that are persisted next.
     fn prefetch_logs(&self, _groups: impl Iterator<Item = GroupId>, _cache: Prefetcher) {}
 

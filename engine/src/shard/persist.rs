@@ -73,6 +73,8 @@ fn take_first<'a, T>(list: &mut &'a [(GroupId, T)], group: GroupId) -> Option<&'
 const RETRY_TICKS: u64 = 10;
 /// Ticks without WAL space after which the disk counts as full.
 const FULL_TICKS: u64 = 5 * RETRY_TICKS;
+/// Ticks that a slow disk may take to create a segment before the WAL counts as out of space.
+const SEGMENT_TICKS: u64 = 30 * RETRY_TICKS;
 
 /// A unit waiting for WAL space. `batches` counts the batches that it completes.
 #[derive(Debug)]
@@ -114,6 +116,10 @@ pub(crate) struct Persistence {
     records: VecDeque<(Option<u64>, Vec<Ack>)>,
     /// Kept in order: a group whose log was deleted before its tombstone would restart empty.
     steps: VecDeque<Step>,
+    /// The WAL position that was last reported durable.
+    durable: u64,
+    /// Since when appends have waited for a segment that is being created.
+    awaits_segment_since: Option<Tick>,
     /// When the lack of space was reported.
     stuck_since: Option<Tick>,
     backlog: VecDeque<Unit>,
@@ -137,6 +143,11 @@ impl Persistence {
     /// Whether appends are waiting for WAL space. New writes are refused meanwhile.
     pub(super) fn is_stuck(&self) -> bool {
         !self.backlog.is_empty() || !self.steps.is_empty()
+    }
+
+    /// Whether they wait for a slow disk, and not for a full one.
+    pub(super) fn awaits_segment(&self) -> bool {
+        self.is_stuck() && self.awaits_segment_since.is_some()
     }
 
     /// Whether the wait is too long to be just the allocation of the next segment.
@@ -294,6 +305,9 @@ impl<S: Storage> Shard<S> {
     /// whether a durable batch remains.
     fn release_batches(&mut self, mark: u64, parts_max: usize) -> bool {
         let log = &mut self.persistence;
+        if std::mem::replace(&mut log.durable, mark) < mark && log.stuck_since.is_none() {
+            self.raft.note_disk_progress();
+        }
         let has_durable = |log: &Persistence| {
             log.in_flight.front().is_some_and(|batch| is_durable(batch.at, mark))
         };
@@ -361,8 +375,12 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Reports when the WAL runs out of space and when it recovers.
-    pub(super) fn report_disk_space(&mut self) {
-        let stuck = self.persistence.is_stuck();
+    pub(super) fn report_disk_space(&mut self, io: &impl Effects) {
+        let (log, now) = (&mut self.persistence, self.now);
+        let may_wait = log.is_stuck() && log.stuck_since.is_none() && io.is_preparing_segment();
+        let since = may_wait.then(|| log.awaits_segment_since.unwrap_or(now));
+        log.awaits_segment_since = since.filter(|since| now.0 < since.0 + SEGMENT_TICKS);
+        let stuck = log.is_stuck() && !log.awaits_segment();
         if self.persistence.stuck_since.is_some() == stuck {
             return;
         }

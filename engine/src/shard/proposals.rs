@@ -147,7 +147,9 @@ impl<S: Storage> Shard<S> {
         } else if self.cuts.is_paused() {
             return Some(to);
         } else if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
-            self.refuse(group, to, BusyCause::DiskFull.retry_after(), io);
+            let is_slow = self.persistence.awaits_segment();
+            let cause = if is_slow { BusyCause::WalBacklog } else { BusyCause::DiskFull };
+            self.refuse(group, to, cause.retry_after(), io);
         } else if self.persistence.bytes() > self.limits.log_fill_bytes_max {
             self.refuse(group, to, BusyCause::WalBacklog.retry_after(), io);
         } else {

@@ -40,7 +40,7 @@ impl<S: Storage> Shard<S> {
         let was_paused = self.cuts.is_paused();
         self.advance_cuts(io);
         more |= was_paused && !self.cuts.is_paused();
-        self.report_disk_space();
+        self.report_disk_space(io);
         self.watch_replays();
         more |= self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired() | self.free_garbage();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::CHECK_INTERVAL;
 
-/// A disk is stalled while a write is older than this.
+/// A disk is stalled if it has work, and has completed none for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// Work of the event loop that takes longer than this does not count as disk time.
 const LONG_WORK: Duration = Duration::from_millis(4);
@@ -20,6 +20,8 @@ pub struct DiskTimer {
     /// The total time and the number of the writes since the last sample.
     completed: (Duration, u32),
     last_write: Duration,
+    /// The durable position, and when it was reached.
+    progress: (u64, Duration),
     /// In microseconds, the latest first.
     samples: [u64; PEAK_SAMPLES],
 }
@@ -41,6 +43,9 @@ impl DiskTimer {
     /// Records that the WAL is durable up to `position`.
     #[inline]
     pub fn durable(&mut self, position: u64, now: Duration) {
+        if position > self.progress.0 {
+            self.progress = (position, now);
+        }
         if let Some(write) = self.timed.take_if(|write| write.position <= position) {
             self.last_write = now.saturating_sub(write.since);
             self.completed = (self.completed.0 + self.last_write, self.completed.1 + 1);
@@ -69,7 +74,7 @@ impl DiskTimer {
     }
 
     pub(super) fn is_stalled(&self, now: Duration) -> bool {
-        self.age(now) >= STALLED_AFTER
+        self.age(now).min(now.saturating_sub(self.progress.1)) >= STALLED_AFTER
     }
 
     fn age(&self, now: Duration) -> Duration {

@@ -106,6 +106,15 @@ fn only_lasting_lag_is_penalized_and_not_beside_an_older_version() {
 }
 
 #[test]
+fn a_long_queue_is_no_stall_while_it_moves() {
+    let mut timer = DiskTimer::default();
+    timer.submitted(9, Duration::ZERO);
+    timer.durable(1, 1500 * MS);
+    timer.durable(1, 3000 * MS);
+    assert_eq!([3000, 3500].map(|millis| timer.is_stalled(millis * MS)), [false, true]);
+}
+
+#[test]
 fn a_hanging_write_is_reported_but_slow_commands_are_not_disk_time() {
     let mut cluster = Cluster { disk_ms: [1, 1, 60_000], ..Cluster::new() };
     cluster.run(3);

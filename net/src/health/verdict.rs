@@ -28,7 +28,7 @@ pub enum Impairment {
     PacketLoss = 2,
     /// Its WAL writes take far longer than those of its peers.
     SlowDisk = 3,
-    /// A WAL write has not completed for two seconds.
+    /// WAL writes are pending, and none has completed for two seconds.
     StalledDisk = 4,
 }
 

@@ -165,6 +165,11 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     pub(crate) fn persisted(&mut self, receipt: Receipt) {
         self.core.handle_persisted(receipt);
+        self.note_disk_progress();
+    }
+
+    pub(crate) fn note_disk_progress(&mut self) {
+        self.core.note_disk_progress(self.core.now());
     }
 
     pub(crate) fn fetched(&mut self) {

@@ -61,3 +61,13 @@ fn a_split_ends_although_an_operator_interferes() {
         assert_eq!(failure.map(|failure| failure.what), None, "seed {seed}");
     }
 }
+
+/// A leader took a long queue on one of several equally slow disks for a hung disk.
+#[test]
+fn leaders_stay_on_equally_slow_disks_with_long_queues() {
+    let mut scenario = Scenario::default();
+    scenario.degraded = true;
+    for seed in [1056, 1639] {
+        assert_eq!(scenario.run(seed).report.failure, None, "seed {seed}");
+    }
+}

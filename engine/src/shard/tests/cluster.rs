@@ -168,6 +168,7 @@ pub(super) struct World {
     pub(super) log_is_full: bool,
     /// A full log still takes what makes room.
     pub(super) log_has_reserve: bool,
+    pub(super) prepares_segment: bool,
     pub(super) jobs: Vec<SnapshotJob>,
     pub(super) kept: Vec<SnapshotMeta>,
     pub(super) compacted: Vec<Index>,
@@ -194,6 +195,9 @@ impl Effects for World {
     }
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
         self.beats.push((to, message));
+    }
+    fn is_preparing_segment(&self) -> bool {
+        self.prepares_segment
     }
     fn persist(
         &mut self,

@@ -56,6 +56,21 @@ fn writes_that_wait_leave_room_for_reads_and_operators() {
 }
 
 #[test]
+fn a_slow_segment_is_no_full_disk_until_it_takes_three_seconds() {
+    let mut cluster = Cluster::led();
+    let world = &mut cluster.members[1].world;
+    (world.log_is_full, world.prepares_segment) = (true, true);
+    cluster.write(0, 1);
+    cluster.settle_stuck();
+    let Member { shard, world, .. } = &mut cluster.members[1];
+    for is_full in [0, 1, 1] {
+        shard.now.0 += 200;
+        shard.report_disk_space(world);
+        assert_eq!(shard.metrics.disk_full.read(), is_full);
+    }
+}
+
+#[test]
 fn a_replica_goes_from_a_full_disk_and_makes_room() {
     let mut cluster = Cluster::led();
     let world = &mut cluster.members[1].world;

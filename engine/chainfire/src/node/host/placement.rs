@@ -28,6 +28,9 @@ impl<M: StateMachine> Host<M> {
             timer.submitted(self.io.log.appended().0, before);
         }
         timer.durable(self.io.log.wal().durable().0, *worked_since);
+        if self.io.log.wal().durable() > durable && !self.io.log.is_full() {
+            self.replica.note_disk_progress();
+        }
         Ok(receipt)
     }
 

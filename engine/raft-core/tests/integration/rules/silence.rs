@@ -122,6 +122,25 @@ fn a_leader_with_a_stalled_disk_steps_down() {
     assert!(asked, "who knows most is to lead");
 }
 
+#[test]
+fn a_leader_stays_while_its_write_waits_in_a_moving_queue() {
+    let mut s = Solo::leader(&[1, 2, 3]);
+    s.step(2, accepted(1, 1));
+    s.auto_sync = false;
+    s.propose("a");
+    (2..=3).for_each(|node| s.step(node, accepted(1, 2)));
+    for (is_moving, leads) in [(true, true), (false, false)] {
+        for _ in 0..50 {
+            if is_moving {
+                s.core.note_disk_progress(s.core.now());
+            }
+            s.ticks(1);
+            s.step(2, heartbeat_reply(1, 0));
+        }
+        assert_eq!(s.core.role() == Role::Leader, leads);
+    }
+}
+
 /// If all disks are stalled, no replica can be elected, so a leader that can serve reads stays.
 #[test]
 fn an_established_leader_stays_if_all_disks_stall() {
