@@ -37,7 +37,13 @@ impl Counts {
 
 /// Counts by function, each with the callees that were inlined into it.
 #[derive(Debug, Default)]
-pub(super) struct Profile(BTreeMap<String, Counts>);
+pub(super) struct Profile {
+    functions: BTreeMap<String, Counts>,
+    events: Option<Events>,
+}
+
+/// Loop iterations, frames and system calls, in this order.
+pub(super) type Events = [f64; 3];
 
 /// Checks that a usable valgrind is on PATH.
 pub(super) fn check_version() -> Result<(), BenchError> {
@@ -54,11 +60,25 @@ fn parse_version(text: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-/// Returns the command that runs `program` and writes its counts to `output`.
-pub(super) fn command(program: &Path, output: &Path) -> Command {
+/// Returns the command that runs `program` and writes its counts to `output`. With
+/// `traces_calls`, it lists its system calls on standard error.
+pub(super) fn command(program: &Path, output: &Path, traces_calls: bool) -> Command {
     let mut command = Command::new("valgrind");
-    command.args(OPTIONS).arg(format!("--cachegrind-out-file={}", output.display())).arg(program);
+    command.args(OPTIONS).args(traces_calls.then_some("--trace-syscalls=yes"));
+    command.arg(format!("--cachegrind-out-file={}", output.display())).arg(program);
     command
+}
+
+/// Whether a line of standard error belongs to the trace of system calls.
+pub(super) fn is_trace(line: &str) -> bool {
+    line.starts_with("SYSCALL[")
+}
+
+/// Counts the system calls of a trace. A blocking call has a second line for its result, and a
+/// clock read is a system call only under valgrind.
+pub(super) fn count_system_calls(trace: &str) -> usize {
+    let is_start = |line: &&str| is_trace(line) && !line.contains(") ... [async]");
+    trace.lines().filter(is_start).filter(|line| !line.contains("clock_gettime")).count()
 }
 
 impl Profile {
@@ -76,7 +96,7 @@ impl Profile {
                 let values: Vec<f64> = values.collect::<Option<_>>()?;
                 let misses = values.get(read)? + values.get(written)?;
                 let counts = Counts { instructions: *values.get(executed)?, misses };
-                profile.0.entry(function.to_owned()).or_default().add(counts, 1.0);
+                profile.functions.entry(function.to_owned()).or_default().add(counts, 1.0);
             } else if line.starts_with("summary:") {
                 return Some(profile);
             }
@@ -88,23 +108,37 @@ impl Profile {
     pub(super) fn per_request(&self, base: &Self, requests: u64) -> Self {
         let mut difference = Self::default();
         for (profile, sign) in [(self, 1.0), (base, -1.0)] {
-            for (function, counts) in &profile.0 {
-                let sum = difference.0.entry(function.clone()).or_default();
+            for (function, counts) in &profile.functions {
+                let sum = difference.functions.entry(function.clone()).or_default();
                 sum.add(*counts, sign / requests as f64);
             }
         }
+        difference.events = self.events.zip(base.events).map(|(all, base)| {
+            std::array::from_fn(|at| {
+                (100.0 * (all[at] - base[at]) / requests as f64).round() / 100.0
+            })
+        });
         difference
+    }
+
+    pub(super) fn with_events(self, events: Events) -> Self {
+        Self { events: Some(events), ..self }
+    }
+
+    pub(super) fn events(&self) -> Option<Events> {
+        self.events
     }
 
     pub(super) fn total(&self) -> Counts {
         let mut total = Counts::default();
-        self.0.values().for_each(|counts| total.add(*counts, 1.0));
+        self.functions.values().for_each(|counts| total.add(*counts, 1.0));
         total
     }
 
     /// Returns the functions in descending order of instructions.
     pub(super) fn functions(&self) -> Vec<(&str, Counts)> {
-        let mut all = Vec::from_iter(self.0.iter().map(|(name, counts)| (&name[..], *counts)));
+        let mut all =
+            Vec::from_iter(self.functions.iter().map(|(name, counts)| (&name[..], *counts)));
         all.sort_by(|a, b| b.1.instructions.total_cmp(&a.1.instructions));
         all
     }
@@ -126,6 +160,14 @@ mod tests {
         let counts = |instructions, misses| Counts { instructions, misses };
         assert_eq!(each.functions(), [("poll", counts(125.0, 0.0)), ("step", counts(20.0, 2.0))]);
         assert_eq!(each.total(), counts(145.0, 2.0));
+    }
+
+    #[test]
+    fn a_blocking_call_counts_once_and_a_clock_read_not_at_all() {
+        let trace = "SYSCALL[9,2](1) sys_write ( 5, 0x1, 8 ) --> [async] ... \n\
+                     SYSCALL[9,3](228) sys_clock_gettime( 1, 0x1 )[sync] --> Success(0x0) \n\
+                     SYSCALL[9,2](1) ... [async] --> Success(0x8) \na warning\n";
+        assert_eq!(count_system_calls(trace), 1);
     }
 
     #[test]

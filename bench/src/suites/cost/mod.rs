@@ -13,26 +13,49 @@ use serde::{Deserialize, Serialize};
 use crate::error::BenchError;
 use crate::machine::Machine;
 use report::CostReport;
-use runs::{MEASURED, Runner};
+use runs::Runner;
 
 /// The runs whose median decides on a suspected regression. One run can be several percent off.
 const CONFIRMING_RUNS: u64 = 5;
+/// FlareDB's default for three nodes.
+const GROUPS_PER_CORE: u64 = 6;
 
 const EXAMPLES: &str = "Examples:
   bench cost --dir /var/lib/flaredb --json cost.json
   bench cost --system library --request write --groups 3000 --functions 40
+  bench cost --system standalone --cores 4
   bench cost --check bench/cost/recorded.json
 
 Build first: cargo build --release -p bench -p bench-cost";
 
-/// The system under test. Both run three nodes with one shard each, in one process.
+/// The system under test. Each runs three nodes in one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum System {
     /// The engine with a counter as its state machine.
     Library,
-    /// FlareDB, loaded by Redis clients whose own work is not counted.
+    /// FlareDB with pipelines of 16 on the cluster port. The clients' work is not counted.
     Flaredb,
+    /// FlareDB with 48 unpipelined clients on the cluster port.
+    Cluster,
+    /// FlareDB with 48 unpipelined clients on the standalone port.
+    Standalone,
+}
+
+impl System {
+    fn is_unpipelined(self) -> bool {
+        matches!(self, Self::Cluster | Self::Standalone)
+    }
+
+    /// The requests by which a run is longer than its base.
+    fn requests(self) -> u64 {
+        if self.is_unpipelined() { 20_000 } else { 60_000 }
+    }
+
+    /// The cores per node that go with this many groups.
+    fn cores(self, groups: u64) -> u64 {
+        if self.is_unpipelined() { groups / GROUPS_PER_CORE } else { 1 }
+    }
 }
 
 /// The kind of request.
@@ -55,13 +78,18 @@ struct Point {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = match (self.system, self.request) {
-            (System::Library, Request::Write) => "library write",
-            (System::Library, Request::Read) => "library read",
-            (System::Flaredb, Request::Write) => "FlareDB SET",
-            (System::Flaredb, Request::Read) => "FlareDB GET",
+        let Self { system, request, groups } = *self;
+        let (kind, command) = match request {
+            Request::Write => ("write", "SET"),
+            Request::Read => ("read", "GET"),
         };
-        f.pad(&format!("{name}, {} groups", self.groups))
+        let cores = system.cores(groups);
+        f.pad(&match system {
+            System::Library => format!("library {kind}, {groups} groups"),
+            System::Flaredb => format!("FlareDB {command}, {groups} groups"),
+            System::Cluster => format!("cluster {command}, {cores} cores"),
+            System::Standalone => format!("standalone {command}, {cores} cores"),
+        })
     }
 }
 
@@ -70,15 +98,20 @@ impl fmt::Display for Point {
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CostArgs {
     /// Systems to measure, comma-separated.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "library,flaredb")]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(default_value = "library,flaredb,cluster,standalone")]
     system: Vec<System>,
     /// Requests to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "write,read")]
     request: Vec<Request>,
-    /// Group counts, comma-separated.
+    /// Group counts for library and flaredb, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "6,300,3000")]
     #[arg(value_parser = value_parser!(u64).range(3..=16_384))]
     groups: Vec<u64>,
+    /// Cores per node for cluster and standalone, comma-separated.
+    #[arg(long, value_delimiter = ',', default_value = "1,4")]
+    #[arg(value_parser = value_parser!(u64).range(1..=64))]
+    cores: Vec<u64>,
     /// Number of runs of each measurement; the median is reported.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
     runs: u64,
@@ -109,13 +142,14 @@ pub(crate) fn run(args: &CostArgs) -> Result<CostReport, BenchError> {
     let mut report = CostReport::new(machine);
     for run in 1..=args.runs {
         for &system in &args.system {
-            for &groups in &args.groups {
+            let by_cores = Vec::from_iter(args.cores.iter().map(|cores| cores * GROUPS_PER_CORE));
+            for &groups in if system.is_unpipelined() { &by_cores } else { &args.groups } {
                 let base = runner.run(system, groups, None)?;
                 for &request in &args.request {
                     let profile = runner.run(system, groups, Some(request))?;
                     let point = Point { system, request, groups };
                     let functions = if run == 1 { args.functions } else { 0 };
-                    report.add(point, &profile.per_request(&base, MEASURED), functions);
+                    report.add(point, &profile.per_request(&base, system.requests()), functions);
                 }
             }
         }
@@ -124,7 +158,7 @@ pub(crate) fn run(args: &CostArgs) -> Result<CostReport, BenchError> {
         for _ in args.runs..CONFIRMING_RUNS {
             let base = runner.run(point.system, point.groups, None)?;
             let profile = runner.run(point.system, point.groups, Some(point.request))?;
-            report.add(point, &profile.per_request(&base, MEASURED), 0);
+            report.add(point, &profile.per_request(&base, point.system.requests()), 0);
         }
     }
     report.finish(recorded.as_deref());

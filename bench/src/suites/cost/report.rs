@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::Point;
-use super::cachegrind::{Counts, Profile};
+use super::cachegrind::{Counts, Events, Profile};
 use crate::error::{BenchError, Tried};
 use crate::machine::Machine;
 
@@ -27,6 +27,9 @@ pub(super) struct Row {
     #[serde(flatten)]
     point: Point,
     runs: Vec<Counts>,
+    /// Of the first run of an unpipelined load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    iterations_frames_calls: Option<Events>,
 }
 
 impl Row {
@@ -90,7 +93,11 @@ impl CostReport {
             Counts { instructions: instructions.round(), misses: (misses * 10.0).round() / 10.0 };
         match self.rows.iter_mut().find(|row| row.point == point) {
             Some(row) => row.runs.push(rounded),
-            None => self.rows.push(Row { point, runs: vec![rounded] }),
+            None => self.rows.push(Row {
+                point,
+                runs: vec![rounded],
+                iterations_frames_calls: profile.events(),
+            }),
         }
     }
 
@@ -103,10 +110,17 @@ impl CostReport {
 
     /// Prints the summary, and compares it with the `recorded` rows.
     pub(super) fn finish(&mut self, recorded: Option<&[Row]>) {
-        println!("\n{:<28} instructions  spread  misses  spread", "per request, three replicas");
+        println!(
+            "\n{:<28} instructions  spread  misses  spread  iterations  frames  syscalls",
+            "per request, three replicas"
+        );
         for row in &self.rows {
             let [(a, a_spread), (b, b_spread)] = QUANTITIES.map(|(_, count)| row.summary(count));
-            println!("{:<28} {a:>12.0} {a_spread:>6.1}% {b:>7.1} {b_spread:>6.1}%", row.point);
+            print!("{:<28} {a:>12.0} {a_spread:>6.1}% {b:>7.1} {b_spread:>6.1}%", row.point);
+            if let Some([iterations, frames, calls]) = row.iterations_frames_calls {
+                print!(" {iterations:>11.2} {frames:>7.2} {calls:>9.2}");
+            }
+            println!();
         }
         let Some(recorded) = recorded else { return };
         self.regressions = self.rows.iter().flat_map(|row| row.regressions(recorded)).collect();
@@ -130,7 +144,7 @@ mod tests {
     fn row(groups: u64, runs: &[(f64, f64)]) -> Row {
         let runs = runs.iter().map(|&(instructions, misses)| Counts { instructions, misses });
         let point = Point { system: System::Library, request: Request::Write, groups };
-        Row { point, runs: runs.collect() }
+        Row { point, runs: runs.collect(), iterations_frames_calls: None }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,14 +15,13 @@ use crate::peers::{flaredb_target, is_flaredb_ready};
 use crate::process::{Scratch, free_ports, local};
 use crate::random::next_random;
 
-/// The requests by which a run is longer than its base.
-pub(super) const MEASURED: u64 = 60_000;
 /// The writes with which every run of the library starts.
 const LIBRARY_BASE: u64 = 20_000;
 /// The keys of FlareDB. Every run starts by writing each once.
 const KEYS: u64 = 30_000;
 const VALUE: [u8; 128] = [b'x'; 128];
 const CLIENTS_PER_NODE: usize = 17;
+const UNPIPELINED_CLIENTS_PER_NODE: usize = 16;
 const PIPELINE: usize = 16;
 /// A hundred times the default, which offsets the slowdown of cachegrind.
 const TICK_MS: &str = "1000";
@@ -41,7 +40,7 @@ impl Runner {
         Ok(Self { programs, dir: dir.to_owned() })
     }
 
-    /// Runs the base writes, then [`MEASURED`] requests of the given kind, if any.
+    /// Runs the base writes, then [`System::requests`] requests of the given kind, if any.
     pub(super) fn run(
         &self,
         system: System,
@@ -57,35 +56,45 @@ impl Runner {
         }
         let scratch = Scratch::new(&self.dir, "cost")?;
         let (counts, log) = (scratch.path().join("counts"), scratch.path().join("log"));
-        let ports = free_ports(6)?;
-        let (peers, clients) = ports.split_at(3);
+        let ports = free_ports(9)?;
+        let (peers, clients, standalone) = (&ports[..3], &ports[3..6], &ports[6..]);
         let list = |ports: &[u16]| Vec::from_iter(ports.iter().map(u16::to_string)).join(",");
-        let mut command = cachegrind::command(&program, &counts);
+        let mut command = cachegrind::command(&program, &counts, system.is_unpipelined());
         command.arg(groups.to_string()).arg(TICK_MS).arg(scratch.path()).arg(list(peers));
-        let measured = |kind| if request == Some(kind) { MEASURED } else { 0 };
+        let measured = |kind| if request == Some(kind) { system.requests() } else { 0 };
         match system {
             System::Library => command
                 .arg((LIBRARY_BASE + measured(Request::Write)).to_string())
                 .arg(measured(Request::Read).to_string()),
-            System::Flaredb => command.arg(list(clients)),
+            _ => command.args([list(clients), list(standalone), system.cores(groups).to_string()]),
         };
         let errors = File::create(&log).tried(format!("creating {}", log.display()))?;
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(errors);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors);
         let mut child = command.spawn().tried("starting valgrind")?;
         let loaded = match system {
             System::Library => Ok(()),
-            System::Flaredb => load_flaredb(&mut child, clients, request),
+            _ => load_flaredb(&mut child, system, clients, standalone, request),
         };
         // This closes standard input, which stops cost-flaredb.
-        let status = child.wait().tried("waiting for valgrind")?;
+        let Output { status, stdout, .. } =
+            child.wait_with_output().tried("waiting for valgrind")?;
+        let log = fs::read(&log).tried("reading the output of valgrind")?;
+        let log = String::from_utf8_lossy(&log);
         if !status.success() {
-            let output = fs::read_to_string(&log).unwrap_or_default();
+            let lines = log.split_inclusive('\n').filter(|line| !cachegrind::is_trace(line));
+            let output = String::from_iter(lines);
             return Err(BenchError::Usage(format!("{name} exited with {status}: {output}")));
         }
         loaded?;
         let text = fs::read_to_string(&counts).tried("reading the counts of cachegrind")?;
-        Profile::parse(&text)
-            .ok_or_else(|| BenchError::Answer("incomplete output of cachegrind".to_owned()))
+        let incomplete = |source| BenchError::Answer(format!("incomplete output of {source}"));
+        let profile = Profile::parse(&text).ok_or_else(|| incomplete("cachegrind"))?;
+        if !system.is_unpipelined() {
+            return Ok(profile);
+        }
+        let totals = Vec::from_iter(String::from_utf8_lossy(&stdout).lines().map(str::parse));
+        let [Ok(iterations), Ok(frames)] = totals[..] else { return Err(incomplete(name)) };
+        Ok(profile.with_events([iterations, frames, cachegrind::count_system_calls(&log) as f64]))
     }
 }
 
@@ -104,7 +113,9 @@ fn wait_for_leaders(child: &mut Child, ports: &[u16]) -> Result<Target, BenchErr
 
 fn load_flaredb(
     child: &mut Child,
+    system: System,
     ports: &[u16],
+    standalone_ports: &[u16],
     request: Option<Request>,
 ) -> Result<(), BenchError> {
     let Target { endpoints, routing: Routing::Slots(leaders), .. } =
@@ -112,11 +123,15 @@ fn load_flaredb(
     else {
         unreachable!("FlareDB is routed by slot");
     };
+    let (per_node, pipeline) = match system.is_unpipelined() {
+        true => (UNPIPELINED_CLIENTS_PER_NODE, 1),
+        false => (CLIENTS_PER_NODE, PIPELINE),
+    };
     let mut clients = Vec::new();
     for (place, &endpoint) in endpoints.iter().enumerate() {
         let is_led = |key: &[u8; 16]| usize::from(leaders[slot(key)]) == place;
         let keys: Vec<[u8; 16]> = (0..KEYS).map(key).filter(is_led).collect();
-        for share in keys.chunks(keys.len().div_ceil(CLIENTS_PER_NODE).max(1)) {
+        for share in keys.chunks(keys.len().div_ceil(per_node).max(1)) {
             let connection = Conversation::open(endpoint, TIMEOUT)?;
             clients.push(Client {
                 connection,
@@ -129,11 +144,17 @@ fn load_flaredb(
         let keys = client.keys.clone();
         keys.chunks(PIPELINE).try_for_each(|keys| client.send(Request::Write, keys))
     })?;
+    if system == System::Standalone {
+        for (client, &port) in clients.iter_mut().zip(standalone_ports.iter().cycle()) {
+            client.connection = Conversation::open(local(port), TIMEOUT)?;
+            client.keys = (0..KEYS).map(key).collect();
+        }
+    }
     let Some(request) = request else { return Ok(()) };
     let sent = AtomicU64::new(0);
     in_parallel(&mut clients, |client| {
-        while sent.fetch_add(PIPELINE as u64, Ordering::Relaxed) < MEASURED {
-            let keys = [(); PIPELINE].map(|()| client.random_key());
+        while sent.fetch_add(pipeline as u64, Ordering::Relaxed) < system.requests() {
+            let keys = Vec::from_iter((0..pipeline).map(|_| client.random_key()));
             client.send(request, &keys)?;
         }
         Ok(())
@@ -151,7 +172,7 @@ fn in_parallel(
     })
 }
 
-/// A connection to one node, with a share of the keys that the node leads.
+/// A connection to one node, with a share of the keys that its port serves.
 struct Client {
     connection: Conversation,
     keys: Vec<[u8; 16]>,
