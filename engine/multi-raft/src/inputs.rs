@@ -48,6 +48,9 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`ReadError`] if the group is unknown or rejects the read.
     pub fn read_index(&mut self, group: GroupId, id: ReadId) -> Result<(), ReadError> {
+        if self.router.slot(group).and_then(|slot| self.start_coalesced_read(slot, id)).is_some() {
+            return Ok(());
+        }
         self.touch(group, |core| core.handle_read(id))?.map_err(ReadError::Refused)
     }
 

@@ -304,7 +304,7 @@ impl<S: Storage> MultiRaft<S> {
         }
         visits.shrink_to(VISITS_KEPT);
         self.visits = visits;
-        if let Some(coalescer) = &mut self.coalescer {
+        if let Some(coalescer) = self.coalescer.as_mut().filter(|it| it.has_output()) {
             coalescer.take_output(self.now, out);
         }
         out.receipt = self.receipts.issue();
@@ -442,7 +442,7 @@ impl<S: Storage> MultiRaft<S> {
         if self.slots[slot as usize].role != SetRole::None {
             self.check_set_role(slot);
         }
-        let Slot { group, core: Some(core), electing, stopped, scheduled, is_dirty, .. } =
+        let Slot { core: Some(core), electing, stopped, scheduled, .. } =
             &mut self.slots[slot as usize]
         else {
             return;
@@ -453,7 +453,14 @@ impl<S: Storage> MultiRaft<S> {
         }
         self.timers.schedule(slot, core.next_deadline());
         *scheduled = core.next_deadline().unwrap_or(NEVER).min(*scheduled);
-        if !*is_dirty && core.has_ready() {
+        self.list_if_ready(slot);
+    }
+
+    /// Lists a slot for the next poll if its replica has output.
+    #[inline(always)]
+    pub(crate) fn list_if_ready(&mut self, slot: u32) {
+        let Slot { group, core, is_dirty, .. } = &mut self.slots[slot as usize];
+        if !*is_dirty && core.as_ref().is_some_and(RaftCore::has_ready) {
             *is_dirty = true;
             self.dirty.push((*group, slot));
         }

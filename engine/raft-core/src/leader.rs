@@ -179,7 +179,7 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Whether every follower has acknowledged new entries since the last heartbeat was due, on a
-    /// crowded host or with quiescence enabled. Only heartbeats renew a lease.
+    /// crowded host or with quiescence enabled. Only heartbeats renew a lease or confirm a read.
     fn entries_replace_heartbeat(&self) -> bool {
         let (config, since) = (&*self.config, self.lead.last_at_heartbeat);
         let has_acknowledged = |(position, progress): (usize, &Progress)| {
@@ -187,6 +187,7 @@ impl<S: Storage> RaftCore<S> {
         };
         (self.quiet.is_crowded || self.quiet.may_quiesce)
             && config.lease_ticks == 0
+            && !self.reads.has_rounds()
             && config.heartbeat_interval_ticks <= config.election_timeout_ticks / 4
             && self.lead.progress.iter().enumerate().all(has_acknowledged)
     }

@@ -89,8 +89,9 @@ impl Reads {
     fn confirm(&mut self, number: u64) {
         let Some(q) = &mut self.0 else { return };
         while let Some(round) = q.rounds.front().copied().filter(|r| r.number <= number) {
-            let reads = q.in_flight.drain(..round.reads);
-            q.confirmed.extend(reads.map(|id| (round.index, id)));
+            for id in (0..round.reads).map_while(|_| q.in_flight.pop_front()) {
+                q.confirmed.push_back((round.index, id));
+            }
             q.rounds.pop_front();
         }
     }
@@ -144,8 +145,7 @@ impl<S: Storage> RaftCore<S> {
     /// later leader had been elected when [`RaftCore::term_following`] returned `term` there.
     #[must_use]
     pub fn is_confirmed_by(&self, follower: NodeId, term: Term) -> bool {
-        let agrees = |p| u64::from(Some(p) == self.position || self.members.id(p) == follower);
-        self.role == Role::Leader && self.term == term && self.members.quorum_value(agrees) == 1
+        self.role == Role::Leader && self.term == term && self.is_quorum(|node| node == follower)
     }
 
     /// Like [`RaftCore::handle_read`], for a read that has passed [`RaftCore::is_confirmed_by`]. It
@@ -160,6 +160,49 @@ impl<S: Storage> RaftCore<S> {
         self.reads.0.get_or_insert_default().confirmed.push_back((self.log.commit, id));
         self.finish_input();
         Ok(())
+    }
+
+    /// Like [`RaftCore::handle_read`], but sends no heartbeat: the host asks the followers of many
+    /// groups at once, and passes the returned round to [`RaftCore::handle_round_confirmed`]. If it
+    /// never does, the next heartbeat confirms the read.
+    ///
+    /// Returns `None`, and changes nothing, if the read needs [`RaftCore::handle_read`].
+    #[inline]
+    pub fn handle_coalesced_read(&mut self, id: ReadId) -> Option<u64> {
+        let is_usual = self.is_established() && self.config.lease_ticks == 0;
+        if !is_usual || self.reads.is_waiting() || self.reads.is_full() || self.is_quorum(|_| false)
+        {
+            return None;
+        }
+        self.lead.round += 1;
+        let (number, index) = (self.lead.round, self.log.commit);
+        let queues = self.reads.0.get_or_insert_default();
+        queues.rounds.push_back(Round { number, index, reads: 1 });
+        queues.in_flight.push_back(id);
+        Some(number)
+    }
+
+    /// Confirms the reads up to a round of [`RaftCore::handle_coalesced_read`] in this term, if a
+    /// quorum agrees. `follows` says whether a node has followed this leader since the round began.
+    #[inline]
+    pub fn handle_round_confirmed(&mut self, round: u64, follows: impl Fn(NodeId) -> bool) {
+        if self.is_quorum(follows) {
+            self.reads.confirm(round);
+        }
+    }
+
+    /// Returns whether any read waits for its confirmation.
+    #[must_use]
+    #[inline]
+    pub fn has_unconfirmed_reads(&self) -> bool {
+        self.reads.has_rounds()
+    }
+
+    /// Whether this replica and the nodes that agree are a quorum.
+    #[inline]
+    fn is_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
+        let counts = |p| u64::from(Some(p) == self.position || agrees(self.members.id(p)));
+        self.members.quorum_value(counts) == 1
     }
 
     /// Starts one round for all waiting reads. They keep waiting until a current-term entry is

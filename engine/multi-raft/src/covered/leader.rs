@@ -10,6 +10,20 @@ const CHANGES_MAX: usize = 4096;
 const SENT_MAX: usize = 64;
 /// The set is reset if its unacknowledged changes exceed twice the number of slots by this much.
 const BACKLOG_MAX: usize = 1 << 16;
+/// Every heartbeat repeats the unacknowledged changes. With more than this, reads do not add
+/// heartbeats to one that is in flight.
+const REPEATED_CHANGES_MAX: usize = 64;
+
+/// A read round that waits for the peer's reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AskedRead {
+    pub(super) slot: u32,
+    pub(super) round: u64,
+    /// The first heartbeat that was built after the read had arrived.
+    pub(super) seq: u64,
+    /// The version at which the group joined the set. It differs for another term or replica.
+    since: u64,
+}
 
 /// The outcome of processing a heartbeat reply.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +53,8 @@ pub(super) struct Leading {
     since: Vec<u64>,
     members: usize,
     sent: VecDeque<(u64, Tick)>,
+    /// In ascending order of heartbeat.
+    reads: VecDeque<AskedRead>,
     /// The last contact with the peer.
     heard: Option<Tick>,
     /// When the peer was last busy, capped by the grace period. Its timeout counts from there.
@@ -59,6 +75,7 @@ impl Leading {
             since: Vec::new(),
             members: 0,
             sent: VecDeque::new(),
+            reads: VecDeque::new(),
             heard: None,
             busy_at: Tick(0),
             peer_incarnation: None,
@@ -82,6 +99,40 @@ impl Leading {
         let since = self.since(slot);
         let heard = self.heard.filter(|_| since > 0 && since <= self.agreed)?;
         Some(Seen { heard, asked: self.asked })
+    }
+
+    /// Whether the next heartbeat may be used to confirm a read of the slot.
+    pub(super) fn can_confirm(&self, slot: u32) -> bool {
+        let max = if self.acked_seq == self.seq { CHANGES_MAX } else { REPEATED_CHANGES_MAX };
+        self.is_member(slot) && self.changes.len() <= max
+    }
+
+    /// Makes a read round wait for the reply to heartbeat `seq`, which is not built yet.
+    pub(super) fn ask(&mut self, slot: u32, round: u64, seq: u64) {
+        debug_assert!(seq > self.seq, "a read is confirmed by a later heartbeat");
+        self.reads.push_back(AskedRead { slot, round, seq, since: self.since(slot) });
+    }
+
+    /// Whether a read waits for the next heartbeat.
+    pub(super) fn has_new_reads(&self) -> bool {
+        self.reads.back().is_some_and(|read| read.seq > self.seq)
+    }
+
+    /// Takes a read whose heartbeat has its reply, and whose group has stayed in the set.
+    pub(super) fn take_read(&mut self) -> Option<AskedRead> {
+        loop {
+            let read = *self.reads.front().filter(|read| read.seq <= self.acked_seq)?;
+            self.reads.pop_front();
+            if read.since > 0 && read.since == self.since(read.slot) {
+                return Some(read);
+            }
+        }
+    }
+
+    /// Whether the peer followed the slot's leader in its current term after heartbeat `seq` or a
+    /// later one had arrived.
+    pub(super) fn confirms(&self, slot: u32, seq: u64) -> bool {
+        seq <= self.acked_seq && self.seen(slot).is_some()
     }
 
     /// Whether the peer has made contact and has not timed out since.
@@ -152,9 +203,10 @@ impl Leading {
         self.since.fill(0);
     }
 
-    /// Builds the next heartbeat, and records `now` as its send time.
-    pub(super) fn beat(&mut self, now: Tick) -> Beat {
-        self.seq += 1;
+    /// Builds heartbeat `seq`, and records `now` as its send time.
+    pub(super) fn beat(&mut self, seq: u64, now: Tick) -> Beat {
+        debug_assert!(seq > self.seq, "sequence numbers increase");
+        self.seq = seq;
         if self.sent.len() == SENT_MAX {
             self.sent.pop_front();
         }
@@ -189,6 +241,9 @@ impl Leading {
                     self.asked = at;
                 }
             }
+        }
+        if reply.version == self.agreed && reply.left.is_empty() {
+            return ReplyOutcome::Accepted { agreed: Vec::new(), left: Vec::new() };
         }
         let acked_changes = (reply.version - self.agreed) as usize;
         let agreed = self.changes.drain(..acked_changes).filter_map(|change| match change {

@@ -9,20 +9,21 @@
 //!
 //! `leader.rs` and `follower.rs` hold the two sides of a set. This file applies them to the groups.
 
+mod coalescer;
 mod connections;
 mod follower;
 mod leader;
 mod peer;
+mod reads;
 #[cfg(test)]
 mod tests;
 
 use raft_core::{
-    Beat, BeatReply, ConfState, CoverChange, GroupId, NodeId, NodeMessage, RaftCore, Reach, Role,
-    Seen, Storage, Term, Tick,
+    Beat, BeatReply, CoverChange, GroupId, NodeId, RaftCore, Role, Storage, Term, Tick,
 };
 
 use crate::multi::{MultiRaft, Slot};
-use crate::ready::MultiReady;
+pub(crate) use coalescer::Coalescer;
 use follower::BeatOutcome;
 use leader::ReplyOutcome;
 use peer::Peer;
@@ -84,91 +85,6 @@ pub struct BeatConfig {
     pub elections_max: u64,
 }
 
-/// A shard's state for coalesced heartbeats.
-#[derive(Debug)]
-pub(crate) struct Coalescer {
-    config: BeatConfig,
-    peers: Vec<Peer>,
-    next_beat: Tick,
-    beats_due: bool,
-}
-
-impl Coalescer {
-    fn is_alive(&self, peer: &Peer, now: Tick) -> bool {
-        peer.leading.is_alive(now, self.config.patience_ticks)
-    }
-
-    fn seen(&self, slot: u32, node: NodeId) -> Option<Seen> {
-        self.peers.iter().filter(|p| p.id.node() == node).find_map(|p| p.leading.seen(slot))
-    }
-
-    fn reach(&self, slot: u32, group: GroupId, node: NodeId, now: Tick) -> Reach {
-        let Some(peer) = self.find_peer(node, group).map(|p| &self.peers[p]) else {
-            // The node has made no contact yet. When it does, its quiesced leaders are woken. That
-            // cannot happen if the peer table is full.
-            return if self.peers.len() < PEERS_MAX { Reach::Away } else { Reach::Awake };
-        };
-        // A connected but silent peer can be probed only if it supports coalesced heartbeats.
-        // Otherwise it needs per-group heartbeats.
-        let can_quiesce_without = peer.supports_beats || !peer.up;
-        if !self.is_alive(peer, now) && can_quiesce_without {
-            Reach::Away
-        } else if peer.leading.seen(slot).is_some() {
-            Reach::Hangs
-        } else {
-            Reach::Awake
-        }
-    }
-
-    /// Whether this node and the connected nodes form a quorum.
-    pub(crate) fn is_quorum_up(&self, own: NodeId, group: GroupId, conf: &ConfState) -> bool {
-        let is_up = |node: &&NodeId| {
-            **node == own || self.find_peer(**node, group).is_some_and(|at| self.peers[at].up)
-        };
-        [&conf.voters, &conf.voters_outgoing].into_iter().all(|voters| {
-            voters.is_empty() || 2 * voters.iter().filter(is_up).count() > voters.len()
-        })
-    }
-
-    fn beats_wanted(&self) -> bool {
-        self.peers.iter().any(Peer::wants_beats)
-    }
-
-    /// How many elections may start in this tick, given the number in flight.
-    pub(crate) fn election_budget(&self, in_flight: u64) -> u64 {
-        let max = self.config.elections_max;
-        max.saturating_sub(in_flight).max(max / ELECTIONS_SHARE).max(1)
-    }
-
-    pub(crate) fn next_deadline(&self, now: Tick) -> Option<Tick> {
-        let timeout = self.config.patience_ticks;
-        // `next_beat` is in the past after a period without heartbeats. Use the next tick then.
-        let beat = self.beats_wanted().then(|| self.next_beat.max(Tick(now.0 + 1)));
-        let peers = self.peers.iter().flat_map(|p| {
-            let to_wake = (!p.to_wake.is_empty()).then(|| Tick(now.0 + 1));
-            [p.leading.deadline(timeout), p.following.deadline(timeout), to_wake]
-        });
-        peers.chain([beat]).flatten().min()
-    }
-
-    pub(crate) fn has_output(&self) -> bool {
-        self.beats_due || self.peers.iter().any(|p| p.following.has_reply())
-    }
-
-    /// Moves the pending heartbeats and replies to `out`.
-    pub(crate) fn take_output(&mut self, now: Tick, out: &mut MultiReady) {
-        let beats = std::mem::take(&mut self.beats_due);
-        for peer in &mut self.peers {
-            if let Some(reply) = peer.following.take_reply(self.config.incarnation) {
-                out.push_beat(peer.id, NodeMessage::BeatReply(reply));
-            }
-            if beats && peer.wants_beats() {
-                out.push_beat(peer.id, NodeMessage::Beat(peer.leading.beat(now)));
-            }
-        }
-    }
-}
-
 /// Prepares a member of a heartbeat set for an input: updates a follower's last leader contact, or
 /// unquiesces a leader.
 pub(crate) fn prepare_input<S: Storage>(
@@ -196,8 +112,15 @@ impl<S: Storage> MultiRaft<S> {
     /// Enables coalesced heartbeats with nodes reported by [`MultiRaft::peer_up`], so idle groups
     /// can quiesce. Call it before creating groups. Incompatible groups keep their own heartbeats.
     pub fn share_beats(&mut self, config: BeatConfig) {
-        let coalescer =
-            Coalescer { config, peers: Vec::new(), next_beat: Tick(0), beats_due: false };
+        let coalescer = Coalescer {
+            config,
+            peers: Vec::new(),
+            next_beat: Tick(0),
+            beats_due: false,
+            has_output: false,
+            seq: 0,
+            asked_peers: Vec::new(),
+        };
         self.coalescer = Some(Box::new(coalescer));
     }
 
@@ -285,7 +208,9 @@ impl<S: Storage> MultiRaft<S> {
             self.drop_follower_set(at);
         }
         let Some(coalescer) = &mut self.coalescer else { return };
-        let new_from = match coalescer.peers[at].following.beat(beat, now) {
+        let outcome = coalescer.peers[at].following.beat(beat, now);
+        coalescer.has_output |= coalescer.peers[at].following.has_reply();
+        let new_from = match outcome {
             BeatOutcome::Stale => return,
             BeatOutcome::Unknown => return self.drop_follower_set(at),
             BeatOutcome::Accepted { new_from } => new_from,
@@ -401,6 +326,7 @@ impl<S: Storage> MultiRaft<S> {
                 self.on_contact(at);
             }
             ReplyOutcome::Accepted { agreed, left } => {
+                self.confirm_reads(at);
                 for group in left {
                     if let Some(slot) = self.router.slot(group) {
                         self.wake_leader(slot);
@@ -466,7 +392,7 @@ impl<S: Storage> MultiRaft<S> {
         let Some(coalescer) = &mut self.coalescer else { return };
         let config = coalescer.config;
         if coalescer.beats_wanted() && now >= coalescer.next_beat {
-            coalescer.beats_due = true;
+            (coalescer.beats_due, coalescer.has_output) = (true, true);
             coalescer.next_beat = Tick(now.0 + config.interval_ticks);
         }
         let is_due = |deadline: Option<Tick>| deadline.is_some_and(|at| at <= now);

@@ -36,7 +36,7 @@ fn accepted(agreed: &[u64]) -> ReplyOutcome {
 fn agreed() -> (Leading, BeatReply) {
     let mut leading = Leading::new(3);
     add(&mut leading, 5);
-    let beat = leading.beat(Tick(1));
+    let beat = leading.beat(1, Tick(1));
     assert_eq!(leading.seen(5), None, "nothing is agreed before it is answered");
     let reply = reply(&beat);
     assert_eq!(leading.on_reply(&reply, Tick(4), slot_of), accepted(&[5]));
@@ -47,8 +47,8 @@ fn agreed() -> (Leading, BeatReply) {
 fn a_reply_counts_from_the_send_time_of_its_heartbeat() {
     let (mut leading, _) = agreed();
     assert_eq!(leading.seen(5), Some(Seen { heard: Tick(4), asked: Tick(1) }));
-    leading.beat(Tick(6));
-    let third = leading.beat(Tick(8));
+    leading.beat(6, Tick(6));
+    let third = leading.beat(8, Tick(8));
     assert_eq!(leading.on_reply(&reply(&third), Tick(9), slot_of), accepted(&[]));
     assert_eq!(leading.seen(5), Some(Seen { heard: Tick(9), asked: Tick(8) }));
 }
@@ -56,12 +56,12 @@ fn a_reply_counts_from_the_send_time_of_its_heartbeat() {
 #[test]
 fn a_reply_does_not_acknowledge_groups_added_after_its_heartbeat() {
     let (mut leading, _) = agreed();
-    let beat = leading.beat(Tick(6));
+    let beat = leading.beat(6, Tick(6));
     add(&mut leading, 6);
     leading.on_reply(&reply(&beat), Tick(7), slot_of);
     assert!(leading.is_member(6));
     assert_eq!(leading.seen(6), None);
-    let beat = leading.beat(Tick(8));
+    let beat = leading.beat(8, Tick(8));
     assert_eq!(beat.base, 1, "what is agreed is not said again");
     assert_eq!(leading.on_reply(&reply(&beat), Tick(9), slot_of), accepted(&[6]));
 }
@@ -76,7 +76,7 @@ fn a_reply_from_another_epoch_or_to_no_heartbeat_is_stale() {
     leading.reset();
     assert!(leading.members().is_empty());
     add(&mut leading, 5);
-    let beat = leading.beat(Tick(6));
+    let beat = leading.beat(6, Tick(6));
     assert!(beat.epoch > old.epoch && beat.seq == old.seq);
     assert_eq!(leading.on_reply(&old, Tick(7), slot_of), ReplyOutcome::Stale);
     assert_eq!(leading.seen(5), None);
@@ -86,7 +86,7 @@ fn a_reply_from_another_epoch_or_to_no_heartbeat_is_stale() {
 fn a_peer_that_restarted_or_forgot_breaks_the_set() {
     let changed = |change: fn(&mut BeatReply)| {
         let (mut leading, _) = agreed();
-        let mut reply = reply(&leading.beat(Tick(6)));
+        let mut reply = reply(&leading.beat(6, Tick(6)));
         change(&mut reply);
         leading.on_reply(&reply, Tick(7), slot_of)
     };
@@ -100,8 +100,8 @@ fn a_peer_that_restarted_or_forgot_breaks_the_set() {
 #[test]
 fn a_group_that_left_stays_out_until_it_is_added_again() {
     let (mut leading, _) = agreed();
-    let first = leading.beat(Tick(6));
-    let second = leading.beat(Tick(7));
+    let first = leading.beat(6, Tick(6));
+    let second = leading.beat(7, Tick(7));
     let left = BeatReply { left: vec![GroupId(5), GroupId(200)], ..reply(&first) };
     let out = ReplyOutcome::Accepted { agreed: Vec::new(), left: vec![GroupId(5)] };
     assert_eq!(leading.on_reply(&left, Tick(8), slot_of), out);
@@ -111,7 +111,7 @@ fn a_group_that_left_stays_out_until_it_is_added_again() {
     let late = BeatReply { left: vec![GroupId(5)], ..reply(&second) };
     assert_eq!(leading.on_reply(&late, Tick(9), slot_of), accepted(&[]));
     assert!(leading.is_member(5));
-    let changes = leading.beat(Tick(10)).changes;
+    let changes = leading.beat(10, Tick(10)).changes;
     let again = CoverChange::Cover { group: GroupId(5), term: Term(1) };
     assert_eq!(changes, [CoverChange::Uncover { group: GroupId(5) }, again]);
 }
@@ -172,10 +172,10 @@ fn changes_per_heartbeat_are_bounded() {
     for slot in 0..5000 {
         leading.add(slot, GroupId(u64::from(slot)), Term(1));
     }
-    let first = leading.beat(Tick(1));
+    let first = leading.beat(1, Tick(1));
     assert!(first.changes.len() < 5000);
     leading.on_reply(&reply(&first), Tick(2), |g| u32::try_from(g.0).ok());
-    let second = leading.beat(Tick(3));
+    let second = leading.beat(3, Tick(3));
     assert_eq!(second.base, first.changes.len() as u64);
     assert_eq!(first.changes.len() + second.changes.len(), 5000);
 }

@@ -319,3 +319,5 @@ fn busy_followers_do_not_extend_a_lease() {
     run_ticks_with_busy_peers(&mut nodes, &[leader], 3);
     assert!(!serves_alone(&mut nodes[leader]));
 }
+
+mod reads;
