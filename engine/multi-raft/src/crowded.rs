@@ -25,38 +25,51 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Prefetches the groups that get inputs next, if the shard is crowded.
     pub fn prefetch(&self, groups: impl Iterator<Item = GroupId> + Clone) {
+        self.prefetch_with(groups, || self.prefetcher);
+    }
+
+    /// Like [`MultiRaft::prefetch`]. If `cache` returns a constant, its instructions are inlined.
+    pub fn prefetch_with(
+        &self,
+        groups: impl Iterator<Item = GroupId>,
+        cache: impl Fn() -> Prefetcher + Copy,
+    ) {
         let mut slots = groups.filter_map(|group| self.router.slot(group));
-        while self.prefetch_slots(&mut slots) {}
+        while self.prefetch_slots(&mut slots, cache) {}
     }
 
     /// Prefetches up to [`PREFETCHED_SLOTS`] slots. Returns whether more may follow.
-    #[inline]
-    pub(crate) fn prefetch_slots(&self, slots: impl Iterator<Item = u32>) -> bool {
-        if !self.is_crowded {
-            return false;
-        }
+    #[inline(always)]
+    pub(crate) fn prefetch_slots(
+        &self,
+        slots: impl Iterator<Item = u32>,
+        cache: impl Fn() -> Prefetcher,
+    ) -> bool {
+        let Some(first) = self.slots.first().filter(|_| self.is_crowded) else { return false };
         // Each pass follows one pointer in all replicas, so that their cache misses overlap.
-        let (cache, mut batch, mut count) = (self.prefetcher, [0; PREFETCHED_SLOTS], 0);
+        let (mut batch, mut count) = ([first; PREFETCHED_SLOTS], 0);
         for (entry, slot) in batch.iter_mut().zip(slots) {
-            (*entry, count) = (slot, count + 1);
+            (*entry, count) = (self.load_slot(slot, cache()), count + 1);
         }
-        batch[..count].iter().for_each(|slot| self.load_slot(*slot));
-        let cores =
-            batch[..count].iter().filter_map(|slot| self.slots[*slot as usize].core.as_ref());
-        cores.clone().for_each(|core| core.prefetch_direct(cache));
-        cores.for_each(|core| core.prefetch_indirect(cache));
+        for slot in &batch[..count] {
+            slot.core.as_ref().inspect(|core| core.prefetch_direct(cache()));
+        }
+        for slot in &batch[..count] {
+            slot.core.as_ref().inspect(|core| core.prefetch_indirect(cache()));
+        }
         count == PREFETCHED_SLOTS
     }
 
-    #[inline]
-    fn load_slot(&self, slot: u32) {
-        let bytes = offset_of!(Slot<S>, core) + RaftCore::<S>::HOT_BYTES;
-        self.prefetcher.load_start(&self.slots[slot as usize], bytes);
+    #[inline(always)]
+    fn load_slot(&self, slot: u32, cache: Prefetcher) -> &Slot<S> {
+        let slot = &self.slots[slot as usize];
+        cache.load_start(slot, offset_of!(Slot<S>, core) + RaftCore::<S>::HOT_BYTES);
+        slot
     }
 
     pub(crate) fn prefetch_next_expired(&self) {
         if let Some(slot) = self.timers.peek_expired().filter(|_| self.is_crowded) {
-            self.load_slot(slot);
+            self.load_slot(slot, self.prefetcher);
         }
     }
 }

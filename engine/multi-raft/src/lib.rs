@@ -66,6 +66,7 @@
 mod busy;
 mod covered;
 mod crowded;
+mod done;
 mod error;
 mod inputs;
 mod lifecycle;

@@ -9,10 +9,9 @@ use raft_core::{
 
 use crate::busy::BusyNodes;
 use crate::covered::{Coalescer, SetRole, prepare_input};
-use crate::crowded::PREFETCHED_SLOTS;
 use crate::error::{CreateError, InputError, UnknownGroup};
 use crate::ready::{GroupSink, MultiReady};
-use crate::receipts::{Receipt, Receipts, SlotVersion};
+use crate::receipts::{Receipts, SlotVersion};
 use crate::router::Router;
 use crate::timers::{NEVER, Timers};
 use crate::tombstones::Tombstones;
@@ -65,7 +64,7 @@ pub struct MultiRaft<S: Storage> {
     /// `None` unless coalesced heartbeats are enabled.
     pub(crate) coalescer: Option<Box<Coalescer>>,
     pub(crate) busy: BusyNodes,
-    receipts: Receipts,
+    pub(crate) receipts: Receipts,
     /// The number of elections in flight.
     electing: u64,
     /// Many groups were awake at the last tick.
@@ -78,7 +77,7 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) confs: SharedConfs,
     /// An empty list, which a poll exchanges with `dirty`.
     visits: Vec<(GroupId, u32)>,
-    touched: u64,
+    pub(crate) touched: u64,
 }
 
 impl<S: Storage> MultiRaft<S> {
@@ -257,22 +256,6 @@ impl<S: Storage> MultiRaft<S> {
         self.check_set_role(slot);
         self.settle(slot);
         Ok(())
-    }
-
-    /// Reports that the receipt's batch and all earlier batches are durable. The next poll returns
-    /// the output that this releases in any group.
-    pub fn persisted(&mut self, receipt: Receipt) {
-        while let Some(batch) = self.receipts.next_durable(&receipt) {
-            for part in batch.chunks(PREFETCHED_SLOTS) {
-                self.prefetch_slots(part.iter().map(|(slot, ..)| *slot));
-                for (slot, version, receipt) in part {
-                    if self.slots[*slot as usize].version == *version {
-                        self.touch_slot(*slot, |core| core.handle_persisted_through(receipt.seq()));
-                    }
-                }
-            }
-            self.receipts.recycle(batch);
-        }
     }
 
     /// Returns whether [`MultiRaft::poll_ready`] has work to do.

@@ -28,19 +28,19 @@ impl Prefetcher {
     }
 
     /// Starts loading `value`, but not the memory that it points to.
-    #[inline]
+    #[inline(always)]
     pub fn load<T: ?Sized>(self, value: &T) {
         (self.0)(ptr::from_ref(value).cast(), size_of_val(value));
     }
 
     /// Like [`Prefetcher::load`], for at most the first `bytes` bytes.
-    #[inline]
+    #[inline(always)]
     pub fn load_start<T: ?Sized>(self, value: &T, bytes: usize) {
         (self.0)(ptr::from_ref(value).cast(), size_of_val(value).min(bytes));
     }
 
     /// Starts loading the last element of a list and the place of the next one.
-    #[inline]
+    #[inline(always)]
     pub fn load_end<T>(self, list: &[T]) {
         let last = list.as_ptr().wrapping_add(list.len().saturating_sub(1));
         (self.0)(last.cast(), 2 * size_of::<T>());
@@ -55,7 +55,7 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// To overlap the cache misses of several replicas, load [`RaftCore::HOT_BYTES`] of each,
     /// then call this method on each, and then [`RaftCore::prefetch_indirect`] on each.
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_direct(&self, cache: Prefetcher) {
         if self.role == Role::Leader {
             cache.load_start(&*self.lead, offset_of!(Leadership, round));
@@ -65,11 +65,10 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Starts loading the memory that is reached through that of [`RaftCore::prefetch_direct`].
-    #[inline]
+    #[inline(always)]
     pub fn prefetch_indirect(&self, cache: Prefetcher) {
         if self.role == Role::Leader {
-            let members = self.lead.progress.iter().enumerate();
-            for (_, progress) in members.filter(|(position, _)| Some(*position) != self.position) {
+            for progress in &self.lead.progress {
                 cache.load_start(progress, offset_of!(Progress, round));
             }
             self.log.prefetch_entries(cache);

@@ -42,7 +42,7 @@ impl Proposed {
         self.0.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch(&self, cache: Prefetcher) {
         if let Some(run) = self.0.last() {
             cache.load(run);

@@ -318,7 +318,7 @@ impl<S: Storage> Shard<S> {
             (newest, parts) = (Some(batch.receipt), parts + batch.parts);
         }
         if let Some(receipt) = newest {
-            self.raft.persisted(receipt);
+            self.raft.persisted_with(receipt, || CACHE);
         }
         has_durable(log)
     }

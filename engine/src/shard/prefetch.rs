@@ -19,20 +19,16 @@ const CACHE_LINE_BYTES: usize = 64;
 /// Prefetches with this processor's instruction.
 pub(super) const CACHE: Prefetcher = Prefetcher::new(load);
 
-#[inline]
+/// With a constant length, this is one instruction per cache line.
+#[inline(always)]
 fn load(start: *const u8, bytes: usize) {
     // An empty value has a dangling address, and loading that would walk the page tables.
-    if bytes == 0 {
-        return;
-    }
-    let end = start.addr().wrapping_add(bytes);
-    let mut line = start.wrapping_sub(start.addr() % CACHE_LINE_BYTES);
-    loop {
-        load_line(line);
-        line = line.wrapping_add(CACHE_LINE_BYTES);
-        if line.addr() >= end {
-            break;
-        }
+    let Some(last) = bytes.checked_sub(1) else { return };
+    load_line(start);
+    let mut offset = last;
+    while offset > 0 {
+        load_line(start.wrapping_add(offset));
+        offset = offset.saturating_sub(CACHE_LINE_BYTES);
     }
 }
 
@@ -58,7 +54,7 @@ impl<S: Storage> Shard<S> {
         if self.raft.is_crowded() {
             let replicas = groups.clone().filter_map(|group| self.replicas.entry(group));
             replicas.for_each(|replica| CACHE.load_start(replica, offset_of!(Replica, snapshot)));
-            self.raft.prefetch(groups);
+            self.raft.prefetch_with(groups, || CACHE);
         }
     }
 

@@ -76,7 +76,7 @@ impl EntryList {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn prefetch(&self, cache: Prefetcher) {
         match self {
             Self::Many(entries) if entries.capacity() > 0 => cache.load_end(entries),

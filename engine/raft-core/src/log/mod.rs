@@ -196,12 +196,12 @@ impl Log {
         self.tail.evict(self.applied.min(until), 0);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_chunks(&self, cache: Prefetcher) {
         self.tail.prefetch_chunks(cache);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_entries(&self, cache: Prefetcher) {
         self.tail.prefetch_entries(cache);
     }

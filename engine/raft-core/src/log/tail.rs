@@ -157,15 +157,17 @@ impl Tail {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_chunks(&self, cache: Prefetcher) {
-        self.newest.iter().chain(&self.open).for_each(|chunk| cache.load(&**chunk));
+        if let Some(chunk) = self.newest.as_ref().or(self.open.as_ref()) {
+            cache.load(&**chunk);
+        }
         if self.older.capacity() > 0 {
             cache.load_end(self.older.as_slices().0);
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_entries(&self, cache: Prefetcher) {
         if let Some(chunk) = self.newest.as_ref().or(self.open.as_ref()) {
             chunk.entries.prefetch(cache);
