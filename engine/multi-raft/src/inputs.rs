@@ -1,8 +1,8 @@
 //! Per-group inputs. Each looks up the replica and updates its clock first.
 
 use raft_core::{
-    Applied, Bytes, ConfChange, GroupId, Index, LogId, Message, NodeId, RaftCore, ReadId,
-    SnapshotStatus, Storage, Tick, TimeoutNow,
+    Bytes, ConfChange, GroupId, Index, LogId, Message, NodeId, RaftCore, ReadId, SnapshotStatus,
+    Storage, Tick, TimeoutNow,
 };
 
 use crate::error::{
@@ -122,14 +122,6 @@ impl<S: Storage> MultiRaft<S> {
         // Deadlines must be in the future: one at the current tick would not fire.
         let at = at.max(Tick(self.now().0 + 1));
         self.notify(group, |core| core.handle_campaign_at(at))
-    }
-
-    /// Reports a group's applied index. Call it after applying its committed entries.
-    ///
-    /// # Errors
-    /// [`UnknownGroup`] if the group has no local replica.
-    pub fn applied(&mut self, group: GroupId, applied: Applied) -> Result<(), UnknownGroup> {
-        self.notify(group, |core| core.handle_applied(applied))
     }
 
     /// Pauses or resumes the delivery of a group's committed entries; see

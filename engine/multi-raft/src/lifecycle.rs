@@ -26,6 +26,7 @@ impl<S: Storage> MultiRaft<S> {
         let known = core.filter(|_| !stopped);
         let last = known.map_or(LogId::end_of(term), |core| core.promised());
         self.cancel_timer(slot);
+        self.outbox.discard(group);
         self.vacant.push(slot);
         let tombstone = Tombstone { group, term, last, gone };
         self.tombstones.add(tombstone);

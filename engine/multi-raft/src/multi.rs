@@ -10,6 +10,7 @@ use raft_core::{
 use crate::busy::BusyNodes;
 use crate::covered::{Coalescer, SetRole, prepare_input};
 use crate::error::{CreateError, InputError, UnknownGroup};
+use crate::outbox::Outbox;
 use crate::ready::{GroupSink, MultiReady};
 use crate::receipts::{Receipts, SlotVersion};
 use crate::router::Router;
@@ -65,6 +66,7 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) coalescer: Option<Box<Coalescer>>,
     pub(crate) busy: BusyNodes,
     pub(crate) receipts: Receipts,
+    pub(crate) outbox: Outbox,
     /// The number of elections in flight.
     electing: u64,
     /// Many groups were awake at the last tick.
@@ -96,6 +98,7 @@ impl<S: Storage> MultiRaft<S> {
             coalescer: None,
             busy: BusyNodes::default(),
             receipts: Receipts::default(),
+            outbox: Outbox::default(),
             electing: 0,
             is_crowded: false,
             disk_progress: Tick(0),
@@ -253,6 +256,7 @@ impl<S: Storage> MultiRaft<S> {
     pub fn stop(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
         let slot = self.router.slot(group).ok_or(UnknownGroup)?;
         self.slots[slot as usize].stopped = true;
+        self.outbox.discard(group);
         self.check_set_role(slot);
         self.settle(slot);
         Ok(())
@@ -261,13 +265,18 @@ impl<S: Storage> MultiRaft<S> {
     /// Returns whether [`MultiRaft::poll_ready`] has work to do.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        !self.dirty.is_empty() || self.coalescer.as_ref().is_some_and(|c| c.has_output())
+        !self.dirty.is_empty()
+            || !self.outbox.is_empty()
+            || self.coalescer.as_ref().is_some_and(|c| c.has_output())
     }
 
     /// Clears `out`, keeping its allocations, and fills it with the pending output of all groups.
     /// Returns whether there is any. Call it after each batch of inputs.
     pub fn poll_ready(&mut self, out: &mut MultiReady) -> bool {
         out.clear();
+        if !self.outbox.is_empty() {
+            self.outbox.move_to(out);
+        }
         let mut visits = std::mem::replace(&mut self.dirty, std::mem::take(&mut self.visits));
         // The output is in ascending order of group. Inputs often are too, which the sort detects.
         visits.sort_unstable_by_key(|(group, _)| *group);

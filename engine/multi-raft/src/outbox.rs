@@ -2,10 +2,43 @@
 
 use raft_core::{GroupId, Message, NodeId};
 
-use crate::ready::PeerBatch;
+use crate::ready::{MultiReady, PeerBatch};
 
 /// The maximum number of empty message lists kept for reuse: a plausible cluster size.
 const SPARE_MAX: usize = 64;
+
+/// The acknowledgements that wait for the next poll.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    /// Sorted by node.
+    batches: Vec<PeerBatch>,
+    /// Emptied message lists, for the next batches.
+    spare: Vec<Vec<(GroupId, Message)>>,
+}
+
+impl Outbox {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// Returns the batch of a node. Adds it if there is none.
+    #[inline(always)]
+    pub(crate) fn batch_of(&mut self, to: NodeId) -> &mut Vec<(GroupId, Message)> {
+        batch_of(&mut self.batches, &mut self.spare, to)
+    }
+
+    /// Drops the messages of a group.
+    pub(crate) fn discard(&mut self, group: GroupId) {
+        self.batches.iter_mut().for_each(|batch| batch.messages.retain(|(of, _)| *of != group));
+        self.batches.retain(|batch| !batch.messages.is_empty());
+    }
+
+    /// Moves the messages to `out`, which has none, in exchange for as many empty lists.
+    pub(crate) fn move_to(&mut self, out: &mut MultiReady) {
+        std::mem::swap(&mut self.batches, &mut out.messages);
+        self.spare.extend(out.messages.iter().map_while(|_| out.spare.pop()));
+    }
+}
 
 /// Returns the batch of a node. Adds it if there is none.
 #[inline(always)]

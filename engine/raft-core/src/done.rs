@@ -1,7 +1,9 @@
 //! Completion reports from the host: durable batches and applied entries.
 
 use crate::event::Fault;
-use crate::ids::Index;
+use crate::ids::{Index, NodeId};
+use crate::message::Message;
+use crate::outbox::accepted;
 use crate::persist::Gated;
 use crate::raft::RaftCore;
 use crate::ready::{Applied, PersistSeq, Ready, Receipt};
@@ -25,6 +27,36 @@ impl<S: Storage> RaftCore<S> {
         self.note_persisted(seq);
         self.evict();
         self.finish_input();
+    }
+
+    /// Like [`RaftCore::handle_persisted_through`] on a follower in steady replication, but returns
+    /// the leader and its acknowledgement, which then needs no poll. It uses no clock or timer.
+    ///
+    /// Returns `None`, and changes nothing, in any other state.
+    #[inline(always)]
+    pub fn acknowledge_persisted(&mut self, seq: PersistSeq) -> Option<(NodeId, Message)> {
+        if self.role != Role::Follower || self.is_installing() || !self.outbox.is_empty() {
+            return None;
+        }
+        let (leader, matched) = self.persist.confirm_acknowledged(seq)?;
+        self.log.durable = self.log.durable.max(matched);
+        #[cfg(debug_assertions)]
+        self.check_invariants();
+        Some((leader, accepted(self.term, matched)))
+    }
+
+    /// Like [`RaftCore::handle_applied`] for delivered entries, which uses no clock or timer.
+    /// Returns whether that releases reads, or `None`, with no change, for any other index.
+    #[inline(always)]
+    pub fn handle_delivered_applied(&mut self, Applied(index): Applied) -> Option<bool> {
+        if self.stopped || index <= self.log.applied || index > self.log.delivered {
+            return None;
+        }
+        self.log.applied = index;
+        self.evict();
+        #[cfg(debug_assertions)]
+        self.check_invariants();
+        Some(self.reads.has_outcome(index))
     }
 
     /// Reports that the state machine has applied all entries up to and including this index.
@@ -142,9 +174,12 @@ impl<S: Storage> RaftCore<S> {
     /// Drops the entries that every follower has, so that the next ones reuse their memory.
     #[inline(never)]
     fn evict_replicated(&mut self) {
-        let members = self.lead.progress.iter().enumerate();
-        let followers = members.filter(|(position, _)| Some(*position) != self.position);
-        let matched = followers.map(|(_, progress)| progress.matched).min();
-        self.log.evict_through(matched.unwrap_or(self.log.applied));
+        let mut replicated = self.log.applied;
+        for (position, progress) in self.lead.progress.iter().enumerate() {
+            if progress.matched < replicated && Some(position) != self.position {
+                replicated = progress.matched;
+            }
+        }
+        self.log.evict_through(replicated);
     }
 }

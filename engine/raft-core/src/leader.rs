@@ -242,9 +242,7 @@ impl<S: Storage> RaftCore<S> {
             return;
         }
         // If all entries have been sent, this reply alone needs no poll.
-        let (last, own) = (self.log.last_index(), self.position);
-        let mut members = lead.progress.iter().enumerate();
-        lead.sends_due |= members.any(|(position, p)| Some(position) != own && p.awaits(last));
+        lead.sends_due |= progress.awaits(self.log.last_index());
         if lead.transfer.is_some() {
             self.maybe_send_timeout_now();
         }

@@ -70,7 +70,7 @@ impl Outbox {
 }
 
 #[inline]
-fn accepted(term: Term, matched: Index) -> Message {
+pub(crate) fn accepted(term: Term, matched: Index) -> Message {
     let outcome = AppendOutcome::Accepted { matched };
     Message::AppendEntriesReply(AppendEntriesReply { term, outcome })
 }

@@ -224,6 +224,18 @@ impl Persist {
         if self.is_in_flight() { older } else { older.max(self.newest.last) }
     }
 
+    /// If `seq` is the only batch in flight, and exactly one acknowledgement of its last entry
+    /// waits for it, marks it as durable and takes that acknowledgement.
+    #[inline(always)]
+    pub(crate) fn confirm_acknowledged(&mut self, seq: PersistSeq) -> Option<(NodeId, Index)> {
+        let is_only = seq == self.newest.seq && seq.0 == self.durable.0 + 1;
+        let has_ack = self.pending_ack.0 != NO_ACK.0 && self.pending_ack.1 == self.newest.last;
+        (is_only && has_ack && self.is_hard_durable() && self.gated_queue.is_none()).then(|| {
+            self.durable = seq;
+            core::mem::replace(&mut self.pending_ack, NO_ACK)
+        })
+    }
+
     #[inline(never)]
     fn confirm_older(&mut self, seq: PersistSeq) -> Index {
         let mut last = Index(0);
