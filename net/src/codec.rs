@@ -170,6 +170,38 @@ pub(crate) fn encode_sized(group: GroupId, message: &Message, bytes: usize, out:
     debug_assert_eq!(out.len() - start, bytes, "encoded size differs from the computed size");
 }
 
+/// Passes the record of an acceptance, or of a single entry, to `emit` as a fixed part and data.
+/// Nearly all messages of a crowded shard are these. Returns `None` for any other.
+#[inline(always)]
+pub(crate) fn encode_common<R>(
+    group: GroupId,
+    message: &Message,
+    emit: impl FnOnce(&[u8], &[u8]) -> R,
+) -> Option<R> {
+    // Both headers end with a word that holds a length and a kind.
+    let tagged = |bytes: usize, kind: u8| bytes as u64 | u64::from(kind) << 32;
+    match message {
+        Message::AppendEntriesReply(AppendEntriesReply {
+            term,
+            outcome: AppendOutcome::Accepted { matched },
+        }) => {
+            let fixed = [group.0, tagged(16, kind::APPEND_ACCEPTED), term.0, matched.0];
+            Some(emit(bytemuck::cast_slice(&fixed.map(u64::to_le)), &[]))
+        }
+        Message::AppendEntries(AppendEntries { term, prev, commit, entries }) => {
+            let [Entry { id, kind, data }] = &entries[..] else { return None };
+            debug_assert_eq!(id.index, prev.index.next(), "entries are consecutive after prev");
+            let record =
+                tagged(APPEND_FIXED_BYTES + ENTRY_HEADER_BYTES + data.len(), kind::APPEND_ENTRIES);
+            let entry = tagged(data.len(), *kind as u8);
+            let fixed =
+                [group.0, record, term.0, prev.term.0, prev.index.0, commit.0, 1, id.term.0, entry];
+            Some(emit(bytemuck::cast_slice(&fixed.map(u64::to_le)), data))
+        }
+        _ => None,
+    }
+}
+
 #[inline(always)]
 fn encode_payload(message: &Message, out: &mut Vec<u8>) {
     match message {
@@ -236,6 +268,24 @@ pub fn decode(body: &mut Bytes) -> Result<(GroupId, Message), RecordError> {
     if payload_bytes > body.len() - RECORD_HEADER_BYTES {
         return Err(RecordError::Truncated);
     }
+    let group = GroupId(u64::from_le(raw.group));
+    let end = RECORD_HEADER_BYTES + payload_bytes;
+    // The two common kinds need none of the tables below.
+    let message = match (kind, payload_bytes, flags, raw.reserved) {
+        (kind::APPEND_ENTRIES, _, 0, 0) => Message::AppendEntries(decode_entries(body, end)?),
+        (kind::APPEND_ACCEPTED, 16, 0, 0) => {
+            decode_words(kind::APPEND_ACCEPTED, false, &mut &body[RECORD_HEADER_BYTES..][..16])?
+        }
+        _ => decode_other(raw, &body[RECORD_HEADER_BYTES..end])?,
+    };
+    body.advance(end);
+    Ok((group, message))
+}
+
+/// Decodes a record other than a well-formed `AppendEntries`.
+#[inline(always)]
+fn decode_other(raw: RawRecord, mut payload: &[u8]) -> Result<Message, RecordError> {
+    let (kind, flags, payload_bytes) = (raw.kind, raw.flags, payload.len());
     let fixed = payload_bytes_of(kind).ok_or(RecordError::UnknownKind { kind })?;
     if payload_bytes < fixed || (payload_bytes > fixed && !is_open_ended(kind)) {
         return Err(RecordError::Length { kind });
@@ -245,14 +295,7 @@ pub fn decode(body: &mut Bytes) -> Result<(GroupId, Message), RecordError> {
     if raw.reserved != 0 || flags > FLAG || (flags == FLAG && !flaggable) {
         return Err(RecordError::UnknownValue { kind });
     }
-    let end = RECORD_HEADER_BYTES + payload_bytes;
-    let message = if kind == kind::APPEND_ENTRIES {
-        Message::AppendEntries(decode_entries(body, end)?)
-    } else {
-        decode_words(kind, flags == FLAG, &mut &body[RECORD_HEADER_BYTES..end])?
-    };
-    body.advance(end);
-    Ok((GroupId(u64::from_le(raw.group)), message))
+    decode_words(kind, flags == FLAG, &mut payload)
 }
 
 /// Decodes the payload of any kind but `AppendEntries`. `words` must hold the fixed part.

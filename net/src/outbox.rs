@@ -48,8 +48,36 @@ impl Outbox {
     ///
     /// An empty outbox accepts a message above its limit, to guarantee progress. A message that
     /// exceeds a frame or is not [encodable](codec::is_encodable) is always dropped.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, group: GroupId, message: &Message) -> bool {
+        let is_pushed = codec::encode_common(
+            group,
+            message,
+            #[inline(always)]
+            |fixed, data| {
+                let after = self.bytes.len() + FRAME_HEADER_BYTES + fixed.len() + data.len();
+                let fits = after <= self.limits.bytes_max.min(FRAME_BYTES_MAX);
+                if fits {
+                    self.begin_record();
+                    self.bytes.extend_from_slice(fixed);
+                    self.bytes.extend_from_slice(data);
+                }
+                fits
+            },
+        );
+        is_pushed == Some(true) || self.push_any(group, message)
+    }
+
+    #[inline(always)]
+    fn begin_record(&mut self) {
+        if self.frame_records == 0 {
+            self.bytes.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
+        }
+        self.frame_records += 1;
+    }
+
+    #[inline(never)]
+    fn push_any(&mut self, group: GroupId, message: &Message) -> bool {
         let record_bytes = codec::encoded_bytes(message);
         let fits_frame = record_bytes <= FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
         let limit = if is_urgent(message) {
@@ -68,11 +96,8 @@ impl Outbox {
         {
             self.seal_frame();
         }
-        if self.frame_records == 0 {
-            self.bytes.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
-        }
+        self.begin_record();
         codec::encode_sized(group, message, record_bytes, &mut self.bytes);
-        self.frame_records += 1;
         true
     }
 

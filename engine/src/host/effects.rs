@@ -62,6 +62,7 @@ impl Effects for HostEffects<'_> {
         }
     }
 
+    #[inline(always)]
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         if let Message::InstallSnapshot(message) = message {
             // The snapshot is sent in chunks, and the receiver rebuilds the message from them.
@@ -71,6 +72,7 @@ impl Effects for HostEffects<'_> {
         }
     }
 
+    #[inline(always)]
     fn persist(
         &mut self,
         group: GroupId,

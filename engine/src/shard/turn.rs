@@ -121,6 +121,7 @@ impl<S: Storage> Shard<S> {
         true
     }
 
+    #[inline(never)]
     fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (to, message) in ready.nodes.drain(..) {
             self.metrics.beats_sent.add(1);

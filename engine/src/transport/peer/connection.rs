@@ -155,7 +155,7 @@ impl PeerConnection {
     }
 
     /// Queues a message. Returns false if it was dropped.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, group: GroupId, message: &Message) -> bool {
         let has_entries = matches!(message, Message::AppendEntries(m) if !m.entries.is_empty());
         if has_entries {

@@ -162,7 +162,7 @@ impl PeerConnections {
     }
 
     /// Queues a Raft message. Returns false if it was dropped.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) -> bool {
         let Some(connection) = self.connections.iter_mut().find(|c| c.peer.serves(to, group))
         else {
