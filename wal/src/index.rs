@@ -191,6 +191,15 @@ impl LogIndex {
         }
     }
 
+    /// Records the append of an entry, if it has the group's next index. Returns whether it has.
+    #[inline(always)]
+    pub(crate) fn extend(&mut self, group: GroupId, index: Index) -> bool {
+        let Some(log) = self.groups.get_mut(&group) else { return false };
+        let is_next = index == log.appended.next && !log.appended.absent && index.0 < NUMBER_END;
+        log.appended.next.0 += u64::from(is_next);
+        is_next
+    }
+
     #[cold]
     fn insert(&mut self, group: GroupId, appended: Appended) {
         self.created.iter_mut().for_each(|created| created.push(group));

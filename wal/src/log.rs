@@ -98,6 +98,36 @@ impl Log {
         entries: &[Entry],
     ) -> Result<Mark, AppendError> {
         self.check_open()?;
+        if let (None, [entry]) = (hard_state, entries) {
+            if let Some(mark) = self.append_next(group, entry) {
+                return Ok(mark);
+            }
+        }
+        self.append_any(group, hard_state, entries)
+    }
+
+    /// Appends the entry that continues its group's log, unless space is short.
+    #[inline(always)]
+    fn append_next(&mut self, group: GroupId, entry: &Entry) -> Option<Mark> {
+        let bytes = record_bytes(entry.data.len());
+        let fits = bytes <= self.writer.setup().batch_room() - BATCH_HEADER_BYTES;
+        if !fits || self.writer.is_full_disk() || !self.index.extend(group, entry.id.index) {
+            return None;
+        }
+        Some(self.writer.append(
+            bytes,
+            #[inline(always)]
+            |open, batch| open.push_entry(batch, group, entry),
+        ))
+    }
+
+    #[inline(never)]
+    fn append_any(
+        &mut self,
+        group: GroupId,
+        hard_state: Option<HardState>,
+        entries: &[Entry],
+    ) -> Result<Mark, AppendError> {
         if hard_state.is_none() && entries.is_empty() {
             return Ok(self.writer.appended());
         }

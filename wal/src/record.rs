@@ -348,7 +348,7 @@ pub struct CheckpointEnd {
 /// Returns the size in bytes of a record with `data_len` bytes of data.
 #[must_use]
 pub const fn record_bytes(data_len: usize) -> usize {
-    RECORD_HEADER_BYTES + data_len.next_multiple_of(8)
+    RECORD_HEADER_BYTES + ((data_len + 7) & !7)
 }
 
 /// Returns the size in bytes of an append: its entries and optional group state.

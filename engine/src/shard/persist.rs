@@ -337,10 +337,19 @@ impl<S: Storage> Shard<S> {
         let (mut states, mut parts) = (&ready.hard_states[..], &ready.entries_to_persist[..]);
         let mut bytes_in_all = 0;
         loop {
+            // On a crowded shard, most groups have only entries.
+            let other = lower(first_group(states), log.restarts.front().map(|(group, _)| *group));
+            while let Some(((group, part), rest)) = parts.split_first() {
+                let bytes = part_weight(part);
+                if bytes > unit_bytes_max || other.is_some_and(|other| other <= *group) {
+                    break;
+                } else if !log.add(*group, None, None, part, &mut mark, io) {
+                    return false;
+                }
+                (parts, bytes_in_all) = (rest, bytes_in_all + bytes);
+            }
             // All lists are in ascending order of group; any may skip a group.
-            let (with_state, with_part) = (first_group(states), first_group(parts));
-            let with_restart = log.restarts.front().map(|(group, _)| *group);
-            let Some(group) = lower(lower(with_state, with_restart), with_part) else { break };
+            let Some(group) = lower(other, first_group(parts)) else { break };
             let mut restart = log.take_restart(group);
             let mut state = take_first(&mut states, group).copied();
             // Later iterations append the group's other parts as separate units.
