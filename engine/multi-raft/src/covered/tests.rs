@@ -76,7 +76,7 @@ fn a_reply_from_another_epoch_or_to_no_heartbeat_is_stale() {
     leading.reset();
     assert!(leading.members().is_empty());
     add(&mut leading, 5);
-    let beat = leading.beat(6, Tick(6));
+    let beat = leading.beat(1, Tick(6));
     assert!(beat.epoch > old.epoch && beat.seq == old.seq);
     assert_eq!(leading.on_reply(&old, Tick(7), slot_of), ReplyOutcome::Stale);
     assert_eq!(leading.seen(5), None);
