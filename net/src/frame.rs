@@ -62,7 +62,7 @@ impl RawHeader {
     /// The checksum of the header with its own field zero.
     fn checksum(mut self) -> u32 {
         self.header_crc = 0;
-        crc32c::crc32c(bytemuck::bytes_of(&self))
+        flaredb_checksum::crc32c(bytemuck::bytes_of(&self))
     }
 }
 
@@ -92,8 +92,7 @@ impl FrameHeader {
     /// Any [`FrameError`] except those about the body and its records. A bad magic number is
     /// reported as soon as one byte differs.
     pub fn read(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
-        let seen = bytes.len().min(FRAME_MAGIC.len());
-        if bytes[..seen] != FRAME_MAGIC[..seen] {
+        if bytes.first_chunk() != Some(&FRAME_MAGIC) && !FRAME_MAGIC.starts_with(bytes) {
             return Err(FrameError::BadMagic);
         }
         let Some(front) = bytes.get(..FRAME_HEADER_BYTES) else {
@@ -140,7 +139,7 @@ pub fn seal(frame: &mut [u8], kind: FrameKind, records: u32) {
         body_bytes: (body.len() as u32).to_le(),
         records: records.to_le(),
         header_crc: 0,
-        body_crc: crc32c::crc32c(body).to_le(),
+        body_crc: flaredb_checksum::crc32c(body).to_le(),
     };
     raw.header_crc = raw.checksum().to_le();
     front.copy_from_slice(bytemuck::bytes_of(&raw));
@@ -160,7 +159,7 @@ pub fn take(input: &mut BytesMut) -> Result<Option<(FrameHeader, Bytes)>, FrameE
     }
     let mut frame = input.split_to(header.frame_bytes());
     frame.advance(FRAME_HEADER_BYTES);
-    if crc32c::crc32c(&frame) != header.body_crc {
+    if flaredb_checksum::crc32c(&frame) != header.body_crc {
         return Err(FrameError::BodyChecksum);
     }
     Ok(Some((header, frame.freeze())))

@@ -137,6 +137,9 @@ impl Inbox {
             if !self.body.is_empty() {
                 return Err(FrameError::RecordCount);
             }
+            if self.bytes.is_empty() {
+                return Ok(false);
+            }
             let Some((header, body)) = frame::take(&mut self.bytes)? else {
                 return Ok(false);
             };

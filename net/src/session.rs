@@ -85,7 +85,7 @@ impl RawHello {
     /// The checksum of the hello with its own field zero.
     fn checksum(mut self) -> u32 {
         self.crc = 0;
-        crc32c::crc32c(bytemuck::bytes_of(&self))
+        flaredb_checksum::crc32c(bytemuck::bytes_of(&self))
     }
 }
 

@@ -105,7 +105,7 @@ impl NodeVersions {
             out.put_u64_le(run.incarnation);
             out.put_u8(run.command_version);
         }
-        out.put_u32_le(crc32c::crc32c(&out));
+        out.put_u32_le(flaredb_checksum::crc32c(&out));
         out
     }
 
@@ -115,7 +115,7 @@ impl NodeVersions {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, checksum) = bytes.split_last_chunk()?;
         let mut rest = body.strip_prefix(&[VERSIONS_TAG])?;
-        if u32::from_le_bytes(*checksum) != crc32c::crc32c(body) {
+        if u32::from_le_bytes(*checksum) != flaredb_checksum::crc32c(body) {
             return None;
         }
         let mut table = Self::default();

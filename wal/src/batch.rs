@@ -1,8 +1,8 @@
 //! Builds and verifies batches.
 
+use flaredb_checksum as checksum;
 use raft_core::{Entry, GroupId, Index, LogId};
 
-use crate::checksum;
 use crate::record::{
     BATCH_HEADER_BYTES, BATCH_MAGIC, BLOCK_BYTES, BatchHeader, GroupState, RECORD_HEADER_BYTES,
     RecordHeader, RecordKind, record_bytes, whole_blocks,

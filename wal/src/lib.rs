@@ -74,7 +74,6 @@ mod arena;
 pub mod batch;
 pub mod blocking;
 mod checkpoint;
-mod checksum;
 mod config;
 mod disk;
 mod error;

@@ -1,9 +1,8 @@
 //! The layout and checksums of batches and records (`FORMAT.md`, sections 2-4).
 
 use bytemuck::{Pod, Zeroable};
+use flaredb_checksum::{self as checksum, Checksum};
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
-
-use crate::checksum::{self, Checksum};
 
 /// The block size in bytes. The offset and length of every write are multiples of it.
 pub const BLOCK_BYTES: usize = 4096;

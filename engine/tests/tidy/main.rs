@@ -18,8 +18,9 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("raft-core", &[]),
     ("raft-differential", &["raft-core"]),
     ("multi-raft", &["raft-core"]),
-    ("wal", &["raft-core"]),
-    ("net", &["raft-core"]),
+    ("flaredb-checksum", &[]),
+    ("wal", &["raft-core", "flaredb-checksum"]),
+    ("net", &["raft-core", "flaredb-checksum"]),
     ("engine", &["raft-core", "multi-raft", "wal", "net", "linearizability"]),
     // For process tests and the simulator.
     ("linearizability", &[]),

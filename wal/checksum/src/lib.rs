@@ -1,20 +1,26 @@
 //! CRC32C with a fast path for short inputs: headers, and payloads of a few hundred bytes.
 //!
 //! The `crc32c` crate is tuned for long inputs, which it processes as three interleaved streams.
-//! It spends about a hundred instructions on a header where four suffice, and recovery of a WAL
-//! with small entries mostly checksums headers.
+//! It spends about a hundred instructions on a header where four suffice. Small WAL entries and
+//! the frames of unpipelined requests are mostly headers.
+//!
+//! This crate is internal to `wal` and `net`.
 
 /// Input length in bytes from which the `crc32c` crate interleaves.
 #[cfg(any(target_arch = "x86_64", test))]
 const LONG: usize = 768;
 
 /// CRC32C of `data`.
-pub(crate) fn crc32c(data: &[u8]) -> u32 {
+#[inline]
+#[must_use]
+pub fn crc32c(data: &[u8]) -> u32 {
     crc32c_append(0, data)
 }
 
 /// Extends the checksum `crc` over `data`.
-pub(crate) fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
+#[inline]
+#[must_use]
+pub fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
     with_fastest(
         data.len(),
         #[inline(always)]
@@ -23,8 +29,8 @@ pub(crate) fn crc32c_append(crc: u32, data: &[u8]) -> u32 {
 }
 
 /// A way to compute checksums. Only [`with_fastest`] creates one.
-#[derive(Clone, Copy)]
-pub(crate) struct Checksum {
+#[derive(Clone, Copy, Debug)]
+pub struct Checksum {
     /// The CPU supports SSE 4.2.
     #[cfg(target_arch = "x86_64")]
     uses_sse42: bool,
@@ -33,7 +39,7 @@ pub(crate) struct Checksum {
 /// Calls `compute` with the fastest way to checksum inputs of up to `bytes` bytes. Its checksums
 /// share one feature test, and those of a constant length become a few instructions.
 #[inline(always)]
-pub(crate) fn with_fastest<R>(bytes: usize, compute: impl FnOnce(Checksum) -> R) -> R {
+pub fn with_fastest<R>(bytes: usize, compute: impl FnOnce(Checksum) -> R) -> R {
     #[cfg(target_arch = "x86_64")]
     if bytes < LONG && std::arch::is_x86_feature_detected!("sse4.2") {
         // SAFETY: SSE 4.2 was just detected.
@@ -57,7 +63,8 @@ unsafe fn with_sse42<R>(compute: impl FnOnce(Checksum) -> R) -> R {
 impl Checksum {
     /// Extends the checksum `crc` over `data`.
     #[inline(always)]
-    pub(crate) fn extend(self, crc: u32, data: &[u8]) -> u32 {
+    #[must_use]
+    pub fn extend(self, crc: u32, data: &[u8]) -> u32 {
         #[cfg(target_arch = "x86_64")]
         if self.uses_sse42 {
             use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
