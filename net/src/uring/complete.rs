@@ -54,14 +54,12 @@ impl Sockets {
                     let (had_more, events_before) = (socket.has_more, events.len());
                     socket.has_more = cqueue::sock_nonempty(flags);
                     let shared = cqueue::buffer_select(flags);
-                    let own_buffer = std::mem::take(&mut socket.receive_buffer);
-                    let length = usize::try_from(result).unwrap_or(0);
-                    let bytes = match shared {
-                        Some(buffer) => self.pool.filled(buffer, length),
-                        None => own_buffer.get(..length).unwrap_or_default(),
-                    };
-                    received(socket, id, result, bytes, &mut self.buffers, events);
-                    socket.receive_buffer = own_buffer;
+                    if let Some(buffer) = shared {
+                        let bytes = self.pool.filled(buffer, usize::try_from(result).unwrap_or(0));
+                        received(socket, id, result, bytes, &mut self.buffers, events);
+                    } else {
+                        received_in_own_buffer(socket, id, result, &mut self.buffers, events);
+                    }
                     socket.has_more &= !socket.eof;
                     let found_nothing =
                         had_more && !socket.has_more && events.len() == events_before;
@@ -175,6 +173,31 @@ fn connected(socket: &mut Socket, id: SocketId, result: i32, events: &mut Vec<So
     if socket.close_state == CloseState::Open {
         events.push(SocketEvent::Connected { id });
     }
+}
+
+/// A buffer that is a quarter full becomes the input, which saves a copy. Less would pin too much.
+fn received_in_own_buffer(
+    socket: &mut Socket,
+    id: SocketId,
+    result: i32,
+    buffers: &mut Buffers,
+    events: &mut Vec<SocketEvent>,
+) {
+    let mut buffer = std::mem::take(&mut socket.receive_buffer);
+    let length = usize::try_from(result).ok().filter(|it| *it <= buffer.capacity()).unwrap_or(0);
+    // SAFETY: The completed receive has initialised this many bytes at the start of the buffer.
+    unsafe { buffer.set_len(length) };
+    let is_plain = socket.secure.is_none() && socket.close_state == CloseState::Open;
+    if length > buffer.capacity() / 4 && is_plain && socket.input.is_empty() {
+        if socket.input_peak == 0 {
+            // It will join the spare buffers, so it must displace one.
+            drop(buffers.input(0));
+        }
+        (socket.input_peak, socket.input) = (socket.input_peak.max(length), buffer);
+        return events.push(SocketEvent::Received { id });
+    }
+    received(socket, id, result, &buffer, buffers, events);
+    socket.receive_buffer = buffer;
 }
 
 fn received(

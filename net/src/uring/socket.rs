@@ -62,8 +62,8 @@ pub(super) struct Socket {
     pub(super) eof: bool,
     /// Owned by the kernel while a receive is in flight. Allocated by the first receive that does
     /// not use the shared buffers.
-    pub(super) receive_buffer: Box<[u8]>,
-    /// The length of `receive_buffer`, if it overrides the default limit.
+    pub(super) receive_buffer: BytesMut,
+    /// The capacity of `receive_buffer`, if it overrides the default limit.
     pub(super) recv_bytes: Option<NonZeroU32>,
     /// Whether it receives into the shared buffers.
     pub(super) uses_pool: bool,
@@ -98,7 +98,7 @@ impl Socket {
             paused: false,
             held: false,
             eof: false,
-            receive_buffer: Box::default(),
+            receive_buffer: BytesMut::new(),
             recv_bytes: None,
             uses_pool: false,
             starved: false,

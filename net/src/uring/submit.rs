@@ -2,6 +2,7 @@
 
 use std::ptr;
 
+use bytes::BytesMut;
 use io_uring::types::Fd;
 use io_uring::{SubmissionQueue, opcode, squeue};
 
@@ -183,11 +184,14 @@ fn arm_receive(
     } else {
         let recv_bytes = socket.recv_bytes.map_or(recv_bytes, |bytes| bytes.get() as usize);
         // No receive is in flight, so the kernel does not hold the old buffer.
-        if socket.receive_buffer.len() != recv_bytes {
-            socket.receive_buffer = vec![0; recv_bytes].into_boxed_slice();
+        if socket.receive_buffer.capacity() != recv_bytes {
+            socket.receive_buffer = BytesMut::with_capacity(recv_bytes);
         }
-        let buffer = &mut socket.receive_buffer;
-        opcode::Recv::new(fd, buffer.as_mut_ptr(), buffer.len() as u32).ioprio(poll_first).build()
+        socket.receive_buffer.clear();
+        let buffer = &mut socket.receive_buffer.spare_capacity_mut()[..recv_bytes];
+        opcode::Recv::new(fd, buffer.as_mut_ptr().cast(), buffer.len() as u32)
+            .ioprio(poll_first)
+            .build()
     };
     q.start(&mut socket.in_flight, Op::Receive, || entry)
 }
