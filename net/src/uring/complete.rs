@@ -73,7 +73,12 @@ impl Sockets {
                         self.starved.push_back(id);
                     }
                 }
-                Op::Send => sent(socket, id, result, &mut self.buffers, events),
+                Op::Send => {
+                    sent(socket, id, result, &mut self.buffers, events);
+                    if socket.close_state == CloseState::Open && !socket.has_output() {
+                        return;
+                    }
+                }
                 Op::Backoff => {
                     if let Role::Listener { stalled, .. } = &mut socket.role {
                         *stalled = false;

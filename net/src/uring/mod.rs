@@ -289,8 +289,7 @@ impl Sockets {
     /// Returns the unread input, or `None` if the socket no longer exists. Consume from the front;
     /// the rest stays buffered, subject to [`SocketLimits::input_bytes_max`].
     pub fn input(&mut self, id: SocketId) -> Option<&mut BytesMut> {
-        self.mark_dirty(id);
-        self.get_mut(id).map(|socket| &mut socket.input)
+        self.mark_dirty(id).map(|socket| &mut socket.input)
     }
 
     /// Returns whether the kernel had more data after the last receive. With shared buffers, a
@@ -324,18 +323,16 @@ impl Sockets {
     /// While paused a socket does not receive, beyond a receive already in flight, and an end of
     /// stream does not close it. A listener is not affected.
     pub fn pause(&mut self, id: SocketId, paused: bool) {
-        if let Some(socket) = self.get_mut(id) {
+        if let Some(socket) = self.mark_dirty(id) {
             socket.paused = paused;
-            self.mark_dirty(id);
         }
     }
 
     /// While held, a socket stays open after end of stream, so that a half-closed client can get
     /// its replies. Otherwise it closes once queued output is sent, and unread input is lost.
     pub fn hold(&mut self, id: SocketId, held: bool) {
-        if let Some(socket) = self.get_mut(id) {
+        if let Some(socket) = self.mark_dirty(id) {
             socket.held = held;
-            self.mark_dirty(id);
         }
     }
 
@@ -432,13 +429,14 @@ impl Sockets {
     }
 
     /// Queues the socket for the next submit.
-    fn mark_dirty(&mut self, id: SocketId) {
-        if let Some(socket) = self.get_mut(id) {
-            if !socket.dirty {
-                socket.dirty = true;
-                self.dirty.push_back(id.slot() as u32);
-            }
+    #[inline]
+    fn mark_dirty(&mut self, id: SocketId) -> Option<&mut Socket> {
+        let entry = self.slots.get_mut(id.slot()).filter(|p| p.generation == id.generation())?;
+        let socket = entry.socket.as_deref_mut()?;
+        if !std::mem::replace(&mut socket.dirty, true) {
+            self.dirty.push_back(id.slot() as u32);
         }
+        Some(socket)
     }
 }
 

@@ -86,7 +86,7 @@ impl Sockets {
                     let input = std::mem::take(&mut socket.input);
                     self.buffers.recycle_input(input, std::mem::take(&mut socket.input_peak));
                 }
-                if socket.filling.is_empty() {
+                if socket.filling.is_empty() && socket.filling.capacity() > 0 {
                     self.buffers.recycle_output(std::mem::take(&mut socket.filling));
                 }
             }
