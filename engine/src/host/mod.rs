@@ -28,40 +28,40 @@ mod sleep;
 mod snapshots;
 pub(crate) mod tasks;
 mod time;
+mod work;
 mod yielding;
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use net::{SocketEvent, SocketId, SocketLimits, Sockets};
-use wal::scrub::{ScrubConfig, Scrubber};
+use net::{SocketLimits, Sockets};
+use wal::scrub::ScrubConfig;
 use wal::{SnapshotTable, WalStorage};
 
-use self::effects::{HostEffects, Outgoing};
+use self::effects::HostEffects;
 use self::handle::ShardHandle;
-use self::listener::{AcceptedClient, ClientListener, Service};
+use self::listener::ClientListener;
 use self::mesh::{Mesh, MeshReceiver, ShardMessage};
 use self::shutdown::{EndGuard, Shutdown};
 use self::sleep::Pacing;
+use self::work::Work;
 use self::yielding::YieldPolicy;
 use crate::api::reply::{Caller, ReplyTo, Request};
-use crate::api::request::{Op, Outcome};
+use crate::api::request::Op;
 use crate::api::view::NodeView;
 use crate::io::catchup::{CatchUp, FetchRange};
 use crate::io::disk::DiskWorkers;
 use crate::io::log::ShardLog;
-use crate::io::ring::{Completion, Ring, TAG_NET, TAG_WAL};
+use crate::io::ring::{Ring, TAG_NET, TAG_WAL};
 use crate::io::runtime::{EventLoop, Pause};
 use crate::io::snapshot::worker::Worker;
 use crate::io::versions::KnownVersions;
 use crate::shard::Shard;
 use crate::telemetry::metrics::ShardMetrics;
-use crate::telemetry::timings::Timings;
-use crate::transport::client::{ClientIo, Connections, Done};
+use crate::transport::client::{ClientIo, Connections};
 use crate::transport::peer::PeerConnections;
 use crate::transport::peer::handshake::Handshakes;
 use crate::transport::peer::relay::Relays;
@@ -111,57 +111,6 @@ pub(crate) struct Host {
     work: Work,
     /// Last, so that it is dropped after everything else.
     end: EndGuard,
-}
-
-/// The buffers and clocks of the event loop, reused across turns.
-struct Work {
-    completions: Vec<Completion>,
-    events: Vec<SocketEvent>,
-    messages: Vec<(raft_core::GroupId, raft_core::Message)>,
-    requests: Vec<Request>,
-    outcomes: Vec<(Caller, Outcome)>,
-    done: Vec<Done>,
-    outgoing: Vec<Outgoing>,
-    ticked: Instant,
-    suspended: time::SuspendClock,
-    /// When the turn began.
-    now: Instant,
-    /// The Unix time in microseconds, sampled once per turn.
-    unix_micros: u64,
-    arrived: VecDeque<AcceptedClient>,
-    next_client_shard: usize,
-    /// A full mesh queue refused the node list; it is sent again in the next turn.
-    resend_nodes: bool,
-    client_listeners: Vec<(SocketId, Service)>,
-    /// When to send the next keepalive to the senders of snapshots being restored.
-    remind_at: Option<Instant>,
-    scrubber: Option<Scrubber>,
-    timings: Timings,
-}
-
-impl Work {
-    pub(crate) fn new(shards: usize) -> Self {
-        Self {
-            completions: Vec::new(),
-            events: Vec::new(),
-            messages: Vec::new(),
-            requests: Vec::new(),
-            outcomes: Vec::new(),
-            done: Vec::new(),
-            outgoing: (0..shards).map(|_| Outgoing::default()).collect(),
-            ticked: Instant::now(),
-            suspended: time::SuspendClock::new(),
-            now: Instant::now(),
-            unix_micros: time::unix_micros(),
-            arrived: VecDeque::new(),
-            next_client_shard: 0,
-            resend_nodes: false,
-            client_listeners: Vec::new(),
-            remind_at: None,
-            scrubber: None,
-            timings: Timings::new(Instant::now()),
-        }
-    }
 }
 
 impl EventLoop for Host {

@@ -8,10 +8,16 @@ use rustix::time::{ClockId, clock_gettime};
 use super::Host;
 use super::shutdown::Shutdown;
 use crate::api::slice::SliceLength;
-use crate::shard::{ticks_asleep, ticks_per_turn};
+use crate::shard::{earliest, ticks_asleep, ticks_per_turn};
 
 /// The 10 ms slice for entries and reads. Its clock is read after each, so it is the coarse one.
 pub(super) const SLICE: SliceLength = SliceLength::Time(coarse_nanos, 10_000_000);
+
+/// A shard with this many recent turns is *active*: it expects another within a tick. It checks
+/// timeouts once per tick, and does not wake up for them sooner than a tick after its last turn.
+const ACTIVE_TURNS: u32 = 8;
+/// Each tick halves the count, so one tick without input ends the activity.
+const RECENT_TURNS_MAX: u32 = 2 * ACTIVE_TURNS - 3;
 
 fn coarse_nanos() -> u64 {
     let now = clock_gettime(ClockId::MonotonicCoarse);
@@ -20,7 +26,23 @@ fn coarse_nanos() -> u64 {
 
 impl Host {
     /// Advances Raft time with the monotonic clock. A stall counts as one bounded step.
+    #[inline]
     pub(super) fn move_time(&mut self, now: Instant) {
+        if !self.is_active() || self.lease_ticks > 0 || now >= self.work.next_tick {
+            self.run_timers(now);
+        }
+        self.work.recent_turns = RECENT_TURNS_MAX.min(self.work.recent_turns + 1);
+        while let Some(peer) = self.peers.take_lost() {
+            self.peer_disconnected(peer);
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        self.work.recent_turns >= ACTIVE_TURNS
+    }
+
+    #[inline(never)]
+    fn run_timers(&mut self, now: Instant) {
         let nanos = self.tick.as_nanos().max(1);
         let passed = now.saturating_duration_since(self.work.ticked).as_nanos() / nanos;
         let passed = u64::try_from(passed).unwrap_or(u64::MAX);
@@ -33,6 +55,8 @@ impl Host {
         } else {
             self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
         };
+        self.work.next_tick = self.work.ticked + self.tick;
+        self.work.recent_turns >>= step.min(ACTIVE_TURNS.into());
         let tick = Tick(self.shard.now().0 + step);
         // Time spent asleep does not count as a stall, even with a very short election timeout.
         if passed > ticks_asleep(self.lease_ticks) + 1 && self.shard.is_stall(passed) {
@@ -41,35 +65,52 @@ impl Host {
         }
         self.shard.advance_to(tick);
         self.peers.advance_to(now, &self.view, &mut self.sockets);
-        while let Some(peer) = self.peers.take_lost() {
-            self.peer_disconnected(peer);
-        }
         self.handshakes.advance_to(now, &mut self.sockets);
     }
 
     pub(super) fn time_to_sleep(&self, now: Instant) -> Option<Duration> {
-        // A node without peers has no failures to detect.
-        let alone = !self.peers.has_peers();
-        let longest = if alone { 1_000_000 } else { ticks_asleep(self.lease_ticks) };
-        let raft = self.shard.next_deadline().map(|at| {
-            let ticks = at.0.saturating_sub(self.shard.now().0).min(longest);
-            self.work.ticked + self.tick * u32::try_from(ticks).unwrap_or(u32::MAX)
-        });
-        let deadlines = [
-            raft,
+        let is_active = self.is_active();
+        let timers = match is_active {
+            true => {
+                let is_near = |at: &Tick| at.0 <= self.shard.now().0 + 1;
+                self.shard.next_urgent_deadline().filter(is_near).map(|at| self.time_of(at))
+            }
+            false => self.next_timer(),
+        };
+        let due = earliest([
+            timers,
             self.wal.next_deadline(),
-            self.peers.next_deadline(),
-            self.handshakes.next_deadline(),
-            self.next_health_check(),
             self.transfers.next_deadline(),
             self.catchup.next_deadline(),
             self.work.remind_at,
             self.connections.next_deadline(),
-        ];
-        // During shutdown, the shards poll each other's progress.
-        let draining = (self.shutdown != Shutdown::Running).then(|| now + Duration::from_millis(2));
-        let due = deadlines.into_iter().chain([draining]).flatten().min()?;
-        Some(due.saturating_duration_since(now))
+            // During shutdown, the shards poll each other's progress.
+            (self.shutdown != Shutdown::Running).then(|| now + Duration::from_millis(2)),
+        ]);
+        earliest([
+            due.map(|due| due.saturating_duration_since(now)),
+            is_active.then_some(self.tick),
+        ])
+    }
+
+    /// Its cost grows with the number of peers.
+    #[inline(never)]
+    fn next_timer(&self) -> Option<Instant> {
+        earliest([
+            self.shard.next_deadline().map(|at| self.time_of(at)),
+            self.peers.next_deadline(),
+            self.handshakes.next_deadline(),
+            self.next_health_check(),
+        ])
+    }
+
+    /// Returns when to wake up for a tick.
+    fn time_of(&self, tick: Tick) -> Instant {
+        // A node without peers has no failures to detect.
+        let alone = !self.peers.has_peers();
+        let longest = if alone { 1_000_000 } else { ticks_asleep(self.lease_ticks) };
+        let ticks = tick.0.saturating_sub(self.shard.now().0).min(longest);
+        self.work.ticked + self.tick * u32::try_from(ticks).unwrap_or(u32::MAX)
     }
 }
 

@@ -41,6 +41,7 @@ mod replicas;
 mod snapshot;
 mod stalls;
 mod stop;
+mod timers;
 mod turn;
 mod versions;
 
@@ -74,6 +75,7 @@ use self::replica::Replica;
 use self::replicas::Replicas;
 use self::snapshot::Snapshots;
 pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
+pub(crate) use self::timers::earliest;
 use crate::api::apply_batch::Replies;
 use crate::api::config::EngineConfig;
 use crate::api::cut::is_address;
@@ -331,36 +333,6 @@ impl<S: Storage> Shard<S> {
     /// Sets the wall clock that is passed to [`StateMachine::admit`].
     pub(crate) fn set_unix_ms(&mut self, unix_ms: u64) {
         self.unix_ms = unix_ms;
-    }
-
-    /// Returns the time of the next timer.
-    pub(crate) fn next_deadline(&self) -> Option<Tick> {
-        let parked = self.parked.first().map(|(at, _)| *at);
-        let outcome_deadlines = self.outcome_deadlines.front().map(|(at, ..)| *at);
-        let log = self.persistence.next_try(self.now);
-        let balance = self.next_balance();
-        [
-            self.next_raft_deadline(),
-            self.panics.has_caught().then_some(self.now),
-            parked,
-            self.sleepers.front().map(|(at, _)| *at),
-            outcome_deadlines,
-            log,
-            balance,
-            self.preferences.next_deadline(),
-            self.lagging_leaders.next_deadline(),
-            self.next_forwarding(),
-            self.follower_reads.next_deadline(),
-            self.mail.next_deadline(),
-            self.disk.next_deadline(),
-            self.deferred.next_deadline(),
-            self.next_machine_deadline(),
-            self.next_stall_check(),
-            self.cuts.next_deadline().map(|at| at.max(self.now)),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
     }
 
     /// Campaigns in the leaderless groups that prefer this node and have a connected quorum. This

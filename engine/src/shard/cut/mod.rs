@@ -68,6 +68,9 @@ impl Cuts {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Tick> {
+        if self.pauses.is_empty() && self.pins.is_empty() {
+            return self.coordinator.next_deadline();
+        }
         let pauses = self.pauses.values().map(|pause| pause.until);
         pauses.chain(self.pins.values().copied()).chain(self.coordinator.next_deadline()).min()
     }
