@@ -19,8 +19,11 @@ impl Host {
     /// Dispatches the queued requests. Stale reads run at once, so they share one slice: those that
     /// do not fit stay queued, with the later requests of their groups. Returns whether any did.
     pub(super) fn dispatch_requests(&mut self) -> bool {
+        self.handle.take_requests(&mut self.work.requests);
+        if self.work.requests.is_empty() {
+            return false;
+        }
         let mut requests = std::mem::take(&mut self.work.requests);
-        self.handle.take_requests(&mut requests);
         self.shard.prefetch_requests(requests.iter().map(|request| request.group));
         let (mut slice, mut postponed, mut groups) = (None::<Slice>, Vec::new(), BTreeSet::new());
         for request in requests.drain(..) {

@@ -36,10 +36,10 @@ impl Host {
 
     /// Starts timing the pending WAL writes. The work since `began` was not time of the disk.
     #[inline]
-    pub(super) fn time_disk(&mut self, began: Instant) {
+    pub(super) fn time_disk(&mut self, began: Instant, now: Option<Instant>) {
         let appended = self.work.timings.appended;
         if appended > self.wal.durable().0 {
-            let now = Instant::now();
+            let now = now.unwrap_or_else(Instant::now);
             let uptime = self.uptime(now);
             let timer = self.shard.monitor_mut().disk();
             timer.worked(now.saturating_duration_since(began));

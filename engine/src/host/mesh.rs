@@ -119,6 +119,7 @@ struct Endpoint {
 }
 
 /// The request bytes queued for a shard by non-shard threads.
+#[repr(align(64))]
 struct QueuedBytes {
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -143,6 +144,8 @@ pub(super) enum Sleep {
 const AWAKE: u8 = 0;
 
 /// Wakes one shard.
+// A shard writes it at every sleep, so it shares no cache line with that of another.
+#[repr(align(64))]
 pub(crate) struct Waker {
     /// [`AWAKE`] or a [`Sleep`].
     sleeping: AtomicU8,
@@ -235,6 +238,10 @@ pub(crate) enum SendError {
 impl MeshReceiver {
     /// Takes the next message, if any.
     pub(crate) fn take(&self) -> Option<ShardMessage> {
+        // Unlike `try_recv`, this check needs no fence.
+        if self.queue.is_empty() {
+            return None;
+        }
         let message = self.queue.try_recv().ok()?;
         self.queued.take(message.request_bytes());
         Some(message)

@@ -241,8 +241,8 @@ impl Host {
         busy |= self.advance_transfers(now) | self.work.resend_nodes;
         self.flush_peers(now);
         busy |= self.flush_mesh();
-        self.work.timings.submitting(now, &self.metrics.stages);
-        self.time_disk(now);
+        let clock = self.work.timings.submitting(now, &self.metrics.stages);
+        self.time_disk(now, clock);
         busy |= self.submit(now);
         busy |= self.schedule_snapshots_for_wal();
         self.count();

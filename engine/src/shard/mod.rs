@@ -96,7 +96,8 @@ pub(crate) struct Shard<S: Storage> {
     index: usize,
     node: NodeId,
     raft: MultiRaft<S>,
-    ready: MultiReady,
+    /// The buffers of a poll, unless one is running.
+    ready: Option<Box<MultiReady>>,
     replicas: Replicas,
     shards: u64,
     limits: ShardLimits,
@@ -171,7 +172,7 @@ impl<S: Storage> Shard<S> {
             index,
             node: view.node(),
             raft,
-            ready: MultiReady::default(),
+            ready: None,
             replicas: Replicas::new(shards),
             shards: shards as u64,
             limits,

@@ -285,8 +285,9 @@ impl<S: Storage> Shard<S> {
     /// Reports that the WAL is durable up to position `mark`.
     pub(crate) fn durable(&mut self, mark: u64) {
         let log = &mut self.persistence;
-        let records = log.records.iter().take_while(|(at, _)| is_durable(*at, mark)).count();
-        self.membership.ack(log.records.drain(..records).flat_map(|(_, acks)| acks));
+        while log.records.front().is_some_and(|(at, _)| is_durable(*at, mark)) {
+            self.membership.ack(log.records.pop_front().into_iter().flat_map(|(_, acks)| acks));
+        }
         self.release_batches(mark, usize::MAX);
     }
 

@@ -272,8 +272,8 @@ impl<S: Storage> Shard<S> {
 
     /// Completes the timer requests that are due at `now`.
     pub(super) fn wake_sleepers(&mut self, now: Tick, io: &mut impl Effects) {
-        let due = self.sleepers.partition_point(|(at, _)| *at <= now);
-        for (_, to) in Vec::from_iter(self.sleepers.drain(..due)) {
+        while self.sleepers.front().is_some_and(|(at, _)| *at <= now) {
+            let Some((_, to)) = self.sleepers.pop_front() else { break };
             self.reply(to, Ok(Bytes::new()), io);
         }
     }

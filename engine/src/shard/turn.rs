@@ -30,9 +30,7 @@ impl<S: Storage> Shard<S> {
         self.advance_forwarding(io);
         self.evaluate(io);
         self.request_read_indexes(io);
-        let mut ready = std::mem::take(&mut self.ready);
-        let mut more = (0..POLLS_PER_TURN).all(|_| self.is_overdue() || self.poll(&mut ready, io));
-        self.ready = ready;
+        let mut more = (0..POLLS_PER_TURN).all(|_| self.is_overdue() || self.poll(io));
         self.short_turn_bytes = 0;
         more |= self.advance_follower_reads(io);
         self.settle_forwarded(io);
@@ -80,9 +78,7 @@ impl<S: Storage> Shard<S> {
         }
         // A read must be registered before a write that was proposed after it is applied.
         self.request_read_indexes(io);
-        let mut ready = std::mem::take(&mut self.ready);
-        self.poll(&mut ready, io);
-        self.ready = ready;
+        self.poll(io);
     }
 
     /// Does what must precede any output of Raft. Returns false if the WAL has failed.
@@ -98,11 +94,20 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Polls Raft and carries out its output. Returns false if there was none or the WAL failed.
-    #[inline(never)]
-    fn poll(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
-        if self.is_founding() || !self.raft.poll_ready(ready) {
+    #[inline]
+    fn poll(&mut self, io: &mut impl Effects) -> bool {
+        if self.is_founding() || !self.raft.has_ready() {
             return false;
         }
+        let mut ready = self.ready.take().unwrap_or_default();
+        let has_output = self.raft.poll_ready(&mut ready) && self.carry_out(&mut ready, io);
+        self.ready = Some(ready);
+        has_output
+    }
+
+    /// Returns false if the WAL has failed.
+    #[inline(never)]
+    fn carry_out(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         self.send(ready, io);
         self.mark_successors(ready, io);
         self.install_snapshots(ready, io);
@@ -134,11 +139,13 @@ impl<S: Storage> Shard<S> {
         if self.disk.is_enabled() {
             self.withhold_snapshots(ready, io);
         }
-        for batch in &ready.messages {
+        for batch in &mut ready.messages {
             self.metrics.messages_sent.add(batch.messages.len() as u64);
             for (group, message) in &batch.messages {
                 io.send(batch.to, *group, message);
             }
+            // The messages share entries with the log.
+            batch.messages.clear();
         }
     }
 

@@ -14,10 +14,10 @@ impl<S: Storage> Shard<S> {
         let Some(version) = self.panics.guard(group, || machine.command_version(command)) else {
             return Some(RequestError::Stopped);
         };
-        if version == 0 {
+        let (own, known) = (self.node, self.limits.command_version);
+        if version <= known.min(self.view.lowest_peer_command_version()) {
             return None;
         }
-        let (own, known) = (self.node, self.limits.command_version);
         let lags = |node: &NodeId| match *node == own {
             true => known < version,
             false => self.view.command_version(*node).is_some_and(|known| known < version),

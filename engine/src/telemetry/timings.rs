@@ -29,11 +29,12 @@ impl Timings {
         self.answering.get_or_insert_with(Instant::now);
     }
 
-    /// Records that the turn that began at `turn` is submitting its WAL writes and replies.
-    pub(crate) fn submitting(&mut self, turn: Instant, stages: &Stages) {
+    /// Records that the turn that began at `turn` is submitting its WAL writes and replies. Returns
+    /// the time, if it has read the clock.
+    pub(crate) fn submitting(&mut self, turn: Instant, stages: &Stages) -> Option<Instant> {
         let appended = self.appended > self.submitted;
         if !appended && self.answering.is_none() {
-            return;
+            return None;
         }
         let now = Instant::now();
         if appended {
@@ -44,6 +45,7 @@ impl Timings {
         if let Some(since) = self.answering.take() {
             stages.reply.record(now.saturating_duration_since(since));
         }
+        Some(now)
     }
 
     /// Records that the WAL is durable up to `mark`.

@@ -158,6 +158,9 @@ impl<S: Storage> Shard<S> {
     /// At the end of a turn, discards a restored state machine that the core did not accept, and
     /// starts the next restore. Returns whether the core has a new snapshot to accept.
     pub(in crate::shard) fn drop_unwanted(&mut self, io: &mut impl Effects) -> bool {
+        if self.snapshots.staging.is_none() && self.snapshots.arrived.is_empty() {
+            return false;
+        }
         let unwanted = self.snapshots.staging.take_if(|staging| staging.complete);
         self.snapshots.retired.extend(unwanted.map(|staging| staging.machine));
         self.stage_next(io);
