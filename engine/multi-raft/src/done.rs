@@ -48,7 +48,7 @@ impl<S: Storage> MultiRaft<S> {
     ///
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
-    #[inline]
+    #[inline(always)]
     pub fn applied(&mut self, group: GroupId, applied: Applied) -> Result<(), UnknownGroup> {
         let slot = self.router.slot(group).ok_or(UnknownGroup)?;
         if let Slot { core: Some(core), stopped: false, .. } = &mut self.slots[slot as usize] {

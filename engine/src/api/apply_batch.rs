@@ -40,6 +40,13 @@ impl Replies {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
         self.ends.clear();
+        if self.has_deferrals() {
+            self.clear_deferrals();
+        }
+    }
+
+    #[inline(never)]
+    fn clear_deferrals(&mut self) {
         self.deferred.clear();
         self.completed.clear();
         self.renewed.clear();

@@ -55,6 +55,7 @@ impl<S: Storage> Shard<S> {
 
     /// Applies the committed entries of a poll. They come in parts, and a group's parts are
     /// adjacent.
+    #[inline(never)]
     fn apply(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         let mut committed = ready.committed_entries.drain(..);
         for taken in 0.. {
@@ -109,10 +110,20 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns how many entries were applied before the slice was spent.
+    #[inline(always)]
     fn apply_entries(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) -> usize {
         if let Some(last) = entries.last() {
             self.note_commit(group, last.id, io);
         }
+        if entries.iter().all(|entry| entry.kind == EntryKind::Normal) {
+            return entries.len() - self.apply_commands(group, entries, io);
+        }
+        self.apply_mixed(group, entries, io)
+    }
+
+    /// Like [`Shard::apply_entries`], for entries that are not all commands.
+    #[cold]
+    fn apply_mixed(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) -> usize {
         let mut applied = 0;
         for run in entries.chunk_by(|a, b| a.kind == EntryKind::Normal && b.kind == a.kind) {
             let Entry { id, kind, .. } = run[0];
@@ -138,6 +149,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
+    #[inline(always)]
     fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Effects) {
         let Some(replica) = self.replicas.get(group) else { return };
         let is_leading = replica.leading;
@@ -209,6 +221,7 @@ impl<S: Storage> Shard<S> {
 
     /// Applies commands to one group, and serves pending reads at their positions in between.
     /// Returns how many commands are left when the slice is spent.
+    #[inline(always)]
     fn apply_commands(
         &mut self,
         group: GroupId,
@@ -298,6 +311,10 @@ impl<S: Storage> Shard<S> {
     /// Delivers the replies of the last batch, which has applied these entries.
     #[inline(never)]
     fn reply_to_applied(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
+        if let ([only], false) = (entries, self.replies.has_deferrals()) {
+            let Some(to) = self.claim(group, only.id, io) else { return };
+            return self.reply(to, Ok(Bytes::copy_from_slice(self.replies.reply(0))), io);
+        }
         let replies = std::mem::take(&mut self.replies);
         self.deliver_replies(group, entries, &replies, io, |shard, id, io| {
             shard.claim(group, id, io)

@@ -231,9 +231,9 @@ impl<S: Storage> Shard<S> {
     fn exceeds_unapplied_share(&self, group: GroupId) -> bool {
         let groups = self.backlog.parts.len() + self.disk.paused_groups();
         let share = 2 * self.limits.log_fill_bytes_max / groups.max(1);
-        let replica = self.raft.replica(group).zip(self.replicas.get(group));
-        replica.is_some_and(|(core, replica)| {
-            replica.applied.index < core.commit() && core.cached_log_bytes() > share
+        let core = self.raft.replica(group).filter(|core| core.cached_log_bytes() > share);
+        core.is_some_and(|core| {
+            self.replicas.get(group).is_some_and(|replica| replica.applied.index < core.commit())
         })
     }
 }

@@ -33,7 +33,7 @@ impl<S: Storage> Shard<S> {
         }
         self.metrics.messages_received.add(1);
         let is_usual = match &message {
-            Message::AppendEntries(_) => !self.is_disk_behind() && !self.is_overloaded(),
+            Message::AppendEntries(_) => !self.is_disk_behind() && !self.is_apply_behind(group),
             Message::AppendEntriesReply(_) | Message::Heartbeat(_) | Message::HeartbeatReply(_) => {
                 true
             }
