@@ -7,6 +7,7 @@
 mod detached;
 mod origin;
 mod relay;
+mod stream;
 mod wire;
 
 use std::collections::BTreeMap;

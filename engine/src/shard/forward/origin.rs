@@ -7,15 +7,14 @@
 //! A write is resent only after a refusal. If its outcome is lost, it is `Uncertain`. The timeouts
 //! detect a silent receiver: they do not run while the queue ahead of a request moves.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::detached::Detached;
+use super::stream::{Attempt, BACKOFF_TICKS_MAX, Outcomes, Queued, Stream};
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
-use crate::api::busy::BusyCause;
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
@@ -35,53 +34,6 @@ const REPLY_LOST_TIMEOUTS: u64 =
     DEFERRAL_TIMEOUTS + net::BUSY_GRACE_TIMEOUTS as u64 + ATTEMPT_TIMEOUTS;
 /// How long a request is retried, in election timeouts since it was queued.
 const RETRY_TIMEOUTS: u64 = 8;
-/// The longest pause between rounds, and between checks for a new leader, in ticks.
-const BACKOFF_TICKS_MAX: u64 = 10;
-
-/// A request that has no final outcome yet.
-#[derive(Debug)]
-struct Queued {
-    op: Op,
-    reply_to: ReplyTo,
-    retry_until: Tick,
-    attempted: bool,
-}
-
-#[derive(Debug)]
-struct Attempt {
-    id: u64,
-    lost_at: Tick,
-    extensions: u8,
-    request: Queued,
-    /// A later write of its caller has ended with an unknown outcome.
-    is_overtaken: bool,
-}
-
-/// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
-type Outcomes = VecDeque<(GroupId, u64, Option<Outcome>)>;
-
-/// The requests for one group. Exists only while there are any.
-#[derive(Debug, Default)]
-struct Stream {
-    /// The receiver of the current or latest round.
-    receiver: NodeId,
-    /// The leader hint when that round began.
-    leader: Option<NodeId>,
-    /// The pipeline of the current round, while more requests may join it.
-    round: Option<PipelineId>,
-    /// In flight, in ascending order of ID.
-    sent: VecDeque<Attempt>,
-    /// Failed in this round. While there are any, nothing is sent.
-    refused: Vec<Attempt>,
-    waiting: VecDeque<Queued>,
-    /// The latest refusal.
-    error: Option<RequestError>,
-    /// Rounds that failed since the last success.
-    failures: u64,
-    resume_at: Tick,
-    /// The key of its entry in `Origin::timers`.
-    timer: Tick,
-}
 
 /// The requests that this shard is forwarding.
 #[derive(Debug, Default)]
@@ -126,80 +78,6 @@ impl Origin {
         let Some(stream) = self.streams.get_mut(&group) else { return };
         self.timers.remove(&(std::mem::replace(&mut stream.timer, at), group));
         self.timers.insert((at, group));
-    }
-}
-
-impl Stream {
-    fn is_empty(&self) -> bool {
-        self.sent.is_empty() && self.refused.is_empty() && self.waiting.is_empty()
-    }
-
-    /// Ends the round without waiting for its outcomes.
-    fn abandon(&mut self, group: GroupId, outcomes: &mut Outcomes) {
-        self.round = None;
-        let lost = |sent: &Attempt| (group, sent.id, Some(Err(RequestError::LOST)));
-        outcomes.extend(self.sent.iter().map(lost));
-    }
-
-    /// Takes a request out of the round, because the receiver has applied it.
-    fn detach(&mut self, id: u64) -> Option<Queued> {
-        // For the round, that is a success.
-        self.settle(id, &Ok(Bytes::new()))
-    }
-
-    /// Returns the request if the outcome is final. An outcome that comes too late is ignored.
-    fn settle(&mut self, id: u64, outcome: &Outcome) -> Option<Queued> {
-        let index = self.sent.binary_search_by_key(&id, |attempt| attempt.id).ok()?;
-        let attempt = self.sent.remove(index)?;
-        let caller = attempt.request.reply_to.connection();
-        let is_own_write = |later: &Attempt| {
-            matches!(later.request.op, Op::Write(_))
-                && later.request.reply_to.connection() == caller
-        };
-        self.error = Some(match (outcome, &attempt.request.op) {
-            // Mail is sent again by its owner. Retrying it here would hold up the reads behind it.
-            (Err(error), _)
-                if error.busy_cause() == Some(BusyCause::DiskFull)
-                    && attempt.request.reply_to.is_mail() =>
-            {
-                return Some(attempt.request);
-            }
-            (Err(error), _) if error.is_retryable() => *error,
-            // A repeated read must not see a later write of its caller.
-            (Err(RequestError::Uncertain { .. }), Op::Read(_))
-                if !attempt.is_overtaken && !self.sent.range(index..).any(is_own_write) =>
-            {
-                RequestError::NoLeader
-            }
-            (Err(RequestError::Uncertain { .. }), Op::Write(_)) => {
-                for earlier in self.sent.range_mut(..index) {
-                    earlier.is_overtaken |= earlier.request.reply_to.connection() == caller;
-                }
-                return Some(attempt.request);
-            }
-            _ => {
-                if outcome.is_ok() {
-                    self.failures = 0;
-                    self.error = self.error.filter(|_| !self.refused.is_empty());
-                }
-                return Some(attempt.request);
-            }
-        });
-        self.refused.push(attempt);
-        None
-    }
-
-    /// Queues the refused requests again. The first retries are immediate: most follow a redirect.
-    fn end_round(&mut self, now: Tick) {
-        self.refused.sort_unstable_by_key(|attempt| attempt.id);
-        for attempt in self.refused.drain(..).rev() {
-            self.waiting.push_front(attempt.request);
-        }
-        self.round = None;
-        let is_busy = matches!(self.error, Some(RequestError::Busy { .. }));
-        let pause = (self.failures / 2).clamp(is_busy.into(), BACKOFF_TICKS_MAX);
-        self.resume_at = Tick(now.0 + pause);
-        self.failures += 1;
     }
 }
 
