@@ -116,11 +116,7 @@ impl Bulk {
                 out.extend_from_slice(&conf);
                 out.extend_from_slice(&piece.data);
             }
-            Self::Note(note) => {
-                assert!(note.len() <= NOTE_BYTES_MAX, "control message exceeds the size limit");
-                put(out, &[tag::NOTE, note.len() as u64]);
-                out.extend_from_slice(note);
-            }
+            Self::Note(note) => put_note(out, &[], note),
             Self::Answer(answer) => {
                 let next = answer.next.unwrap_or(u64::MAX);
                 let last = answer.last;
@@ -129,6 +125,17 @@ impl Bulk {
                 put(out, &words);
             }
         }
+        frame::seal(&mut out[start..], FrameKind::Bulk, 1);
+    }
+
+    /// Like [`Bulk::seal_into`] for the control message of `tag` and `rest`, without allocating it.
+    ///
+    /// # Panics
+    /// If the message exceeds [`NOTE_BYTES_MAX`].
+    pub fn seal_tagged_note(tag: u8, rest: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
+        put_note(out, &[tag], rest);
         frame::seal(&mut out[start..], FrameKind::Bulk, 1);
     }
 
@@ -176,6 +183,15 @@ impl Bulk {
             _ => Err(RecordError::UnknownKind { kind }),
         }
     }
+}
+
+#[inline]
+fn put_note(out: &mut Vec<u8>, prefix: &[u8], rest: &[u8]) {
+    let bytes = prefix.len() + rest.len();
+    assert!(bytes <= NOTE_BYTES_MAX, "control message exceeds the size limit");
+    put(out, &[tag::NOTE, bytes as u64]);
+    out.extend_from_slice(prefix);
+    out.extend_from_slice(rest);
 }
 
 fn put(out: &mut Vec<u8>, words: &[u64]) {

@@ -10,7 +10,6 @@ mod relay;
 mod stream;
 mod wire;
 
-use std::collections::BTreeMap;
 use std::mem::discriminant;
 
 use bytes::BytesMut;
@@ -21,7 +20,7 @@ use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
 pub use self::wire::ForwardingError;
-use self::wire::{Body, PAYLOAD_BYTES_MAX, Record};
+use self::wire::{Body, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record};
 use super::proposals::BUSY_RETRY;
 use super::replica::Replica;
 use super::{Effects, Shard};
@@ -65,8 +64,8 @@ impl Link {
 /// The forwarding state of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    /// The connected peers. A peer whose version cannot forward has no link.
-    links: BTreeMap<PeerShard, Option<Link>>,
+    /// The connected peers, sorted. A peer whose version cannot forward has no link.
+    links: Vec<(PeerShard, Option<Link>)>,
     sessions: u32,
     /// The node is shutting down, and refuses the requests of other nodes.
     refusing: bool,
@@ -77,21 +76,28 @@ pub(super) struct Forwarding {
 impl Forwarding {
     /// For a planted bug: whether a peer has confirmed an earlier read.
     pub(super) fn has_confirmed(&self) -> bool {
-        self.links.values().flatten().any(|link| link.confirmed.is_some())
+        self.links.iter().flat_map(|(_, link)| link).any(|link| link.confirmed.is_some())
     }
 
     fn session(&mut self, session: u32) -> Option<&mut Link> {
-        self.links.values_mut().flatten().find(|link| link.session == session)
+        self.links.iter_mut().find_map(|(_, link)| link.as_mut().filter(|it| it.session == session))
     }
 
     fn link(&mut self, peer: PeerShard) -> Option<&mut Link> {
-        self.links.get_mut(&peer)?.as_mut()
+        let place = self.place_of(peer).ok()?;
+        self.links[place].1.as_mut()
+    }
+
+    /// Where a peer is in `links`, or where it belongs.
+    fn place_of(&self, peer: PeerShard) -> Result<usize, usize> {
+        self.links.binary_search_by_key(&peer, |(peer, _)| *peer)
     }
 
     /// The link that carries the requests of `group` to `node`.
     fn link_to(&mut self, node: NodeId, group: GroupId) -> Option<&mut Link> {
-        let mut from_node = self.links.range_mut(PeerShard::from(node)..);
-        from_node.find(|(peer, _)| peer.serves(node, group))?.1.as_mut()
+        let first = self.links.partition_point(|(peer, _)| peer.node() < node);
+        let mut of_node = self.links[first..].iter_mut().take_while(|(it, _)| it.node() == node);
+        of_node.find(|(peer, _)| peer.holds(group))?.1.as_mut()
     }
 
     /// The nodes that are connected for `group`, and whether each can forward.
@@ -118,7 +124,8 @@ impl<S: Storage> Shard<S> {
             takes_terms: false,
             confirmed: None,
         };
-        self.forwarding.links.insert(node, supported.then_some(link));
+        let (Ok(place) | Err(place)) = self.forwarding.place_of(node);
+        self.forwarding.links.insert(place, (node, supported.then_some(link)));
     }
 
     /// The peer of a new connection accepts this node's term with each read.
@@ -129,7 +136,8 @@ impl<S: Storage> Shard<S> {
     }
 
     pub(super) fn close_forwarding(&mut self, node: PeerShard) {
-        if let Some(link) = self.forwarding.links.remove(&node).flatten() {
+        let Ok(place) = self.forwarding.place_of(node) else { return };
+        if let (_, Some(link)) = self.forwarding.links.remove(place) {
             self.forwarding.origin.peer_lost(node);
             self.forwarding.relays.peer_lost(node);
             self.pipelines.forget_session(link.session);
@@ -143,7 +151,11 @@ impl<S: Storage> Shard<S> {
             let Some(link) = link.as_mut().filter(|it| !it.output.is_empty()) else { continue };
             let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
             let sent = chunks.map(<[u8]>::len).sum();
-            consume(&mut link.output, sent);
+            if sent == link.output.len() && link.output.capacity() == RESERVED_BYTES_MIN {
+                link.output.clear();
+            } else {
+                consume(&mut link.output, sent);
+            }
             if sent >= CHUNK_BYTES {
                 (link.unread_bytes, link.backlog_until) = (0, backlog_until);
             }
@@ -181,7 +193,11 @@ impl<S: Storage> Shard<S> {
         }
         let (session, mut input) = (link.session, std::mem::take(&mut link.input));
         let mut confirmed = link.confirmed;
-        input.extend_from_slice(bytes);
+        if input.is_empty() {
+            input = bytes.into();
+        } else {
+            input.extend_from_slice(bytes);
+        }
         while let Some(record) = Record::take(&mut input)? {
             let Record { group, id, body } = record;
             match body {
@@ -271,7 +287,7 @@ impl<S: Storage> Shard<S> {
 
     /// Whether any bytes wait for [`Shard::flush_forwarding`].
     pub(crate) fn has_forwarding_output(&self) -> bool {
-        self.forwarding.links.values().flatten().any(|link| !link.output.is_empty())
+        self.forwarding.links.iter().flat_map(|(_, link)| link).any(|link| !link.output.is_empty())
     }
 
     /// Congests the link to `node`, and leaves `room` bytes for unread replies.

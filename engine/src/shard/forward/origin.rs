@@ -21,7 +21,7 @@ use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
 use crate::shard::deferred::DEFERRAL_TIMEOUTS;
 use crate::shard::proposals::BUSY_RETRY;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Effects, Shard, earliest};
 
 /// How long the oldest attempt of a round may take, in election timeouts.
 pub(super) const ATTEMPT_TIMEOUTS: u64 = 6;
@@ -39,7 +39,11 @@ const RETRY_TIMEOUTS: u64 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Origin {
     streams: BTreeMap<GroupId, Box<Stream>>,
-    /// When each stream must be advanced.
+    /// The streams to advance in the next turn.
+    due: Vec<GroupId>,
+    /// Takes the place of a stream while that is advanced.
+    placeholder: Option<Box<Stream>>,
+    /// When each stream must be advanced at the latest.
     timers: BTreeSet<(Tick, GroupId)>,
     /// Outcomes to handle in the next turn, in order of arrival.
     outcomes: Outcomes,
@@ -73,12 +77,6 @@ impl Origin {
         }
         self.abandon_deferred(|receiver, group| peer.serves(receiver, group));
     }
-
-    fn schedule(&mut self, group: GroupId, at: Tick) {
-        let Some(stream) = self.streams.get_mut(&group) else { return };
-        self.timers.remove(&(std::mem::replace(&mut stream.timer, at), group));
-        self.timers.insert((at, group));
-    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -96,8 +94,10 @@ impl<S: Storage> Shard<S> {
             return self.reject(group, reply_to, RequestError::TooLarge, io);
         }
         // A group without a quorum can fill the budget. Other groups still get one request each.
-        let budgets = if origin.streams.contains_key(&group) { 1 } else { 2 };
-        if origin.bytes > self.limits.parked_bytes_max.saturating_mul(budgets)
+        let has_requests = || origin.streams.get(&group).is_some_and(|it| !it.is_empty());
+        let budget = self.limits.parked_bytes_max;
+        if origin.bytes > budget
+            && (origin.bytes > budget.saturating_mul(2) || has_requests())
             && (!reply_to.is_mail() || reply_to.is_datagram())
         {
             return self.refuse(group, reply_to, BUSY_RETRY, io);
@@ -106,7 +106,7 @@ impl<S: Storage> Shard<S> {
         let waiting = &mut origin.streams.entry(group).or_default().waiting;
         waiting.push_back(Queued { op, reply_to, retry_until, attempted: false });
         if waiting.len() == 1 {
-            origin.schedule(group, self.now);
+            origin.due.push(group);
         }
     }
 
@@ -117,15 +117,57 @@ impl<S: Storage> Shard<S> {
 
     /// When `advance_forwarding` has work next.
     pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
-        let Origin { outcomes, timers, .. } = &self.forwarding.origin;
-        let next = if outcomes.is_empty() { timers.first().map(|t| t.0) } else { Some(self.now) };
-        let deferred = self.forwarding.origin.deferred.next_deadline();
-        next.into_iter().chain(deferred).chain(self.forwarding.relays.next_deadline()).min()
+        let Origin { outcomes, due, timers, deferred, .. } = &self.forwarding.origin;
+        let is_due = !outcomes.is_empty() || !due.is_empty();
+        let next = if is_due { Some(self.now) } else { timers.first().map(|(at, _)| *at) };
+        earliest([next, deferred.next_deadline(), self.forwarding.relays.next_deadline()])
     }
 
     /// Delivers outcomes, and sends the requests that are due.
     pub(in crate::shard) fn advance_forwarding(&mut self, io: &mut impl Effects) {
         self.settle_forwarded(io);
+        if self.forwarding.origin.deferred.next_deadline().is_some_and(|at| at <= self.now) {
+            self.expire_detached(io);
+        }
+        if self.forwarding.relays.next_deadline().is_some() {
+            self.expire_relays(self.now, io);
+        }
+        let Origin { timers, due, .. } = &mut self.forwarding.origin;
+        while timers.first().is_some_and(|(at, _)| *at <= self.now) {
+            due.extend(timers.pop_first().map(|(_, group)| group));
+        }
+        // Groups are served in ascending order.
+        due.sort_unstable_by(|a, b| b.cmp(a));
+        due.dedup();
+        while let Some(group) = self.forwarding.origin.due.pop() {
+            self.advance_and_schedule(group, io);
+        }
+    }
+
+    fn advance_and_schedule(&mut self, group: GroupId, io: &mut impl Effects) {
+        let origin = &mut self.forwarding.origin;
+        let Some(place) = origin.streams.get_mut(&group) else { return };
+        let mut stream = std::mem::replace(place, origin.placeholder.take().unwrap_or_default());
+        let next = self.advance_stream(group, &mut stream, io);
+        let origin = &mut self.forwarding.origin;
+        let next = next.map(|at| at.max(Tick(self.now.0 + 1)));
+        // A timer that is too early does no harm, so most requests change none.
+        if stream.timer.zip(next).is_none_or(|(timer, next)| timer <= self.now || next < timer) {
+            if let Some(old) = std::mem::replace(&mut stream.timer, next) {
+                origin.timers.remove(&(old, group));
+            }
+            origin.timers.extend(next.map(|at| (at, group)));
+        }
+        origin.placeholder = match next {
+            Some(_) => origin.streams.insert(group, stream),
+            None => origin.streams.remove(&group),
+        };
+        debug_assert!(origin.placeholder.as_ref().is_some_and(|it| it.is_empty()));
+    }
+
+    /// Gives up on the deferred replies that are overdue.
+    #[cold]
+    fn expire_detached(&mut self, io: &mut impl Effects) {
         for (id, receiver, group) in Vec::from_iter(self.forwarding.origin.deferred.due(self.now)) {
             let (excused, origin) =
                 (self.backlog_until(receiver, group), &mut self.forwarding.origin);
@@ -136,18 +178,6 @@ impl<S: Storage> Shard<S> {
             }
         }
         self.settle_forwarded(io);
-        self.expire_relays(self.now, io);
-        while let Some(&(at, group)) = self.forwarding.origin.timers.first() {
-            if at > self.now {
-                break;
-            }
-            self.forwarding.origin.timers.pop_first();
-            let Some(mut stream) = self.forwarding.origin.streams.remove(&group) else { continue };
-            if let Some(next) = self.advance_stream(group, &mut stream, io) {
-                self.forwarding.origin.streams.insert(group, stream);
-                self.forwarding.origin.schedule(group, next.max(Tick(self.now.0 + 1)));
-            }
-        }
     }
 
     /// The shard stops: gives every queued request its outcome.
@@ -158,6 +188,7 @@ impl<S: Storage> Shard<S> {
         self.settle_forwarded(io);
         self.expire_relays(Tick(u64::MAX), io);
         self.forwarding.origin.timers.clear();
+        self.forwarding.origin.due.clear();
         for (group, mut stream) in std::mem::take(&mut self.forwarding.origin.streams) {
             stream.end_round(self.now);
             for request in stream.waiting {
@@ -167,7 +198,14 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Delivers the outcomes that have come, from other nodes or from this shard's own groups.
+    #[inline]
     pub(in crate::shard) fn settle_forwarded(&mut self, io: &mut impl Effects) {
+        if !self.forwarding.origin.outcomes.is_empty() {
+            self.settle_outcomes(io);
+        }
+    }
+
+    fn settle_outcomes(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
             let lost_at = self.after_timeouts(REPLY_LOST_TIMEOUTS);
             let next_lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
@@ -189,10 +227,9 @@ impl<S: Storage> Shard<S> {
                 None => stream.detach(id),
             };
             if stream.is_empty() {
-                origin.timers.remove(&(stream.timer, group));
-                origin.streams.remove(&group);
+                stream.reset();
             } else if stream.sent.is_empty() {
-                origin.schedule(group, self.now);
+                origin.due.push(group);
             }
             match (finished, outcome) {
                 (Some(request), Some(outcome)) => {
@@ -313,11 +350,13 @@ impl<S: Storage> Shard<S> {
             Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
             _ => stream.leader.filter(|_| stream.failures % 2 == 0),
         };
-        let hinted = nodes.clone().find(|node| Some(*node) == hint);
+        if let Some(hinted) = nodes.clone().find(|node| Some(*node) == hint) {
+            return hinted;
+        }
         let runs = self.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
         let votes = runs && self.voters(self.resolve(group)).contains(&self.node);
         let turn = if votes { 0 } else { (stream.failures / 2) as usize % nodes.clone().count() };
-        hinted.or_else(|| nodes.clone().nth(turn)).unwrap_or(self.node)
+        nodes.clone().nth(turn).unwrap_or(self.node)
     }
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {

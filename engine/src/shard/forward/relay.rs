@@ -43,7 +43,11 @@ pub(super) struct Relays {
 }
 
 impl Relays {
+    #[inline]
     pub(super) fn next_deadline(&self) -> Option<Tick> {
+        if self.pending.is_empty() {
+            return None;
+        }
         self.pending.values().map(|relayed| relayed.deadline).min()
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Attempt {
 /// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
 pub(super) type Outcomes = VecDeque<(GroupId, u64, Option<Outcome>)>;
 
-/// The requests for one group. Exists only while there are any.
+/// The requests for one group. Without any, it is kept for reuse until its timer fires.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     /// The receiver of the current or latest round.
@@ -55,12 +55,17 @@ pub(super) struct Stream {
     pub(super) failures: u64,
     pub(super) resume_at: Tick,
     /// The key of its entry in `Origin::timers`.
-    pub(super) timer: Tick,
+    pub(super) timer: Option<Tick>,
 }
 
 impl Stream {
     pub(super) fn is_empty(&self) -> bool {
         self.sent.is_empty() && self.refused.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Makes an empty stream like a new one, except for its memory and timer.
+    pub(super) fn reset(&mut self) {
+        (self.round, self.error, self.failures, self.resume_at) = (None, None, 0, Tick(0));
     }
 
     /// Ends the round without waiting for its outcomes.
@@ -78,6 +83,10 @@ impl Stream {
 
     /// Returns the request if the outcome is final. An outcome that comes too late is ignored.
     pub(super) fn settle(&mut self, id: u64, outcome: &Outcome) -> Option<Queued> {
+        if outcome.is_ok() && self.error.is_none() && self.sent.front()?.id == id {
+            self.failures = 0;
+            return self.sent.pop_front().map(|attempt| attempt.request);
+        }
         let index = self.sent.binary_search_by_key(&id, |attempt| attempt.id).ok()?;
         let attempt = self.sent.remove(index)?;
         let caller = attempt.request.reply_to.connection();

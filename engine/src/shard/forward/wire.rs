@@ -57,8 +57,8 @@ pub(super) enum Body {
     Term(Term),
 }
 
-/// An idle link has no buffer, and growing one from nothing takes several reallocations.
-const RESERVED_BYTES_MIN: usize = 512;
+/// The size of a new output buffer. An idle link keeps no larger one.
+pub(super) const RESERVED_BYTES_MIN: usize = 1024;
 
 impl Record {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -86,11 +86,9 @@ impl Record {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a forwarded payload is bounded");
         let bytes_min = if out.is_empty() { RESERVED_BYTES_MIN } else { 0 };
         out.reserve(bytes_min.max(HEADER_BYTES + payload.len()));
-        out.put_u32_le(payload.len() as u32);
-        out.put_slice(&[kind, detail]);
-        out.put_u16_le(pipeline);
-        out.put_u64_le(self.group.0);
-        out.put_u64_le(self.id);
+        let kinds = u64::from(kind) | u64::from(detail) << 8 | u64::from(pipeline) << 16;
+        let header = [payload.len() as u64 | kinds << 32, self.group.0, self.id];
+        out.put_slice(header.map(u64::to_le_bytes).as_flattened());
         out.put_slice(payload);
     }
 

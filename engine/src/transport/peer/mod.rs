@@ -253,10 +253,10 @@ impl PeerConnections {
     /// Queues a part of the forwarding stream, or returns false if it must wait. Uses at most half
     /// of the bulk queue, which leaves room for snapshots and control messages.
     pub(crate) fn push_forwarding(&mut self, to: PeerShard, bytes: &[u8]) -> bool {
-        self.established(to).is_some_and(|c| {
-            c.bulk.len() + bytes.len() <= BULK_BYTES_MAX / 2
-                && c.push_bulk(&Bulk::Note([&[net::FORWARDING_TAG], bytes].concat().into()))
-        })
+        let connection = self.established(to).filter(|c| c.features & net::FEATURE_NOTES != 0);
+        let bulk = connection.map(|c| &mut c.bulk);
+        let bulk = bulk.filter(|bulk| bulk.len() + bytes.len() <= BULK_BYTES_MAX / 2);
+        bulk.map(|bulk| Bulk::seal_tagged_note(net::FORWARDING_TAG, bytes, bulk)).is_some()
     }
 
     /// Returns the bytes that a new bulk frame would wait behind, or `None` if the connection is
