@@ -41,7 +41,11 @@ impl<S: Storage> Shard<S> {
 
     /// Starts one ReadIndex round per group that received reads in this turn.
     pub(super) fn request_read_indexes(&mut self, io: &mut impl Effects) {
-        for group in std::mem::take(&mut self.reads_open) {
+        if self.reads_open.is_empty() {
+            return;
+        }
+        let mut groups = std::mem::take(&mut self.reads_open);
+        for group in groups.drain(..) {
             let Some(replica) = self.replica(group) else { continue };
             let mut reads = std::mem::take(&mut replica.reads_open);
             while let Some(kind) = reads.front().map(kind_of) {
@@ -76,6 +80,8 @@ impl<S: Storage> Shard<S> {
                 }
             }
         }
+        groups.append(&mut self.reads_open);
+        self.reads_open = groups;
     }
 
     /// Starts the batch `id`, whose origin has confirmed the read `by`. That also confirms the
