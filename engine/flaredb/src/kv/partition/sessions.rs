@@ -33,6 +33,8 @@ const BYTES_MAX: usize = 16 << 20;
 /// A checked write with a longer reply is refused, and that of a plain write is not kept. A session
 /// with all its replies is one chunk of a snapshot.
 pub(in crate::kv) const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// A busy session is moved in the order of use only this often.
+const LISTED_LAG_MS: u64 = 1000;
 /// Forgotten sessions freed with each entry.
 const FORGOTTEN_PER_ENTRY: usize = 8;
 
@@ -74,6 +76,7 @@ impl Numbered {
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Sessions {
     known: BTreeMap<u64, Session>,
+    /// [`Session::listed`] and the ID of each.
     by_use: BTreeSet<(u64, u64)>,
     bytes: usize,
     /// The highest number of those that were forgotten.
@@ -83,12 +86,13 @@ pub(in crate::kv) struct Sessions {
 impl Sessions {
     fn take(&mut self, number: u64) -> Option<Session> {
         let session = self.known.remove(&number)?;
-        self.by_use.remove(&(session.used, number));
+        self.by_use.remove(&(session.listed, number));
         self.bytes -= session.bytes();
         Some(session)
     }
 
-    fn put(&mut self, number: u64, session: Session) {
+    fn put(&mut self, number: u64, mut session: Session) {
+        session.listed = session.used;
         self.bytes += session.bytes();
         self.by_use.insert((session.used, number));
         self.known.insert(number, session);
@@ -106,8 +110,9 @@ impl Sessions {
             self.put(number, Session::new(slot));
             return self.admit(once, slot, now, reply);
         };
-        if session.used != now {
-            self.by_use.remove(&(std::mem::replace(&mut session.used, now), number));
+        session.used = now;
+        if now.wrapping_sub(session.listed) > LISTED_LAG_MS {
+            self.by_use.remove(&(std::mem::replace(&mut session.listed, now), number));
             self.by_use.insert((now, number));
         }
         self.bytes -= session.bytes();
@@ -138,12 +143,7 @@ impl Sessions {
     /// entry with this stamp.
     pub(super) fn forget_idle(&mut self, clock: u64, stamp: u64) {
         for _ in 0..FORGOTTEN_PER_ENTRY {
-            let oldest = self.by_use.first().copied();
-            let idle = oldest.filter(|(used, _)| used.saturating_add(IDLE_MS) < clock);
-            let Some((mut session, number)) = idle.and_then(|(_, n)| Some((self.take(n)?, n)))
-            else {
-                return;
-            };
+            let Some((number, mut session)) = self.take_idle(clock) else { return };
             if number >> SESSION_BITS <= stamp {
                 self.forgotten = self.forgotten.max(number);
             } else {
@@ -151,6 +151,21 @@ impl Sessions {
                 session.used = clock;
                 self.put(number, session);
             }
+        }
+    }
+
+    /// Takes the least recently used session if it has expired. The result does not depend on
+    /// [`Session::listed`], which differs between replicas.
+    #[inline]
+    fn take_idle(&mut self, clock: u64) -> Option<(u64, Session)> {
+        loop {
+            let is_due = |(listed, _): &&(u64, u64)| listed.saturating_add(IDLE_MS) < clock;
+            let (listed, number) = *self.by_use.first().filter(is_due)?;
+            let session = self.take(number)?;
+            if session.used == listed {
+                return Some((number, session));
+            }
+            self.put(number, session);
         }
     }
 
@@ -177,7 +192,7 @@ impl Sessions {
         true
     }
 
-    /// The group time after which the least recently used session expires.
+    /// No session expires until after this group time. It may be [`LISTED_LAG_MS`] early.
     pub(super) fn first_deadline(&self) -> Option<u64> {
         self.by_use.first().map(|(used, _)| used.saturating_add(IDLE_MS))
     }
@@ -238,7 +253,7 @@ impl Sessions {
             if is_needed {
                 *bytes += session.bytes();
             } else {
-                by_use.remove(&(session.used, *number));
+                by_use.remove(&(session.listed, *number));
             }
             is_needed
         });
@@ -334,6 +349,27 @@ impl Partition {
     pub(in crate::kv) fn forget(&mut self, number: u64) {
         if self.sessions.remove(number) {
             self.track(|tracker| tracker.session_closed(number));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_expire_alike_on_a_replica_that_has_restored_them() {
+        let (mut live, mut restored) = (Sessions::default(), Sessions::default());
+        for (session, now) in (1..=30).chain((1..=30).rev()).zip(5000..) {
+            let once = Numbered { session, write: now, first: now, is_checked: false };
+            assert!(live.admit(once, None, now, &mut Vec::new()));
+        }
+        assert!(live.encoded().all(|it| restored.restore(&it.bytes, it.has_slots)));
+        for (clock, left) in [(5030, 30), (5033, 27), (5050, 19), (5050, 11), (5050, 10)] {
+            for sessions in [&mut live, &mut restored] {
+                sessions.forget_idle(IDLE_MS + clock, IDLE_MS + clock);
+                assert!(sessions.known.keys().copied().eq(1..=left));
+            }
         }
     }
 }

@@ -20,6 +20,8 @@ pub(in crate::kv) const OVERHEAD_BYTES: usize = 64;
 pub(in crate::kv) struct Session {
     /// When it was used last.
     pub(in crate::kv) used: u64,
+    /// Its place in the order of use: a time at or shortly before `used`. Not replicated.
+    pub(in crate::kv) listed: u64,
     /// The client has the answers to all writes before this one.
     first: u64,
     /// Contains the slot of every write so far. `None` until one has recorded its slot.
