@@ -143,11 +143,23 @@ impl<'a> Reader<'a> {
     pub(in crate::kv) fn varint(&mut self) -> Option<u64> {
         match self.0 {
             [0..0x80, ..] => self.u8().map(u64::from),
+            [low, high @ 0..0x80, rest @ ..] => {
+                self.0 = rest;
+                Some(u64::from(low & 0x7f) | u64::from(*high) << 7)
+            }
             _ => self.long_varint(),
         }
     }
 
     fn long_varint(&mut self) -> Option<u64> {
+        // A session ID has nine bytes.
+        if let Some((word, [last @ 0..0x80, rest @ ..])) = self.0.split_first_chunk() {
+            let word = u64::from_le_bytes(*word);
+            if !word & 0x8080_8080_8080_8080 == 0 {
+                self.0 = rest;
+                return Some(pack_septets(word) | u64::from(*last) << 56);
+            }
+        }
         let mut n = 0u64;
         for place in 0..10 {
             let byte = *self.0.get(place)?;
@@ -222,4 +234,11 @@ impl<'a> List<'a> {
         let mut items = self.iter();
         std::iter::from_fn(move || Some((items.next()?, items.next()?)))
     }
+}
+
+/// Joins the low seven bits of each byte.
+fn pack_septets(word: u64) -> u64 {
+    let pairs = word & 0x007f_007f_007f_007f | (word & 0x7f00_7f00_7f00_7f00) >> 1;
+    let halves = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
+    halves & 0x0fff_ffff | halves >> 32 << 28
 }
