@@ -51,7 +51,7 @@ impl SlotRange {
 /// between the first `{` and the next `}`. If it is missing or empty, the whole key is hashed.
 #[must_use]
 pub fn slot_of(key: &[u8]) -> u16 {
-    let hashed = match key.iter().position(|b| *b == b'{') {
+    let hashed = match memchr::memchr(b'{', key) {
         Some(open) => match key[open + 1..].iter().position(|b| *b == b'}') {
             Some(length) if length > 0 => &key[open + 1..open + 1 + length],
             _ => key,

@@ -39,7 +39,7 @@ struct Command {
     op: Op,
     /// In ascending order, and not empty.
     slots: SlotList,
-    /// `None` if it must run alone.
+    /// `None` if it must run alone, or is [unshaped](Forwarded::has_unshaped).
     shape: Option<Shape>,
     /// The connection had order per key when it sent the command.
     orders_per_key: bool,
@@ -58,6 +58,8 @@ struct Flight {
 pub(super) struct Forwarded {
     /// In send order.
     waiting: VecDeque<Command>,
+    /// The only command has one key and no script, so it needs no shape until another joins it.
+    has_unshaped: bool,
     flights: Vec<Flight>,
     slow_scripts: SlowScripts,
     /// A run has failed so that later commands could overtake it or its retry.
@@ -95,7 +97,8 @@ impl Connection {
 
     /// Queues the current command. Its reply may have up to `values` values.
     pub(super) fn forward(&mut self, op: Op, values: usize, context: &mut ProtocolContext<'_>) {
-        let (keys, mut slots) = Envelope::of_op(&op).slots();
+        let request = Envelope::of_op(&op);
+        let (keys, mut slots) = request.slots();
         if slots.len() > 1 && keys > KEYS_MAX {
             self.abandon_watching();
             return self.refuse(&CommandError::MANY_KEYS, context);
@@ -106,7 +109,14 @@ impl Connection {
         if self.order.has_fences() && self.refuse_if_fenced(&self.groups_of(&slots), context) {
             return self.abandon_watching();
         }
-        let (shape, writes) = (Shape::of(&op, keys), matches!(op, Op::Write(_)));
+        let is_unshaped = !self.forwarded.is_busy() && keys == 1 && !request.has_script();
+        if std::mem::replace(&mut self.forwarded.has_unshaped, is_unshaped) {
+            if let Some(first) = self.forwarded.waiting.front_mut() {
+                first.shape = Shape::of(&first.op, 1);
+            }
+        }
+        let shape = if is_unshaped { None } else { Shape::of(&op, keys) };
+        let writes = matches!(op, Op::Write(_));
         let orders_per_key = self.session.orders_per_key();
         let command = Command { ticket: self.ticket(), op, slots, shape, orders_per_key };
         self.push(0, Route::default(), values, writes, State::Outstanding);
@@ -127,6 +137,11 @@ impl Connection {
     #[inline]
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
         while self.forwarded.is_busy() && self.forwarded.flights.is_empty() {
+            if self.forwarded.waiting.len() == 1 {
+                let only = Vec::from_iter(self.forwarded.waiting.pop_front());
+                self.start_run(only, true, context);
+                continue;
+            }
             let by_group = self.take_runs_by_group(context.view());
             if by_group.is_empty() {
                 let length = self.run_length(context.view());
@@ -140,7 +155,7 @@ impl Connection {
     /// With order per key, takes the first commands as long as each stays in one group.
     fn take_runs_by_group(&mut self, view: &NodeView) -> BTreeMap<GroupId, Vec<Command>> {
         let (mut runs, waiting) = (BTreeMap::<_, Vec<_>>::new(), &mut self.forwarded.waiting);
-        if waiting.len() == 1 || !self.server.supports_0_1_1(view) {
+        if !self.server.supports_0_1_1(view) {
             return runs;
         }
         // Another thread may change the table meanwhile, and a slot must stay in one run.
@@ -190,7 +205,7 @@ impl Connection {
     /// Counts the first command, and those after it that form a batch with it.
     fn run_length(&self, view: &NodeView) -> usize {
         let (all, first) = (&self.forwarded.waiting, &self.forwarded.waiting[0]);
-        let Some(own) = first.shape.filter(|_| all.len() > 1) else { return 1 };
+        let Some(own) = first.shape else { return 1 };
         let (mut length, mut total, checks) = (1, own, self.server.supports_0_1_1(view));
         for next in all.iter().skip(1) {
             // The leader evaluates scripts in one slot, which is faster than a larger batch.
