@@ -14,7 +14,6 @@ use raft_core::{GroupId, Storage, Tick};
 
 use super::replica::Parked;
 use super::{Effects, Shard};
-use crate::api::busy::BusyCause;
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::reply::ReplyTo;
 use crate::api::request::Op;
@@ -55,8 +54,8 @@ impl<S: Storage> Shard<S> {
         until: Option<Tick>,
         io: &mut impl Effects,
     ) {
-        if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
-            return self.refuse(group, to, BusyCause::DiskFull.retry_after(), io);
+        if let Some(cause) = self.lack_of_space(group) {
+            return self.refuse(group, to, cause.retry_after(), io);
         }
         self.evaluations.groups.insert(group);
         self.park(group, op, to, until.or(Some(self.after_timeouts(WAIT_TIMEOUTS))), io);

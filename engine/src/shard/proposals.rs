@@ -146,9 +146,7 @@ impl<S: Storage> Shard<S> {
             self.reject(group, to, error, io);
         } else if self.cuts.is_paused() {
             return Some(to);
-        } else if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
-            let is_slow = self.persistence.awaits_segment();
-            let cause = if is_slow { BusyCause::WalBacklog } else { BusyCause::DiskFull };
+        } else if let Some(cause) = self.lack_of_space(group) {
             self.refuse(group, to, cause.retry_after(), io);
         } else if self.persistence.bytes() > self.limits.log_fill_bytes_max {
             self.refuse(group, to, BusyCause::WalBacklog.retry_after(), io);
@@ -184,6 +182,16 @@ impl<S: Storage> Shard<S> {
             }
         }
         None
+    }
+
+    /// Returns why a group cannot log a write now, if a WAL lacks space.
+    #[inline]
+    pub(super) fn lack_of_space(&mut self, group: GroupId) -> Option<BusyCause> {
+        if self.persistence.awaits_segment() {
+            return Some(BusyCause::WalBacklog);
+        }
+        (self.persistence.is_stuck() || self.waits_for_full_disks(group))
+            .then_some(BusyCause::DiskFull)
     }
 
     pub(crate) fn refuse(
