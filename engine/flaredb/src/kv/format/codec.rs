@@ -242,3 +242,21 @@ fn pack_septets(word: u64) -> u64 {
     let halves = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
     halves & 0x0fff_ffff | halves >> 32 << 28
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn varints_of_every_length_round_trip_and_their_prefixes_are_refused() {
+        let patterns = [u64::MAX, 1 << 63, 0x9e37_79b9_7f4a_7c15];
+        for number in (0..64).flat_map(|shift| patterns.map(|it| it >> shift)) {
+            let mut bytes = Vec::new();
+            put_varint(&mut bytes, number);
+            assert_eq!(Reader(&bytes[..bytes.len() - 1]).varint(), None);
+            bytes.extend([1; 9]);
+            let mut reader = Reader(&bytes);
+            assert_eq!((reader.varint(), reader.0.len()), (Some(number), 9));
+        }
+    }
+}
