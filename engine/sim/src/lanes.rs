@@ -55,6 +55,8 @@ struct Lane {
     inbox: Inbox,
     beat: Option<Beat>,
     beat_reply: Option<BeatReply>,
+    /// The last reply received, for a planted bug.
+    received_reply: Option<BeatReply>,
     bulk: Vec<u8>,
     asking: bool,
     unheard_since: Option<Nanos>,
@@ -91,6 +93,7 @@ impl Lane {
             inbox: Inbox::new(),
             beat: None,
             beat_reply: None,
+            received_reply: None,
             bulk: Vec::new(),
             asking: false,
             unheard_since: None,
@@ -247,7 +250,21 @@ impl Lanes {
 
     /// What a node said for all groups, behind its messages.
     pub(crate) fn next_node_message(&mut self, from: PeerShard) -> Option<NodeMessage> {
-        self.lanes.iter_mut().find(|l| l.peer == from)?.inbox.take_node_message()
+        let lane = self.lanes.iter_mut().find(|l| l.peer == from)?;
+        let message = lane.inbox.take_node_message()?;
+        if let NodeMessage::BeatReply(reply) = &message {
+            lane.received_reply = Some(reply.clone());
+        }
+        Some(message)
+    }
+
+    /// For a planted bug: each peer's last reply, with the number of the unsent heartbeat.
+    pub(crate) fn repeated_replies(&self) -> impl Iterator<Item = (PeerShard, NodeMessage)> {
+        self.lanes.iter().filter_map(|lane| {
+            let beat = lane.beat.as_ref().filter(|beat| beat.changes.is_empty())?;
+            let reply = BeatReply { seq: beat.seq, ..lane.received_reply.clone()? };
+            Some((lane.peer, NodeMessage::BeatReply(reply)))
+        })
     }
 
     /// Puts a snapshot or a control message on the lanes that `is_for` selects.

@@ -117,7 +117,7 @@ pub(crate) struct Messaging {
 }
 
 impl Cluster {
-    fn has_planted(&self, plant: MessagingPlant) -> bool {
+    pub(crate) fn has_planted(&self, plant: MessagingPlant) -> bool {
         self.plan.messaging.is_some_and(|plan| plan.plant == Some(plant))
     }
 

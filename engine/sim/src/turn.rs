@@ -19,7 +19,7 @@ use crate::disk::{Flying, GroupStorage, Stage};
 use crate::effects::Effects;
 use crate::faults::Step;
 use crate::lanes::Wire;
-use crate::messaging::Submission;
+use crate::messaging::{MessagingPlant, Submission};
 use crate::node::{Host, Input, TICK};
 use crate::oracle::Note;
 use crate::plant::Plant;
@@ -65,6 +65,10 @@ impl Cluster {
             }
             shard.turn(io)
         });
+        if self.has_planted(MessagingPlant::EarlierBeatReplyConfirms) {
+            let replies = host.lanes.repeated_replies();
+            replies.for_each(|(peer, reply)| host.shard.step_peer_shard(peer, reply));
+        }
         host.flush_repair();
         let stopped = host.shard.has_failed();
         self.nodes[place].host = Some(host);

@@ -32,13 +32,19 @@ pub enum MessagingPlant {
     FollowerReadJoinsRound,
     /// A read is confirmed by a term that a follower sent before the read arrived.
     TermReadTooEarly,
+    /// The reply to an earlier coalesced heartbeat counts for the one that a read has just caused.
+    EarlierBeatReplyConfirms,
 }
 
 impl MessagingPlant {
     /// Returns the seed budget: a seed in `0..seeds()` must detect this bug.
     #[must_use]
     pub fn seeds(self) -> u64 {
-        if self.in_follower_reads().is_some() { 200 } else { 20 }
+        if self == Self::EarlierBeatReplyConfirms || self.in_follower_reads().is_some() {
+            200
+        } else {
+            20
+        }
     }
 
     /// Returns the engine's bug, if this one is planted in the scenario with follower reads.

@@ -82,6 +82,7 @@ fn messaging_bugs_are_found() {
         (MessagingPlant::FollowerReadSkipsWait, "Linearizability"),
         (MessagingPlant::FollowerReadJoinsRound, "Linearizability"),
         (MessagingPlant::TermReadTooEarly, "Linearizability"),
+        (MessagingPlant::EarlierBeatReplyConfirms, "Linearizability"),
     ] {
         let mut scenario = Scenario::default();
         scenario.messaging_plant = Some(plant);
