@@ -17,7 +17,11 @@ use crate::record::{BLOCK_BYTES, whole_blocks};
 pub(crate) struct Block([u8; BLOCK_BYTES]);
 
 /// A block-aligned, zero-initialized buffer whose length is a whole number of blocks.
-pub struct Blocks(Memory);
+pub struct Blocks {
+    memory: Memory,
+    /// For a slab: how many bytes at the start of each block may differ from zero.
+    dirty: Vec<u16>,
+}
 
 enum Memory {
     Small(Vec<Block>),
@@ -36,20 +40,34 @@ impl Blocks {
     pub fn zeroed(bytes: usize) -> Self {
         let bytes = whole_blocks(bytes);
         let huge = if bytes < HUGE_BYTES { None } else { MmapMut::map_anon(bytes).ok() };
-        Self(match huge {
+        let memory = match huge {
             Some(map) => {
                 // Without huge page support, the mapping uses small pages.
                 let _ = map.advise(Advice::HugePage);
                 Memory::Huge(map)
             }
             None => Memory::Small(vec![Block::zeroed(); bytes / BLOCK_BYTES]),
-        })
+        };
+        Self { memory, dirty: Vec::new() }
+    }
+
+    /// Zeroes the rest of the last block of a batch. Most of it is still zero after small batches,
+    /// and writing it would evict more useful data from the CPU cache. Call it for every write.
+    fn pad(&mut self, start: usize, used: usize) {
+        let (end, last) = (start + used, (start + used - 1) / BLOCK_BYTES);
+        if self.dirty.len() <= last {
+            self.dirty.resize(self.len() / BLOCK_BYTES, 0);
+        }
+        self.dirty[start / BLOCK_BYTES..last].fill(BLOCK_BYTES as u16);
+        let block = last * BLOCK_BYTES;
+        let dirty = usize::from(std::mem::replace(&mut self.dirty[last], (end - block) as u16));
+        self.bytes_mut()[end..end.max(block + dirty)].fill(0);
     }
 
     /// Returns the buffer.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        match &self.0 {
+        match &self.memory {
             Memory::Small(blocks) => bytemuck::cast_slice(blocks),
             Memory::Huge(map) => map,
         }
@@ -58,7 +76,7 @@ impl Blocks {
     /// Returns the buffer, mutably.
     #[must_use]
     pub fn bytes_mut(&mut self) -> &mut [u8] {
-        match &mut self.0 {
+        match &mut self.memory {
             Memory::Small(blocks) => bytemuck::cast_slice_mut(blocks),
             Memory::Huge(map) => map,
         }
@@ -134,6 +152,7 @@ impl Arena {
         let mut blocks = self.allocate_slab(len);
         if let Some(open) = self.open().get(..used) {
             blocks.bytes_mut()[..used].copy_from_slice(open);
+            self.pad_open(used);
         }
         self.bytes += blocks.len();
         self.slabs.push_back(Slab { blocks, busy: 0 });
@@ -238,8 +257,16 @@ impl Arena {
         }
     }
 
-    /// Ends the open batch after `len` bytes. The next batch starts right after it.
-    pub(crate) fn take(&mut self, len: usize) -> Span {
+    fn pad_open(&mut self, used: usize) {
+        if let Some(slab) = self.slabs.back_mut().filter(|_| used > 0) {
+            slab.blocks.pad(self.cursor, used);
+        }
+    }
+
+    /// Ends the open batch after `used` bytes, and pads it with zeros to whole blocks.
+    pub(crate) fn take(&mut self, used: usize) -> Span {
+        self.pad_open(used);
+        let len = whole_blocks(used);
         let span = Span {
             slab: self.first + self.slabs.len().saturating_sub(1) as u64,
             // A slab is never larger than a segment.
@@ -293,6 +320,30 @@ impl Arena {
         self.cached.clear();
         for slab in self.slabs.drain(..) {
             core::mem::forget(slab.blocks);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn padding_is_zero_in_reused_slabs_and_where_a_batch_was_moved_away() {
+        let (mut arena, mut random) = (Arena::new(4 * BLOCK_BYTES, 8 * BLOCK_BYTES), 1_usize);
+        for offset in 0..5000 {
+            let mut used = 0;
+            for _ in 0..=offset % 3 {
+                random = random * 48_271 % 0x7fff_ffff;
+                let more = [64, BLOCK_BYTES, 1 + random % 5000][random % 3];
+                arena.reserve(used, used + more);
+                arena.open_mut()[used..][..more].fill(7);
+                used += more;
+            }
+            let span = arena.take(used);
+            let (data, padding) = arena.bytes(span).split_at(used);
+            assert!(!data.contains(&0) && crate::batch::is_zero(padding));
+            arena.release(span, SegmentId(1), offset);
         }
     }
 }

@@ -129,6 +129,18 @@ impl Builder {
     /// checksum chain after this batch.
     pub fn seal(&self, batch: &mut [u8], expected: Expected, durable_seq: u64, flags: u16) -> u32 {
         batch[self.used..].fill(0);
+        self.seal_padded(batch, expected, durable_seq, flags)
+    }
+
+    /// Like [`Builder::seal`], for a batch that has its padding.
+    pub(crate) fn seal_padded(
+        &self,
+        batch: &mut [u8],
+        expected: Expected,
+        durable_seq: u64,
+        flags: u16,
+    ) -> u32 {
+        debug_assert!(is_zero(&batch[self.used..]), "the padding of a batch is zero");
         let header = BatchHeader {
             magic: BATCH_MAGIC,
             header_crc: 0,

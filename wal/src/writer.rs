@@ -248,7 +248,7 @@ impl Writer {
             self.burst_lens[1] = len;
         }
         self.arena.reserve(self.open.used, len);
-        let span = self.arena.take(len);
+        let span = self.arena.take(self.open.used);
         self.full.push_back(Full { span, builder: std::mem::take(&mut self.open), flags });
         self.full_bytes += len;
         self.open_seq += 1;
@@ -263,13 +263,15 @@ impl Writer {
             self.end_batch(flags::CLOSE);
             self.closing = Closing::Written;
         }
+        if self.full.is_empty() && self.open.is_empty() {
+            return None;
+        }
         let waits = self.full.is_empty() && self.open.used < PENDING_BYTES_MIN;
         if self.batches() >= self.setup.depth || waits && self.is_busy() {
             return None;
         }
         let (len, kind, entries) = match self.full.front() {
             Some(full) => (full.span.len as usize, full.flags, full.builder.entries),
-            None if self.open.is_empty() => return None,
             None => (whole_blocks(self.open.used), flags::NORMAL, self.open.entries),
         };
         let reserved = if kind == flags::NORMAL { RESERVED_BLOCKS * BLOCK_BYTES } else { 0 };
@@ -298,7 +300,7 @@ impl Writer {
             prev_chain: self.tail.chain,
         };
         let batch = self.arena.bytes_mut(full.span);
-        let chain = full.builder.seal(batch, expected, self.durable_seq, full.flags);
+        let chain = full.builder.seal_padded(batch, expected, self.durable_seq, full.flags);
         let durable = Durable {
             segment: current.segment.id,
             slot: current.segment.slot,
