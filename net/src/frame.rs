@@ -62,7 +62,11 @@ impl RawHeader {
     /// The checksum of the header with its own field zero.
     fn checksum(mut self) -> u32 {
         self.header_crc = 0;
-        flaredb_checksum::crc32c(bytemuck::bytes_of(&self))
+        flaredb_checksum::with_fastest(
+            FRAME_HEADER_BYTES,
+            #[inline(always)]
+            |checksum| checksum.extend(0, bytemuck::bytes_of(&self)),
+        )
     }
 }
 

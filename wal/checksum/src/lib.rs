@@ -67,23 +67,47 @@ impl Checksum {
     pub fn extend(self, crc: u32, data: &[u8]) -> u32 {
         #[cfg(target_arch = "x86_64")]
         if self.uses_sse42 {
-            use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
-            let words = data.chunks_exact(8);
-            let (mut crc, rest) = (u64::from(!crc), words.remainder());
-            for word in words {
-                let word = word.try_into().map_or(0, u64::from_le_bytes);
-                // SAFETY: `uses_sse42` is set only after SSE 4.2 was detected.
-                crc = unsafe { _mm_crc32_u64(crc, word) };
-            }
-            let mut crc = crc as u32;
-            for &byte in rest {
-                // SAFETY: as above.
-                crc = unsafe { _mm_crc32_u8(crc, byte) };
-            }
-            return !crc;
+            // SAFETY: `uses_sse42` is set only after SSE 4.2 was detected.
+            return !unsafe { extend_with_sse42(!crc, data) };
         }
         crc32c::crc32c_append(crc, data)
     }
+}
+
+/// # Safety
+/// The CPU must support SSE 4.2.
+#[cfg(target_arch = "x86_64")]
+#[inline(always)]
+unsafe fn extend_with_sse42(crc: u32, mut data: &[u8]) -> u32 {
+    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
+    let mut crc = u64::from(crc);
+    // Each size unrolls to as many instructions as it has words.
+    macro_rules! take {
+        ($repeat:tt $bytes:literal) => {
+            $repeat let Some((words, rest)) = data.split_first_chunk::<$bytes>() {
+                for word in words.chunks_exact(8) {
+                    let word = word.try_into().map_or(0, u64::from_le_bytes);
+                    // SAFETY: the caller has detected SSE 4.2.
+                    crc = unsafe { _mm_crc32_u64(crc, word) };
+                }
+                data = rest;
+            }
+        };
+    }
+    take!(while 64);
+    take!(if 32);
+    take!(if 16);
+    take!(if 8);
+    let mut crc = crc as u32;
+    if let Some((half, rest)) = data.split_first_chunk() {
+        // SAFETY: as above.
+        (crc, data) = (unsafe { _mm_crc32_u32(crc, u32::from_le_bytes(*half)) }, rest);
+    }
+    for &byte in data.iter().take(3) {
+        // SAFETY: as above.
+        crc = unsafe { _mm_crc32_u8(crc, byte) };
+    }
+    crc
 }
 
 #[cfg(test)]
