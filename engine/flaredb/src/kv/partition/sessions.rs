@@ -34,7 +34,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// with all its replies is one chunk of a snapshot.
 pub(in crate::kv) const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// A busy session is moved in the order of use only this often.
-const LISTED_LAG_MS: u64 = 1000;
+const LISTED_LAG_MS: u64 = 10_000;
 /// Forgotten sessions freed with each entry.
 const FORGOTTEN_PER_ENTRY: usize = 8;
 

@@ -26,7 +26,7 @@ pub(in crate::kv) struct Session {
     first: u64,
     /// Contains the slot of every write so far. `None` until one has recorded its slot.
     slots: Option<SlotRange>,
-    answers: BTreeMap<u64, CachedReply>,
+    answers: Answers,
     answer_bytes: usize,
 }
 
@@ -35,6 +35,45 @@ struct CachedReply {
     /// `None` if the write has not recorded it.
     slot: Option<u16>,
     answer: SmallVec<[u8; 16]>,
+}
+
+/// Cached replies by write. Most sessions have one at a time, which needs no tree.
+#[derive(Debug, Default)]
+struct Answers {
+    older: BTreeMap<u64, CachedReply>,
+    /// Its write is above those of `older`.
+    newest: Option<(u64, CachedReply)>,
+}
+
+impl Answers {
+    fn get(&self, write: u64) -> Option<&CachedReply> {
+        let newest = self.newest.as_ref().filter(|(newest, _)| *newest == write);
+        newest.map(|(_, cached)| cached).or_else(|| self.older.get(&write))
+    }
+
+    fn insert(&mut self, write: u64, cached: CachedReply) {
+        if let Some((newest, cached)) = self.newest.take() {
+            self.older.insert(newest, cached);
+        }
+        if self.older.last_key_value().is_none_or(|(last, _)| *last < write) {
+            self.newest = Some((write, cached));
+        } else {
+            self.older.insert(write, cached);
+        }
+    }
+
+    /// Removes the oldest reply, if its write is below `first`.
+    fn pop_before(&mut self, first: u64) -> Option<CachedReply> {
+        match self.older.first_entry() {
+            Some(oldest) => (*oldest.key() < first).then(|| oldest.remove()),
+            None => self.newest.take_if(|(write, _)| *write < first).map(|(_, cached)| cached),
+        }
+    }
+
+    fn range(&self, writes: impl RangeBounds<u64>) -> impl Iterator<Item = (&u64, &CachedReply)> {
+        let newest = self.newest.as_ref().filter(|(write, _)| writes.contains(write));
+        self.older.range(writes).chain(newest.map(|(write, cached)| (write, cached)))
+    }
 }
 
 /// A session as a snapshot chunk or a handoff item. Their tag says whether it has slots.
@@ -61,7 +100,7 @@ impl Session {
     }
 
     pub(in crate::kv) fn answer(&self, write: u64) -> Option<&[u8]> {
-        self.answers.get(&write).map(|cached| &cached.answer[..])
+        self.answers.get(write).map(|cached| &cached.answer[..])
     }
 
     /// Its approximate memory, with its replies.
@@ -95,8 +134,8 @@ impl Session {
 
     /// The client has the answers to all writes before this one.
     pub(in crate::kv) fn acknowledge(&mut self, first: u64) {
-        while let Some(oldest) = self.answers.first_entry().filter(|oldest| *oldest.key() < first) {
-            self.answer_bytes -= OVERHEAD_BYTES + oldest.remove().answer.len();
+        while let Some(oldest) = self.answers.pop_before(first) {
+            self.answer_bytes -= OVERHEAD_BYTES + oldest.answer.len();
         }
         self.first = self.first.max(first);
     }
@@ -107,13 +146,18 @@ impl Session {
 
     /// The writes whose cached replies may belong to `slots`.
     pub(in crate::kv) fn writes_in(&self, slots: &SlotSet) -> impl Iterator<Item = u64> {
-        self.answers.iter().filter(|(_, cached)| cached.may_be_in(slots)).map(|(write, _)| *write)
+        self.answers
+            .range(..)
+            .filter(|(_, cached)| cached.may_be_in(slots))
+            .map(|(write, _)| *write)
     }
 
     /// Frees the other replies.
     pub(in crate::kv) fn retain(&mut self, slots: &SlotSet) {
-        self.answers.retain(|_, cached| cached.may_be_in(slots));
-        self.answer_bytes = self.answers.values().map(|it| OVERHEAD_BYTES + it.answer.len()).sum();
+        self.answers.newest.take_if(|(_, cached)| !cached.may_be_in(slots));
+        self.answers.older.retain(|_, cached| cached.may_be_in(slots));
+        self.answer_bytes =
+            self.answers.range(..).map(|(_, it)| OVERHEAD_BYTES + it.answer.len()).sum();
     }
 
     /// Adds a later excerpt of the same session.
@@ -121,8 +165,8 @@ impl Session {
         self.used = new.used;
         self.widen(new.slots);
         self.acknowledge(new.first);
-        for (write, cached) in new.answers {
-            if !self.answers.contains_key(&write) {
+        for (write, cached) in new.answers.older.into_iter().chain(new.answers.newest) {
+            if self.answers.get(write).is_none() {
                 self.insert(write, cached);
             }
         }
@@ -165,7 +209,7 @@ impl Session {
             if has_slots {
                 (slot, reader.0) = take_value(reader.0)?;
             }
-            let answer = reader.bytes().filter(|_| !session.answers.contains_key(&write))?;
+            let answer = reader.bytes().filter(|_| session.answers.get(write).is_none())?;
             session.insert(write, CachedReply { slot, answer: SmallVec::from_slice(answer) });
         }
         Some((number, session))
