@@ -9,7 +9,7 @@ use super::verdict::is_verdict;
 use crate::kv::format::begin_options::BeginOptions;
 use crate::kv::format::codec::{Reader, VERSION, header};
 use crate::kv::format::copy_flags::CopyFlags;
-use crate::kv::format::entry::{self, Step};
+use crate::kv::format::entry::{self, Step, Write};
 use crate::kv::format::query;
 use crate::kv::format::versions::{COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION};
 
@@ -54,7 +54,9 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
     let inner = match *operation {
         entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest, false),
         entry::METERED_TRANSACTION => of_steps(rest, true),
-        entry::ONCE | entry::CHECKED_ONCE => of_once(rest),
+        entry::ONCE | entry::CHECKED_ONCE => {
+            header(bytes).map(|_| of_entry(Write::peek_inner(bytes)))
+        }
         entry::BEGIN => {
             of_request(bytes).max(header(bytes).map(|it| CopyFlags::split(it.2).1.version()))
         }
@@ -89,13 +91,6 @@ pub(in crate::kv) fn of_step(step: &[u8]) -> u8 {
         Some(Step::Known(reply)) if is_verdict(reply) => COLLECTION_VERSION,
         Some(Step::Known(_)) | None => 0,
     }
-}
-
-fn of_once(bytes: &[u8]) -> Option<u8> {
-    let mut reader = Reader(bytes);
-    let _stamp = reader.u64()?;
-    let (_session, _write, _first) = (reader.varint()?, reader.varint()?, reader.varint()?);
-    Some(of_entry(reader.rest()))
 }
 
 fn of_query(bytes: &[u8]) -> u8 {

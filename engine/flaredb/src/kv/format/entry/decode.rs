@@ -25,8 +25,14 @@ impl<'a> Write<'a> {
     #[inline]
     pub(in crate::kv) fn peek_inner(bytes: &'a [u8]) -> &'a [u8] {
         let Some((ONCE | CHECKED_ONCE, _, operands)) = header(bytes) else { return bytes };
+        // The last byte of a varint has no top bit. Three usually end within 16 bytes.
+        let front = operands.first_chunk().map_or(u128::MAX, |it| u128::from_le_bytes(*it));
+        let ends = !front & u128::from_le_bytes([0x80; 16]);
+        let third = (0..2).fold(ends, |ends, _| ends & ends.wrapping_sub(1));
+        if third != 0 {
+            return &operands[third.trailing_zeros() as usize / 8 + 1..];
+        }
         let mut rest = operands.iter();
-        // Skips three varints.
         rest.by_ref().filter(|byte| **byte < 0x80).nth(2);
         rest.as_slice()
     }
