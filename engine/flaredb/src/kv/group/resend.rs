@@ -14,7 +14,7 @@ use super::script::Request;
 use crate::kv::format::answer::is_error;
 pub(crate) use crate::kv::format::begin_options::Sequence;
 use crate::kv::format::codec::header;
-use crate::kv::format::entry::{self, Step};
+use crate::kv::format::entry::{self, Step, Write};
 use crate::kv::partition::checked::{ReplyLimit, is_checked};
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::Envelope;
@@ -33,6 +33,9 @@ pub(crate) enum Resend<'a> {
 
 impl<'a> Resend<'a> {
     pub(crate) fn of(entry: &'a [u8]) -> Self {
+        if let Some(key) = Write::peek_key(entry) {
+            return Self::AfterFence(key);
+        }
         let script = Request::decode(entry);
         let request = Envelope::of_entry(script.map_or(entry, |(request, _)| request.entry));
         if request.has_session() {

@@ -183,7 +183,7 @@ impl<'a> Envelope<'a> {
     }
 
     pub(crate) fn has_script(&self) -> bool {
-        self.steps().any(is_call)
+        self.transaction.map_or_else(|| is_call(self.inner), |_| self.steps().any(is_call))
     }
 
     /// The SHA-1 digests of its scripts.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use engine::{GroupId, Op, RequestError};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{Cluster, Delegates, EAGER_MS, Next, Outcomes, Requests, WAIT_MS_MAX};
 use crate::kv::distributed::{
@@ -182,7 +182,18 @@ impl Attempt {
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
-    pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
+    pub(super) fn resume(&mut self, mut outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
+        match (&self.phase, &mut outcomes[..]) {
+            (Phase::Single, [Ok(reply)]) if rerouted(reply).is_none() => {
+                self.phase = Phase::Pause;
+                self.after_single(std::mem::take(reply), cluster)
+            }
+            _ => self.resume_any(outcomes, cluster),
+        }
+    }
+
+    #[inline(never)]
+    fn resume_any(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let phase = std::mem::replace(&mut self.phase, Phase::Pause);
         let replies: SmallVec<[Bytes; 1]> = match (outcomes.into_iter().collect(), &phase) {
             (Ok(replies), _) => replies,
@@ -200,7 +211,7 @@ impl Attempt {
         }
         let mut reply = replies.first().cloned().unwrap_or_default();
         match phase {
-            Phase::Single => self.after_single(reply, cluster),
+            Phase::Single => unreachable!("its only reply is handled by `resume`"),
             // The leader would restamp a plain retry, which could then be behind again.
             Phase::Clock => match &self.op {
                 Op::Read(query) => {
@@ -366,7 +377,7 @@ impl Attempt {
 
     fn send(&mut self, phase: Phase, group: GroupId, op: Op) -> Next {
         self.phase = phase;
-        Next::Send(smallvec![(group, op)])
+        Next::Send(SmallVec::from_buf([(group, op)]))
     }
 }
 

@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, ProtocolContext, RequestError, Term};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub(super) use self::blocking::BlockingJob;
 pub(super) use self::driver::{Finished, Jobs, is_job};
@@ -188,7 +188,8 @@ impl Job {
 /// The outcomes of the requests that were sent together.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    outcomes: SmallVec<[Option<Outcome>; 1]>,
+    /// Empty for a round of one request.
+    outcomes: Vec<Option<Outcome>>,
     awaited: usize,
 }
 
@@ -199,11 +200,18 @@ impl Round {
 
     fn begin(&mut self, requests: usize) {
         assert!(requests > 0, "an empty round would never end");
-        (self.outcomes, self.awaited) = (smallvec![None; requests], requests);
+        (self.outcomes, self.awaited) = (Vec::new(), requests);
+        if requests > 1 {
+            self.outcomes.resize(requests, None);
+        }
     }
 
     /// Records an outcome. If it is the last, returns all in the order of their requests.
     fn add(&mut self, index: usize, outcome: Outcome) -> Option<Outcomes> {
+        if self.outcomes.is_empty() {
+            assert!(std::mem::take(&mut self.awaited) == 1, "a request has one outcome");
+            return Some(SmallVec::from_buf([outcome]));
+        }
         let earlier = self.outcomes[index].replace(outcome);
         assert!(earlier.is_none(), "a request has one outcome");
         self.awaited -= 1;
