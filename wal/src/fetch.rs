@@ -274,7 +274,12 @@ impl Fetching {
 
     /// Returns whether a fetch for compaction is in progress.
     pub(crate) fn is_fetching_places(&self) -> bool {
-        self.fetches.values().any(|fetch| fetch.group.is_none())
+        !self.fetches.is_empty() && self.fetches.values().any(|fetch| fetch.group.is_none())
+    }
+
+    /// Whether any fetch is requested or in progress.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.requests.is_empty() || !self.fetches.is_empty()
     }
 
     /// Returns the next group whose fetch has completed.
@@ -289,8 +294,7 @@ impl Fetching {
 
     /// Returns whether the next turn has work that does not wait for a completion.
     pub(crate) fn wants_turn(&self) -> bool {
-        let waits = !self.requests.is_empty() || !self.fetches.is_empty();
-        !self.ready.is_empty() || waits && self.flights.is_empty()
+        !self.ready.is_empty() || self.has_work() && self.flights.is_empty()
     }
 
     /// Starts the queued requests that fit within [`CACHE_BYTES_MAX`]. Evicts completed fetches to

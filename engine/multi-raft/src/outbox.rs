@@ -65,7 +65,7 @@ fn add_batch(
 
 /// Empties the batches and keeps the memory of their lists.
 pub(crate) fn recycle(batches: &mut Vec<PeerBatch>, spare: &mut Vec<Vec<(GroupId, Message)>>) {
-    for mut batch in batches.drain(..) {
+    while let Some(mut batch) = batches.pop() {
         batch.messages.clear();
         if spare.len() < SPARE_MAX {
             spare.push(batch.messages);

@@ -11,11 +11,15 @@ impl Host {
         now.saturating_duration_since(self.work.timings.begun)
     }
 
-    /// Call it in each turn, after the completions have been reaped.
+    pub(super) fn note_disk_progress(&mut self, durable: u64, now: Instant) {
+        let uptime = self.uptime(now);
+        self.shard.monitor_mut().disk().durable(durable, uptime);
+    }
+
+    /// Call it after the completions have been reaped.
     #[inline]
     pub(super) fn watch_health(&mut self, now: Instant) {
         let uptime = self.uptime(now);
-        self.shard.monitor_mut().disk().durable(self.wal.durable().0, uptime);
         if self.shard.monitor().is_due(uptime) {
             self.check_health(uptime);
         }

@@ -200,9 +200,7 @@ impl Host {
 
     fn peer_connected(&mut self, peer: PeerShard) {
         // A new shard count has replaced the other connections to this node.
-        while let Some(former) = self.peers.take_lost() {
-            self.peer_disconnected(former);
-        }
+        self.report_lost_peers();
         // This connection may replace one whose failure went unnoticed.
         self.report_lost_messages(peer);
         let node = peer.node();
@@ -231,6 +229,14 @@ impl Host {
     /// Whether this is the connection between the two shards 0, which exists with any shard counts.
     pub(super) fn represents_node(&self, peer: PeerShard) -> bool {
         self.index == 0 && peer.shard() == 0
+    }
+
+    /// Handles the connections that this shard has closed.
+    #[inline]
+    pub(super) fn report_lost_peers(&mut self) {
+        while let Some(peer) = self.peers.take_lost() {
+            self.peer_disconnected(peer);
+        }
     }
 
     /// Handles the loss of an established peer connection.

@@ -208,8 +208,7 @@ impl Host {
         self.run_tasks(&mut task_budget);
         // Read the clock after the input, so that a lease never serves a read that arrived after it
         // expired.
-        self.move_time(Instant::now());
-        self.watch_health(now);
+        self.move_time();
         self.wake_connections();
         self.with_connections(Connections::resume);
         let mut more = false;
@@ -224,7 +223,7 @@ impl Host {
             // Tasks read their own sockets, so their requests are new input as well.
             let tasks_ran = self.run_tasks(&mut task_budget);
             if tasks_ran && self.lease_ticks > 0 {
-                self.move_time(Instant::now());
+                self.move_time();
                 more = true;
             }
             let has_input =
@@ -289,7 +288,10 @@ impl Host {
     fn reap(&mut self, now: Instant) {
         self.digest_completions();
         let durable = self.wal.durable().0;
-        self.work.timings.durable(durable, now, &self.metrics.stages);
+        if std::mem::replace(&mut self.work.durable, durable) != durable {
+            self.work.timings.durable(durable, now, &self.metrics.stages);
+            self.note_disk_progress(durable, now);
+        }
         self.report_durable(durable);
         while let Some(group) = self.wal.take_fetched() {
             self.metrics.wal_fetches.add(1);

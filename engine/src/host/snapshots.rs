@@ -84,7 +84,9 @@ impl Host {
 
     /// Advances outgoing snapshot transfers. Returns whether a group was notified.
     pub(super) fn advance_transfers(&mut self, now: Instant) -> bool {
-        self.report_restores(now);
+        if self.work.remind_at.is_some() || self.shard.is_receiving_snapshots() {
+            self.report_restores(now);
+        }
         self.transfers.advance_to(now);
         let mut woken = false;
         loop {

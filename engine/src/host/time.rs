@@ -27,14 +27,12 @@ fn coarse_nanos() -> u64 {
 impl Host {
     /// Advances Raft time with the monotonic clock. A stall counts as one bounded step.
     #[inline]
-    pub(super) fn move_time(&mut self, now: Instant) {
-        if !self.is_active() || self.lease_ticks > 0 || now >= self.work.next_tick {
-            self.run_timers(now);
+    pub(super) fn move_time(&mut self) {
+        if !self.is_active() || self.lease_ticks > 0 || self.work.now >= self.work.next_tick {
+            self.run_timers(Instant::now());
         }
         self.work.recent_turns = RECENT_TURNS_MAX.min(self.work.recent_turns + 1);
-        while let Some(peer) = self.peers.take_lost() {
-            self.peer_disconnected(peer);
-        }
+        self.report_lost_peers();
     }
 
     fn is_active(&self) -> bool {
@@ -65,7 +63,9 @@ impl Host {
         }
         self.shard.advance_to(tick);
         self.peers.advance_to(now, &self.view, &mut self.sockets);
+        self.report_lost_peers();
         self.handshakes.advance_to(now, &mut self.sockets);
+        self.watch_health(self.work.now);
     }
 
     pub(super) fn time_to_sleep(&self, now: Instant) -> Option<Duration> {

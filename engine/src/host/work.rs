@@ -23,6 +23,8 @@ pub(super) struct Work {
     pub(super) outcomes: Vec<(Caller, Outcome)>,
     pub(super) done: Vec<Done>,
     pub(super) outgoing: Vec<Outgoing>,
+    /// The durable position of the WAL when the turn began.
+    pub(super) durable: u64,
     pub(super) ticked: Instant,
     pub(super) next_tick: Instant,
     /// The number of turns, halved at each tick.
@@ -53,6 +55,7 @@ impl Work {
             outcomes: Vec::new(),
             done: Vec::new(),
             outgoing: (0..shards).map(|_| Outgoing::default()).collect(),
+            durable: 0,
             ticked: Instant::now(),
             next_tick: Instant::now(),
             recent_turns: 0,

@@ -31,6 +31,9 @@ impl Wal {
 
     /// Pushes the reads that can start now, and returns their number.
     pub(super) fn start_reads(&mut self, sq: &mut SubmissionQueue<'_>) -> usize {
+        if !self.fetching.has_work() {
+            return 0;
+        }
         let tag = u64::from(self.tag) << 56;
         let (log, mut cache) = (self.shared.log.borrow(), self.shared.fetched.borrow_mut());
         self.fetching.admit(&log, &mut cache);

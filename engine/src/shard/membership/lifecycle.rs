@@ -157,6 +157,9 @@ impl<S: Storage> Shard<S> {
 
     /// Runs the actions whose records have become durable.
     pub(in crate::shard) fn settle_acks(&mut self, io: &mut impl Effects) {
+        if self.membership.acked.is_empty() {
+            return;
+        }
         for ack in std::mem::take(&mut self.membership.acked) {
             match ack {
                 Ack::Reply(to, outcome) => self.reply(to, outcome, io),

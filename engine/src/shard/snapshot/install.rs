@@ -158,7 +158,7 @@ impl<S: Storage> Shard<S> {
     /// At the end of a turn, discards a restored state machine that the core did not accept, and
     /// starts the next restore. Returns whether the core has a new snapshot to accept.
     pub(in crate::shard) fn drop_unwanted(&mut self, io: &mut impl Effects) -> bool {
-        if self.snapshots.staging.is_none() && self.snapshots.arrived.is_empty() {
+        if !self.is_receiving_snapshots() {
             return false;
         }
         let unwanted = self.snapshots.staging.take_if(|staging| staging.complete);

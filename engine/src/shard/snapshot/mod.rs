@@ -103,4 +103,10 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn take_rejected_snapshots(&mut self) -> Vec<Arrived> {
         std::mem::take(&mut self.snapshots.refused)
     }
+
+    /// Whether any received snapshot is pending or rejected.
+    pub(crate) fn is_receiving_snapshots(&self) -> bool {
+        let Snapshots { staging, arrived, refused, .. } = &self.snapshots;
+        staging.is_some() || !arrived.is_empty() || !refused.is_empty()
+    }
 }

@@ -132,7 +132,9 @@ impl<S: Storage> Shard<S> {
         if self.is_founding() {
             self.advance_founding();
         }
-        if !self.is_founding() {
+        let check = &self.membership.repair.check;
+        let has_work = !check.held.is_empty() || !check.unannounced.is_empty();
+        if has_work && !self.is_founding() {
             for (group, from, message) in std::mem::take(&mut self.membership.repair.check.held) {
                 self.step(group, from, message);
             }
