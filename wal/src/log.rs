@@ -90,7 +90,7 @@ impl Log {
     ///
     /// # Errors
     /// [`AppendError`]; state is unchanged.
-    #[inline]
+    #[inline(always)]
     pub fn append(
         &mut self,
         group: GroupId,

@@ -116,6 +116,7 @@ impl Wal {
     ///
     /// # Errors
     /// [`AppendError`]; state is unchanged.
+    #[inline(always)]
     pub fn append(
         &mut self,
         group: GroupId,
@@ -129,17 +130,19 @@ impl Wal {
             None => log.append(group, hard_state, entries),
         };
         drop(log);
-        if let Ok(mark) = appended {
-            return Ok(mark);
-        }
+        appended.or_else(|error| self.handle_refusal(error))
+    }
+
+    #[cold]
+    fn handle_refusal(&mut self, error: AppendError) -> Result<Mark, AppendError> {
         let os_error = self.no_spare.unwrap_or(libc::EAGAIN);
-        match appended {
-            Err(AppendError::StorageFull { pending })
+        match error {
+            AppendError::StorageFull { pending }
                 if !is_full(&io::Error::from_raw_os_error(os_error)) =>
             {
                 Err(AppendError::NoSegment { pending, os_error })
             }
-            other => self.grow_for(other),
+            other => self.grow_for(Err(other)),
         }
     }
 

@@ -172,7 +172,7 @@ impl<S: Storage> RaftCore<S> {
     }
 
     /// Drops the entries that every follower has, so that the next ones reuse their memory.
-    #[inline(never)]
+    #[inline(always)]
     fn evict_replicated(&mut self) {
         let mut replicated = self.log.applied;
         for (position, progress) in self.lead.progress.iter().enumerate() {

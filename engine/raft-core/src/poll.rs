@@ -26,9 +26,9 @@ impl<S: Storage> RaftCore<S> {
 
     #[inline(always)]
     fn has_more_than_messages(&self) -> bool {
-        let queued = !self.events.is_empty() || self.reads.has_outcome(self.log.applied);
-        queued
-            || !self.stopped && (self.is_persist_due() || self.is_apply_due() || self.is_send_due())
+        !self.stopped && (self.is_persist_due() || self.is_apply_due() || self.is_send_due())
+            || !self.events.is_empty()
+            || self.reads.has_outcome(self.log.applied)
     }
 
     #[inline]

@@ -35,7 +35,7 @@ pub struct Replies {
 
 impl Replies {
     /// Removes all replies and retains up to 1 MiB of capacity.
-    #[inline]
+    #[inline(always)]
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
@@ -98,6 +98,7 @@ impl<'a> ApplyBatch<'a> {
     }
 
     /// Like [`ApplyBatch::new`], but the batch also ends when `slice` is spent.
+    #[inline(always)]
     pub(crate) fn within(slice: Slice, entries: &'a [Entry], replies: &'a mut Replies) -> Self {
         replies.clear();
         Self { entries, next: 0, replies, slice, is_suspended: false }

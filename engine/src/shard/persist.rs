@@ -326,6 +326,7 @@ impl<S: Storage> Shard<S> {
 
     /// Appends the state in `ready` to the WAL as atomic units. Returns false if the WAL has
     /// failed.
+    #[inline(never)]
     pub(super) fn persist(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         let Some(receipt) = ready.receipt.take() else { return true };
         if self.raft.is_crowded() {

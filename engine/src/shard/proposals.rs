@@ -206,6 +206,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Registers the caller of a proposed entry.
+    #[inline(always)]
     pub(super) fn await_outcome(&mut self, group: GroupId, id: LogId, reply_to: ReplyTo) {
         self.metrics.proposals.add(1);
         let Some(replica) = self.replica(group) else { return };
@@ -331,7 +332,7 @@ impl<S: Storage> Shard<S> {
 
     /// Returns the caller of the applied entry, if any. Fails the other pending writes up to its
     /// index: their entries were replaced and can never be applied.
-    #[inline]
+    #[inline(always)]
     pub(super) fn claim(
         &mut self,
         group: GroupId,

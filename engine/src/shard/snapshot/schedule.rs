@@ -42,6 +42,7 @@ impl Replica {
 
 impl<S: Storage> Shard<S> {
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
+    #[inline(always)]
     pub(in crate::shard) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {
         let (configured, is_delayed) = (self.snapshots.log_bytes_max, self.cuts.retains(bytes));
         if let Some(replica) = self.replica(group) {
