@@ -1,5 +1,6 @@
 //! Prepares spare segments on a background thread, so that no append waits for file creation.
 
+mod fill;
 mod freed;
 mod signals;
 
@@ -13,25 +14,22 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, seek};
 use rustix::io::Errno;
 
+use self::fill::{INITIAL_BYTES, LoadWindow, fill, pause_after};
 use self::freed::Freed;
-pub(crate) use self::signals::{FillPacer, Signals};
+pub(crate) use self::signals::Signals;
 use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
-use crate::uring::{Filler, pause_after};
 
 /// Only the owner may read the entries.
 pub(crate) const SEGMENT_MODE: u32 = 0o600;
 
 /// The delay before retrying after a segment could not be created.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-
-/// The size of one zero-fill write without io_uring, in bytes.
-const FILL_BYTES: usize = 1 << 20;
 
 /// The bytes freed per step when removing a file. With the mount option `discard`, the disk serves
 /// nothing else during a discard, so freeing a whole segment at once would stall appends.
@@ -43,8 +41,10 @@ pub(crate) struct Spare {
     pub(crate) file: File,
     pub(crate) bytes: u64,
     pub(crate) salt: u64,
-    /// Whether the file held another segment before. Otherwise it is zero-filled.
+    /// Whether the file held another segment before. Otherwise it reads as zeros.
     pub(crate) recycled: bool,
+    /// Whether all its blocks have been written. Otherwise some are only allocated.
+    filled: bool,
 }
 
 /// A job for the background thread.
@@ -80,6 +80,9 @@ pub(crate) struct Spares {
     outstanding: usize,
     /// The bytes that the WAL has written.
     written: u64,
+    load: LoadWindow,
+    /// The delivered spares that are not filled and not yet in use.
+    unfilled: Vec<SegmentId>,
 }
 
 impl Spares {
@@ -98,9 +101,19 @@ impl Spares {
         let thread_signals = Arc::clone(&signals);
         let work = move || run(worker, &inbox, &outbox, &thread_signals);
         let thread = thread::Builder::new().name("wal-spare".to_owned()).spawn(work)?;
-        let (jobs, thread, freed) = (Some(jobs), Some(thread), Freed::default());
-        let spares =
-            Self { jobs, results, signals, thread, adopt, freed, next, outstanding: 0, written: 0 };
+        let spares = Self {
+            jobs: Some(jobs),
+            results,
+            signals,
+            thread: Some(thread),
+            adopt,
+            freed: Freed::default(),
+            next,
+            outstanding: 0,
+            written: 0,
+            load: LoadWindow::default(),
+            unfilled: Vec::new(),
+        };
         remove.into_iter().for_each(|segment| spares.remove(segment));
         Ok(spares)
     }
@@ -110,11 +123,25 @@ impl Spares {
         self.signals.set_urgent(urgent);
     }
 
-    /// Paces zero-filling by the bytes that the WAL has `written`, while it has `ready` spares.
-    pub(crate) fn note_written(&mut self, written: u64, ready: usize) {
-        // Two spares must be ready before the first segment is half full.
-        let factor = if ready < 2 { 5 } else { 2 };
+    /// Enables and paces zero-filling by the bytes that the WAL has `written` in `writes` batches,
+    /// while it has `ready` spares.
+    pub(crate) fn note_written(&mut self, written: u64, writes: u64, ready: usize) {
+        if let Some(zeros_pay) = self.load.advance(written, writes) {
+            self.signals.set_zeros_pay(zeros_pay);
+        }
+        // Two spares must be filled within half a segment.
+        let factor = if ready < 2 + self.unfilled.len() { 5 } else { 2 };
         self.signals.add_demand(factor * (written - std::mem::replace(&mut self.written, written)));
+    }
+
+    /// Returns whether the spare `segment` lacks zeros that the current load would profit from.
+    pub(crate) fn should_fill(&self, segment: SegmentId) -> bool {
+        self.signals.wants_zeros() && self.unfilled.contains(&segment)
+    }
+
+    /// Notes that `segment` is no longer a spare.
+    pub(crate) fn forget(&mut self, segment: SegmentId) {
+        self.unfilled.retain(|spare| *spare != segment);
     }
 
     /// Raises the size of the segments created from now on.
@@ -183,6 +210,7 @@ impl Spares {
 
     fn delivered(&mut self, result: io::Result<Spare>) -> io::Result<Spare> {
         self.outstanding -= usize::from(result.is_ok());
+        self.unfilled.extend(result.iter().filter(|spare| !spare.filled).map(|spare| spare.id));
         result
     }
 }
@@ -258,7 +286,7 @@ fn pause(signals: &Signals) {
 
 /// Returns the worker for a real directory.
 pub(crate) fn worker(dir: PathBuf, segment_bytes: u64, access: Access) -> Worker {
-    let mut factory = SegmentFactory { dir, segment_bytes, access, filler: None };
+    let mut factory = SegmentFactory { dir, segment_bytes, access, required: INITIAL_BYTES };
     Box::new(move |job, signals| factory.execute(job, signals))
 }
 
@@ -266,68 +294,73 @@ struct SegmentFactory {
     dir: PathBuf,
     segment_bytes: u64,
     access: Access,
-    /// `None` until first needed, and without io_uring.
-    filler: Option<Filler>,
+    /// The bytes of the next spare to zero-fill whatever the load.
+    required: u64,
 }
 
 impl SegmentFactory {
     fn execute(&mut self, job: Job, signals: &Signals) -> io::Result<Option<Spare>> {
         self.segment_bytes = self.segment_bytes.max(signals.bytes_min());
-        let id = match job {
+        let (id, recycled, filled) = match job {
             Job::Remove(segment) => {
                 remove(&path_of(&self.dir, segment), signals)?;
                 return sync_dir(&self.dir).map(|()| None);
             }
-            Job::Adopt(segment) => segment,
+            // The file is usable without more zeros, and on a full disk it is the reserve.
+            Job::Adopt(segment) => (segment, false, self.resume(segment, signals).unwrap_or(false)),
             Job::Recycle { old, new } => {
-                let bytes = self.segment_bytes;
-                if recycle(&self.dir, old, new, bytes, self.access).is_ok() {
-                    return spare(&self.dir, new, self.access, true).map(Some);
+                let renamed = recycle(&self.dir, old, new, self.segment_bytes, self.access);
+                if let Ok(filled) = renamed.and_then(|()| self.resume(new, signals)) {
+                    (new, true, filled)
+                } else {
+                    // Whatever the error, fall back to a new file.
+                    let _ = fs::remove_file(path_of(&self.dir, old));
+                    (new, false, self.create_segment(new, signals)?)
                 }
-                // Whatever the error, fall back to a new file.
-                let _ = fs::remove_file(path_of(&self.dir, old));
-                self.create_segment(new, signals)?;
-                new
             }
-            Job::Create(segment) => {
-                self.create_segment(segment, signals)?;
-                segment
-            }
+            Job::Create(segment) => (segment, false, self.create_segment(segment, signals)?),
         };
-        spare(&self.dir, id, self.access, false).map(Some)
+        self.required = 0;
+        let file = self.access.open(&path_of(&self.dir, id))?;
+        let bytes = file.metadata()?.len();
+        Ok(Some(Spare { id, file, bytes, salt: random()?, recycled, filled }))
     }
 
-    /// Creates a new zero-filled segment file, durably.
-    fn create_segment(&mut self, segment: SegmentId, signals: &Signals) -> io::Result<()> {
+    /// Creates a new segment file, durably. Returns whether it is filled.
+    fn create_segment(&self, segment: SegmentId, signals: &Signals) -> io::Result<bool> {
         let path = path_of(&self.dir, segment);
-        if let Err(error) = self.write(&path, signals) {
-            // A partial file is useless and takes space.
-            let _ = fs::remove_file(&path);
-            return Err(error);
-        }
-        sync_dir(&self.dir)
+        // A partial file is useless and takes space.
+        let filled = self.write(&path, signals).inspect_err(|_| drop(fs::remove_file(&path)))?;
+        sync_dir(&self.dir).map(|()| filled)
     }
 
-    /// Writes real zero blocks, so that later writes change no file system metadata.
-    fn write(&mut self, path: &Path, signals: &Signals) -> io::Result<()> {
+    fn write(&self, path: &Path, signals: &Signals) -> io::Result<bool> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).custom_flags(self.access.flag());
-        let file = options.mode(SEGMENT_MODE).open(path)?;
-        preallocate(&file, self.segment_bytes)?;
-        if self.access != Access::Buffered && self.filler.as_ref().is_none_or(|f| !f.is_usable()) {
-            self.filler = Filler::new().ok();
-        }
-        match &mut self.filler {
-            Some(filler) => filler.fill(&file, self.segment_bytes, signals)?,
-            None => fill(&file, self.segment_bytes, signals)?,
-        }
-        file.sync_all()
+        let (file, bytes) = (options.mode(SEGMENT_MODE).open(path)?, self.segment_bytes);
+        // Without `fallocate`, only zeros reserve the space.
+        let required = if preallocate(&file, bytes)? { self.required } else { bytes };
+        let filled = fill(&file, 0..bytes, required, self.access, signals)?;
+        file.sync_all().map(|()| filled)
     }
-}
 
-fn spare(dir: &Path, id: SegmentId, access: Access, recycled: bool) -> io::Result<Spare> {
-    let file = access.open(&path_of(dir, id))?;
-    Ok(Spare { id, bytes: file.metadata()?.len(), file, salt: random()?, recycled })
+    /// Continues zero-filling an unused file at its first unwritten block. Returns whether it is
+    /// filled.
+    fn resume(&self, segment: SegmentId, signals: &Signals) -> io::Result<bool> {
+        let path = path_of(&self.dir, segment);
+        let file = OpenOptions::new().write(true).custom_flags(self.access.flag()).open(path)?;
+        let (bytes, block) = (file.metadata()?.len(), BLOCK_BYTES as u64);
+        // Skip the erased header, which a compressing file system stores as a hole.
+        let from = seek(&file, SeekFrom::Hole(block)).map_or(bytes, |at| at / block * block);
+        if from == bytes {
+            return Ok(true);
+        }
+        // In a copied directory, unwritten blocks have become holes. On a full disk this may fail
+        // even if there are none.
+        let _ = preallocate(&file, bytes);
+        let filled = fill(&file, from..bytes, self.required, self.access, signals)?;
+        file.sync_all().map(|()| filled)
+    }
 }
 
 /// Erases the header of a freed segment and only then renames its file, so that it cannot be
@@ -382,34 +415,12 @@ fn punch_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, bytes)?)
 }
 
-/// Zero-fills a file without io_uring. Throttled unless the spare is urgent.
-fn fill(file: &File, bytes: u64, signals: &Signals) -> io::Result<()> {
-    let zeros = Blocks::zeroed(FILL_BYTES.min(bytes as usize));
-    let (mut at, mut pacer) = (0, FillPacer::new(signals));
-    while at < bytes {
-        if signals.is_stopped() {
-            return Err(io::ErrorKind::Interrupted.into());
-        }
-        let begun = Instant::now();
-        let len = zeros.len().min((bytes - at) as usize);
-        file.write_all_at(&zeros.bytes()[..len], at)?;
-        at += len as u64;
-        if at < bytes && !signals.is_urgent() {
-            // Otherwise all the data would be written back in one burst at the end.
-            file.sync_data()?;
-            thread::sleep(pause_after(begun.elapsed()));
-            pacer.wait(len as u64);
-        }
-    }
-    Ok(())
-}
-
 /// Allocates the space up front, so that a full disk fails here instead of being filled to its last
-/// block by every retry.
-fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
+/// block by every retry. Returns false if the file system cannot.
+fn preallocate(file: &File, bytes: u64) -> io::Result<bool> {
     match fallocate(file, FallocateFlags::empty(), 0, bytes) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-        result => Ok(result?),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
+        result => Ok(result.map(|()| true)?),
     }
 }
 
@@ -427,16 +438,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_direct_io_modes_fill_files_through_a_ring() {
-        let dir = test_support::temp_dir();
-        let cases = [(Access::Direct, true), (Access::Flushed, true), (Access::Buffered, false)];
-        for (number, (access, by_ring)) in (1..).zip(cases) {
-            let (dir, segment) = (dir.path().to_owned(), SegmentId(number));
-            let mut factory = SegmentFactory { dir, segment_bytes: 2 << 20, access, filler: None };
-            let made = factory.execute(Job::Create(segment), &Signals::new(false, false)).unwrap();
-            assert_eq!(made.unwrap().file.metadata().unwrap().len(), 2 << 20);
-            assert_eq!(factory.filler.is_some(), by_ring, "{access:?}");
-        }
+    fn an_adopted_sparse_file_gets_its_space_back() {
+        let (dir, segment, bytes) = (test_support::temp_dir(), SegmentId(1), 2 * INITIAL_BYTES);
+        File::create(path_of(dir.path(), segment)).unwrap().set_len(bytes).unwrap();
+        let mut real = worker(dir.path().to_owned(), bytes, Access::Direct);
+        let spare = real(Job::Adopt(segment), &Signals::new(false, true)).unwrap().unwrap();
+        assert!(!spare.filled && spare.file.metadata().unwrap().blocks() * 512 >= bytes);
     }
 
     #[test]

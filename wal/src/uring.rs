@@ -24,7 +24,6 @@ use crate::writer::Tail;
 mod ahead;
 mod driver;
 mod fetch;
-mod fill;
 mod fixed;
 mod grow;
 mod newest;
@@ -38,7 +37,6 @@ mod view;
 
 pub(crate) use ahead::ReadAhead;
 pub use driver::{Driver, DriverError};
-pub(crate) use fill::{Filler, pause_after};
 pub use fixed::Registered;
 pub(crate) use queue::{Queue, Write};
 pub use support::{REQUIREMENTS, check_support};
@@ -238,6 +236,7 @@ impl Wal {
             } else {
                 // The old segment is complete and durable: nothing writes to it again.
                 self.files.retain(|(segment, _)| *segment >= op.segment);
+                self.spares.forget(op.segment);
                 self.files_changed();
                 self.share_with_scrubber(&log, tail);
             }
@@ -317,10 +316,13 @@ impl Wal {
             }
         }
         let mut log = self.shared.log.borrow_mut();
+        // Zeros must never race with appends, so a spare leaves the WAL to be filled.
+        log.recycle_next_spare_if(|segment| self.spares.should_fill(segment));
         while let Some(freed) = log.take_freed() {
             // Drop every reference to the file under its old name.
             self.shared.segments.borrow_mut().forget(freed.slot);
             self.fetching.forget(freed.segment);
+            self.spares.forget(freed.segment);
             self.scrubbable.0.remove(freed.segment);
             self.files.retain(|(segment, _)| *segment != freed.segment);
             if freed.reusable {
@@ -335,7 +337,8 @@ impl Wal {
         self.slab_allocator.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();
         self.spares.set_urgent(writer.needs_spare_soon());
-        self.spares.note_written(log.stats().bytes, writer.spares());
+        let stats = log.stats();
+        self.spares.note_written(stats.bytes, stats.writes, writer.spares());
         // One spare is enough until the first write. After that, keep one in reserve for freeing
         // space on a full disk, one for the next switch and one in preparation.
         let target = if writer.has_segment() { 3 } else { 1 };

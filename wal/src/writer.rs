@@ -382,6 +382,14 @@ impl Writer {
         self.spares.push_back(segment);
     }
 
+    /// Takes back the next spare if `wanted` says so.
+    pub(crate) fn take_spare_if(
+        &mut self,
+        wanted: impl FnOnce(SegmentId) -> bool,
+    ) -> Option<FreshSegment> {
+        if wanted(self.spares.front()?.id) { self.spares.pop_front() } else { None }
+    }
+
     /// Raises the size of the segments offered from now on. Returns the unused smaller ones.
     pub(crate) fn grow(&mut self, segment_bytes: u64) -> VecDeque<FreshSegment> {
         self.setup.segment_bytes = segment_bytes;

@@ -22,6 +22,16 @@ impl Log {
         self.freed.pop_front()
     }
 
+    /// Frees the next spare for recycling if `wanted` says so. Keeps the reserve, a spare for the
+    /// next switch, and the spares that compaction counts on.
+    pub(crate) fn recycle_next_spare_if(&mut self, wanted: impl FnOnce(SegmentId) -> bool) {
+        if self.writer.spares() > 2 && self.sweep.is_none() && !self.writer.is_full_disk() {
+            if let Some(spare) = self.writer.take_spare_if(wanted) {
+                self.freed.extend(self.table.free(spare.slot));
+            }
+        }
+    }
+
     /// Returns whether a checkpoint is in progress. It advances with each durable batch.
     #[must_use]
     pub const fn is_checkpointing(&self) -> bool {

@@ -13,6 +13,8 @@ const CHECKS_MAX: u32 = 10;
 pub(crate) struct Signals {
     stop: AtomicBool,
     urgent: AtomicBool,
+    /// Whether the current load profits from zero-filled segments.
+    zeros_pay: AtomicBool,
     /// The minimum size of new segments, in bytes.
     bytes_min: AtomicU64,
     /// The bytes of zeros that the appends so far call for.
@@ -26,6 +28,7 @@ impl Signals {
         Self {
             stop: AtomicBool::new(stop),
             urgent: AtomicBool::new(urgent),
+            zeros_pay: AtomicBool::new(false),
             bytes_min: AtomicU64::new(0),
             demand: AtomicU64::new(0),
             removals: AtomicU64::new(0),
@@ -40,6 +43,15 @@ impl Signals {
     /// Returns whether appends are waiting for the segment, or soon will be.
     pub(crate) fn is_urgent(&self) -> bool {
         self.urgent.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether optional zeros should be written. No append or shutdown waits for them.
+    pub(super) fn wants_zeros(&self) -> bool {
+        self.zeros_pay.load(Ordering::Relaxed) && !self.is_urgent() && !self.is_stopped()
+    }
+
+    pub(super) fn set_zeros_pay(&self, zeros_pay: bool) {
+        self.zeros_pay.store(zeros_pay, Ordering::Relaxed);
     }
 
     pub(super) fn stop(&self) {

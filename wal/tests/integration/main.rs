@@ -20,3 +20,4 @@ mod recycle;
 mod scrub;
 mod space;
 mod steady;
+mod zeros;
