@@ -33,7 +33,7 @@ const SLICE: Duration = Duration::from_millis(25);
 const ROUNDS: usize = 2;
 
 /// The size of the single segment used to measure a method, which bounds the bytes written.
-const SLICE_BYTES: u64 = 8 << 20;
+const SLICE_BYTES: u64 = 4 << 20;
 
 /// The payload size of an entry in bytes, typical of a small command.
 const PAYLOAD: usize = 256;
@@ -86,7 +86,7 @@ impl SyncChoice {
 }
 
 /// Returns the best sync method for `dir`, creating the directory if needed. The first call
-/// measures for about 200 ms, plus the time to fill four 8 MiB files, and saves the choice in the
+/// measures for about 200 ms, plus the time to fill four 4 MiB files, and saves the choice in the
 /// file `SYNC`. Remove that file to measure again.
 ///
 /// # Errors

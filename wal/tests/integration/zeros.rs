@@ -77,3 +77,13 @@ fn small_batches_get_each_spare_zero_filled_once() {
     drop(log);
     check(&open(dir.path()).wal().reader(), 1, &[1; 2400], 28_000);
 }
+
+#[test]
+fn choosing_the_sync_method_writes_less_than_32_mib() {
+    if test_support::ran_in_own_process() {
+        return;
+    }
+    wal::choose_sync(temp_dir().path()).unwrap();
+    let written = written_mib(Path::new("/proc/self"));
+    assert!(written < 32, "{written} MiB");
+}
