@@ -7,7 +7,7 @@ mod signals;
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -81,7 +81,7 @@ pub(crate) struct Spares {
     /// The bytes that the WAL has written.
     written: u64,
     load: LoadWindow,
-    /// The delivered spares that are not filled and not yet in use.
+    /// The spares, and possibly the active segment, that are not filled.
     unfilled: Vec<SegmentId>,
 }
 
@@ -129,17 +129,17 @@ impl Spares {
         if let Some(zeros_pay) = self.load.advance(written, writes) {
             self.signals.set_zeros_pay(zeros_pay);
         }
-        // Two spares must be filled within half a segment.
-        let factor = if ready < 2 + self.unfilled.len() { 5 } else { 2 };
+        // Two spares must be filled before the initial zeros are used up.
+        let factor = if ready < 2 + self.unfilled.len() { 8 } else { 2 };
         self.signals.add_demand(factor * (written - std::mem::replace(&mut self.written, written)));
     }
 
-    /// Returns whether the spare `segment` lacks zeros that the current load would profit from.
-    pub(crate) fn should_fill(&self, segment: SegmentId) -> bool {
-        self.signals.wants_zeros() && self.unfilled.contains(&segment)
+    /// Returns the segments that lack zeros from which the current load would profit.
+    pub(crate) fn lacking_zeros(&self) -> &[SegmentId] {
+        if self.signals.wants_zeros() { &self.unfilled } else { &[] }
     }
 
-    /// Notes that `segment` is no longer a spare.
+    /// Notes that `segment` gets no further appends.
     pub(crate) fn forget(&mut self, segment: SegmentId) {
         self.unfilled.retain(|spare| *spare != segment);
     }
@@ -306,8 +306,7 @@ impl SegmentFactory {
                 remove(&path_of(&self.dir, segment), signals)?;
                 return sync_dir(&self.dir).map(|()| None);
             }
-            // The file is usable without more zeros, and on a full disk it is the reserve.
-            Job::Adopt(segment) => (segment, false, self.resume(segment, signals).unwrap_or(false)),
+            Job::Adopt(segment) => (segment, false, self.resume(segment, signals)?),
             Job::Recycle { old, new } => {
                 let renamed = recycle(&self.dir, old, new, self.segment_bytes, self.access);
                 if let Ok(filled) = renamed.and_then(|()| self.resume(new, signals)) {
@@ -357,9 +356,14 @@ impl SegmentFactory {
         }
         // In a copied directory, unwritten blocks have become holes. On a full disk this may fail
         // even if there are none.
-        let _ = preallocate(&file, bytes);
-        let filled = fill(&file, from..bytes, self.required, self.access, signals)?;
-        file.sync_all().map(|()| filled)
+        if let Err(error) = preallocate(&file, bytes) {
+            if file.metadata()?.blocks() * 512 < bytes {
+                return Err(error);
+            }
+        }
+        // The file is usable without more zeros, and on a full disk it is the reserve.
+        let filled = fill(&file, from..bytes, self.required, self.access, signals);
+        Ok(filled.and_then(|filled| file.sync_all().map(|()| filled)).unwrap_or(false))
     }
 }
 

@@ -236,7 +236,7 @@ impl Wal {
             } else {
                 // The old segment is complete and durable: nothing writes to it again.
                 self.files.retain(|(segment, _)| *segment >= op.segment);
-                self.spares.forget(op.segment);
+                self.spares.forget(tail.segment);
                 self.files_changed();
                 self.share_with_scrubber(&log, tail);
             }
@@ -316,8 +316,12 @@ impl Wal {
             }
         }
         let mut log = self.shared.log.borrow_mut();
-        // Zeros must never race with appends, so a spare leaves the WAL to be filled.
-        log.recycle_next_spare_if(|segment| self.spares.should_fill(segment));
+        if let unfilled @ [_, ..] = self.spares.lacking_zeros() {
+            // Zeros must never race with appends, so a spare leaves the WAL to be filled.
+            log.recycle_next_spare_if(|segment| unfilled.contains(&segment));
+            let is_faster = |active, next| unfilled.contains(&active) && !unfilled.contains(&next);
+            log.writer_mut().switch_if(is_faster);
+        }
         while let Some(freed) = log.take_freed() {
             // Drop every reference to the file under its old name.
             self.shared.segments.borrow_mut().forget(freed.slot);

@@ -113,8 +113,8 @@ struct Current {
     end: u64,
     /// Its length, which is less than that of the next segments after [`Writer::grow`].
     bytes: u64,
-    /// It is corrupt, and the next batch should start a new segment.
-    is_corrupt: bool,
+    /// It is corrupt or slow to write, and the next batch should start a new segment.
+    ends_early: bool,
 }
 
 /// A batch that accepts no more records and has not been assigned an offset yet.
@@ -276,7 +276,7 @@ impl Writer {
         };
         let reserved = if kind == flags::NORMAL { RESERVED_BLOCKS * BLOCK_BYTES } else { 0 };
         match &self.current {
-            Some(current) if current.is_corrupt && self.spares.len() > 1 => {
+            Some(current) if current.ends_early && self.spares.len() > 1 => {
                 self.switch_segment(entries > 0)
             }
             Some(current) if current.end + (len + reserved) as u64 <= current.bytes => {
@@ -358,7 +358,7 @@ impl Writer {
         }
         let end = BLOCK_BYTES as u64;
         self.current =
-            Some(Current { segment, end, bytes: self.setup.segment_bytes, is_corrupt: false });
+            Some(Current { segment, end, bytes: self.setup.segment_bytes, ends_early: false });
         self.tail = Tail { segment: segment.id, end, ..self.tail };
         Some(self.start_write(segment.id, 0, Origin::Header, BLOCK_BYTES as u32, Contents::Header))
     }
@@ -390,6 +390,13 @@ impl Writer {
         if wanted(self.spares.front()?.id) { self.spares.pop_front() } else { None }
     }
 
+    /// Ends the active segment early if `wanted` says so, given that segment and the next.
+    pub(crate) fn switch_if(&mut self, wanted: impl FnOnce(SegmentId, SegmentId) -> bool) {
+        if let Some((current, next)) = self.current.as_mut().zip(self.spares.front()) {
+            current.ends_early |= wanted(current.segment.id, next.id);
+        }
+    }
+
     /// Raises the size of the segments offered from now on. Returns the unused smaller ones.
     pub(crate) fn grow(&mut self, segment_bytes: u64) -> VecDeque<FreshSegment> {
         self.setup.segment_bytes = segment_bytes;
@@ -401,7 +408,7 @@ impl Writer {
     pub(crate) fn switch_from_corrupt(&mut self, segment: SegmentId) {
         match &mut self.current {
             Some(current) if current.segment.id == segment => {
-                current.is_corrupt = true;
+                current.ends_early = true;
                 self.unproven |= self.spares.len() > 1;
             }
             Some(_) => {}

@@ -15,10 +15,10 @@ use crate::arena::Blocks;
 use crate::disk::Access;
 
 /// The bytes of the first segment that are zero-filled on open, before the load is known.
-pub(super) const INITIAL_BYTES: u64 = 16 << 20;
+pub(super) const INITIAL_BYTES: u64 = 24 << 20;
 
 /// No spare is zero-filled until the WAL has written this many bytes, more than a start takes.
-const LOAD_BYTES_MIN: u64 = 32 << 20;
+const LOAD_BYTES_MIN: u64 = 8 << 20;
 
 /// The bytes of batches over which their mean size is taken.
 const WINDOW_BYTES: u64 = 4 << 20;

@@ -47,17 +47,17 @@ fn idle_groups_and_large_batches_cause_no_zero_filling() {
         let first = [entry(group, 1, 1, 100)];
         log.wal_mut().append(GroupId(group), Some(hard(1, 1, 1)), &first).unwrap();
     }
-    assert_eq!(zeros_mib(&mut log), 16);
+    assert_eq!(zeros_mib(&mut log), 24);
     let files = std::fs::read_dir(dir.path()).unwrap();
     let blocks: u64 = files.map(|file| file.unwrap().metadata().unwrap().blocks()).sum();
     assert!(blocks * 512 >= 4 * (64 << 20), "the reserve is not allocated: {blocks} blocks");
     fill(&mut log, 1, 1, 1..1101, 64 << 10);
-    assert_eq!((zeros_mib(&mut log), log.wal().stats().segments), (16, 2));
+    assert_eq!((zeros_mib(&mut log), log.wal().stats().segments), (24, 2));
     drop(log);
     let mut log = open(dir.path());
     check(&log.wal().reader(), 1, &[1; 1100], 64 << 10);
     fill(&mut log, 1, 1, 1101..1102, 100);
-    assert!(zeros_mib(&mut log) <= 16);
+    assert!(zeros_mib(&mut log) <= 24);
 }
 
 #[test]
@@ -67,15 +67,15 @@ fn small_batches_get_each_spare_zero_filled_once() {
     }
     let dir = temp_dir();
     let mut log = open(dir.path());
-    fill(&mut log, 1, 1, 1..1001, 28_000);
-    assert_eq!(zeros_mib(&mut log), 16);
-    fill(&mut log, 1, 1, 1001..1301, 28_000);
+    fill(&mut log, 1, 1, 1..251, 28_000);
+    assert_eq!(zeros_mib(&mut log), 24);
+    fill(&mut log, 1, 1, 251..401, 28_000);
     let zeros = zeros_mib(&mut log);
     assert!((3 * 64..4 * 64).contains(&zeros), "{zeros} MiB");
-    fill(&mut log, 1, 1, 1301..2401, 28_000);
-    assert_eq!(log.wal().stats().segments, 2);
+    fill(&mut log, 1, 1, 401..501, 28_000);
+    assert_eq!(log.wal().stats().segments, 2, "appends leave the segment that lacks zeros");
     drop(log);
-    check(&open(dir.path()).wal().reader(), 1, &[1; 2400], 28_000);
+    check(&open(dir.path()).wal().reader(), 1, &[1; 500], 28_000);
 }
 
 #[test]
