@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use net::health::Segments;
-use net::{Secure, TlsError};
+use net::{Hello, Refusal, Secure, TlsError};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -140,6 +140,21 @@ impl PeerStream {
             self.ready().await?;
         }
     }
+
+    /// Waits for the hello of a peer that sends nothing more until it gets a reply.
+    pub(crate) async fn read_hello(&mut self) -> io::Result<Hello> {
+        let mut input = BytesMut::new();
+        loop {
+            self.read_more(&mut input).await?;
+            if let Some(hello) = net::read_hello(&mut input).map_err(handshake_error)? {
+                return Ok(hello);
+            }
+        }
+    }
+}
+
+pub(crate) fn handshake_error(refusal: Refusal) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionRefused, refusal)
 }
 
 pub(crate) fn tls_error(error: TlsError) -> io::Error {

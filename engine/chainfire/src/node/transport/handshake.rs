@@ -8,15 +8,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use net::relay::FEATURE_RELAYED;
 use net::{
-    FEATURE_REVERSE_DIAL, Hello, Refusal, Session, SessionEvent, Tls, encode_hello, read_hello,
-    validate,
+    FEATURE_REVERSE_DIAL, Hello, Refusal, Session, SessionEvent, Tls, encode_hello, validate,
 };
 use raft_core::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{PeerConnection, Shared, relay};
-use crate::node::stream::{PeerStream, tls_error};
+use crate::node::stream::{PeerStream, handshake_error, tls_error};
 
 /// The time after which the next address of a peer is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,13 +72,7 @@ pub(super) async fn accept_handshake(
 ) -> io::Result<Option<(Rc<PeerConnection>, PeerStream)>> {
     let secure = shared.tls.as_ref().map(Tls::accept).transpose().map_err(tls_error)?;
     let mut stream = PeerStream::new(stream, secure)?;
-    let mut input = BytesMut::new();
-    let theirs = loop {
-        if let Some(hello) = read_hello(&mut input).map_err(handshake_error)? {
-            break hello;
-        }
-        stream.read_more(&mut input).await?;
-    };
+    let theirs = stream.read_hello().await?;
     let node = theirs.node;
     if stream.secure().is_some_and(|secure| !secure.speaks_for(node)) {
         let what = format!("peer certificate is not valid for node {node}");
@@ -102,8 +95,4 @@ pub(super) async fn accept_handshake(
     encode_hello(&shared.own.answer_to(&theirs), &mut output);
     stream.write(&mut output)?;
     Ok(Some((conn, stream)))
-}
-
-pub(super) fn handshake_error(refusal: Refusal) -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionRefused, refusal)
 }

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use net::relay::{Path, Step};
-use net::{HANDSHAKE_TIMEOUT, Hello, encode_hello, read_hello};
+use net::{HANDSHAKE_TIMEOUT, Hello, encode_hello};
 use raft_core::NodeId;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::handshake::{connect, handshake, handshake_error};
+use super::handshake::{connect, handshake};
 use super::{PeerConnection, Shared, Transport, run_connection};
-use crate::node::stream::PeerStream;
+use crate::node::stream::{PeerStream, handshake_error};
 
 /// The time for a relay request or a probe at one address.
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,15 +86,10 @@ async fn inquire(
     for address in conn.addresses.resolve().await {
         let exchange = async {
             let mut stream = shared.secure_dial(TcpStream::connect(address).await?, conn.peer)?;
-            let (mut input, mut output) = (BytesMut::new(), Vec::new());
+            let mut output = Vec::new();
             encode_hello(&hello, &mut output);
             stream.write(&mut output)?;
-            loop {
-                stream.read_more(&mut input).await?;
-                if let Some(reply) = read_hello(&mut input).map_err(handshake_error)? {
-                    return io::Result::Ok((reply.node == conn.peer).then_some(stream));
-                }
-            }
+            io::Result::Ok((stream.read_hello().await?.node == conn.peer).then_some(stream))
         };
         if let Ok(Ok(Some(stream))) = timeout(INQUIRY_TIMEOUT, exchange).await {
             conn.addresses.prefer(address);
