@@ -51,7 +51,7 @@ fn draw(
         before = now;
         history.push_front(overview.commands());
         history.truncate(HISTORY);
-        terminal.draw(|frame| screen(frame, &overview, &history))?;
+        terminal.draw(|frame| screen(frame, &overview, notices(&overview), &history))?;
     }
 }
 
@@ -74,11 +74,11 @@ fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
 /// The same as text of so many columns, for those without a terminal.
 pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io::Error> {
     let cores = overview.cores().count();
-    let lines = 8 + overview.nodes_expected() + cores + overview.groups.len();
-    let lines = lines + notices(overview).len();
+    let notices = notices(overview);
+    let lines = 8 + notices.len() + overview.nodes_expected() + cores + overview.groups.len();
     let height = u16::try_from(lines).unwrap_or(u16::MAX).min(u16::MAX / columns);
     let mut terminal = Terminal::new(TestBackend::new(columns, height))?;
-    let drawn = terminal.draw(|frame| screen(frame, overview, &VecDeque::new()))?;
+    let drawn = terminal.draw(|frame| screen(frame, overview, notices, &VecDeque::new()))?;
     let cells = drawn.buffer.content().chunks(usize::from(columns));
     let line = |cells: &[ratatui::buffer::Cell]| {
         let line: String = cells.iter().map(ratatui::buffer::Cell::symbol).collect();
@@ -87,10 +87,14 @@ pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io:
     Ok(cells.map(line).collect())
 }
 
-fn screen(frame: &mut Frame<'_>, overview: &Overview, history: &VecDeque<u64>) {
+fn screen(
+    frame: &mut Frame<'_>,
+    overview: &Overview,
+    notices: Vec<Line<'_>>,
+    history: &VecDeque<u64>,
+) {
     let height = |rows: usize| Constraint::Length(u16::try_from(rows).unwrap_or(u16::MAX));
     let chart = if history.is_empty() { 0 } else { 3 };
-    let notices = notices(overview);
     let [title, load, _, by_node, _, by_core, _, by_notice, by_group] = Layout::vertical([
         height(1),
         height(chart),
