@@ -109,6 +109,11 @@ pub(crate) struct FaultsReport {
 /// Measures and prints.
 pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
     let (long, short): (Vec<Fault>, Vec<_>) = args.fault.iter().partition(|it| it.is_lasting());
+    if !short.is_empty() && args.lasting.target.iter().any(|it| *it != lasting::System::Flaredb) {
+        let text =
+            "kill and pause run only against flaredb; omit --target or choose another --fault";
+        return Err(BenchError::Usage(text.into()));
+    }
     if !long.is_empty() {
         inject::isolate()?;
     }
