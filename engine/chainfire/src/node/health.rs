@@ -29,7 +29,7 @@ pub enum Condition {
     DiskFull = 5,
     /// The member serves requests, but its WAL is corrupt and would not survive a restart.
     Corrupt = 6,
-    /// A WAL write of the member has not completed for two seconds.
+    /// The member has pending WAL writes, and none has completed for two seconds.
     DiskStalled = 7,
     /// The member serves requests, but its WAL writes take far longer than those of its peers.
     SlowDisk = 8,

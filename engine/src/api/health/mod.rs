@@ -31,7 +31,7 @@ pub enum ReplicaFault {
     Behind,
     /// Its node's WAL is out of space.
     DiskFull,
-    /// A WAL write of its node has not completed for two seconds.
+    /// Its node has pending WAL writes, and none has completed for two seconds.
     DiskStalled,
 }
 
