@@ -21,6 +21,7 @@ pub(crate) mod messenger;
 pub(crate) mod nodes;
 pub(crate) mod panics;
 pub(crate) mod protocol;
+mod read_mostly;
 pub(crate) mod read_progress;
 pub(crate) mod reply;
 pub(crate) mod report;

@@ -1,6 +1,5 @@
 //! A node's view of the cluster: nodes, groups and leaders. Any thread may read it; the owning
-//! shard writes it. Nodes and groups change rarely and are behind locks, which a request to a local
-//! leader never takes.
+//! shard writes it. Nodes and groups change rarely and each core reads them under its own lock.
 //!
 //! Leaders are hints, stored as one atomic word per group. A stale hint causes a redirect, never a
 //! wrong reply.
@@ -15,6 +14,7 @@ use net::NodeCondition;
 use raft_core::{GroupId, NodeId};
 
 use super::log_sync::LogSync;
+use super::read_mostly::ReadMostly;
 use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
 
@@ -49,7 +49,7 @@ const CHUNKS: usize = 1024;
 pub const GROUP_NUMBER_MAX: u64 = (CHUNK * CHUNKS) as u64;
 
 /// The cluster's nodes and their connection state.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Nodes {
     specs: Arc<Vec<NodeSpec>>,
     connected: Vec<NodeId>,
@@ -75,10 +75,10 @@ pub struct NodeView {
     node: NodeId,
     cluster_id: u128,
     peer_addr: Option<SocketAddr>,
-    nodes: RwLock<Nodes>,
+    nodes: ReadMostly<Nodes>,
     /// Derived from `nodes`, so that a request can read it without the lock.
     lowest_peer_command_version: AtomicU8,
-    groups: RwLock<Arc<Vec<GroupSpec>>>,
+    groups: ReadMostly<Vec<GroupSpec>>,
     /// Indexed by group number, starting at 1. Chunks are allocated on first use.
     leaders: Vec<OnceLock<Box<Leaders>>>,
     shards: Vec<Arc<ShardMetrics>>,
@@ -115,8 +115,8 @@ impl NodeView {
             cluster_id,
             peer_addr: nodes.specs.iter().find(|spec| spec.id == node).map(|spec| spec.peer_addr),
             lowest_peer_command_version: nodes.lowest_command_version(node).into(),
-            nodes: RwLock::new(nodes),
-            groups: RwLock::new(Arc::new(groups)),
+            nodes: ReadMostly::new(nodes, shards),
+            groups: ReadMostly::new(groups, shards),
             leaders: (0..CHUNKS).map(|_| OnceLock::new()).collect(),
             shards: (0..shards).map(|_| Arc::new(ShardMetrics::default())).collect(),
             conditions: (0..shards).map(|_| RwLock::default()).collect(),
@@ -174,18 +174,20 @@ impl NodeView {
     /// Normally only the node with the lower ID dials. After this call, even with no addresses,
     /// this node also dials `node` if it is not dialed by it, as happens after its address changed.
     pub fn set_peer_addrs(&self, node: NodeId, addrs: Vec<SocketAddr>) {
-        write(&self.nodes).peer_addrs.insert(node, addrs);
+        if self.nodes.read().peer_addrs.get(&node) != Some(&addrs) {
+            self.nodes.update(|nodes| nodes.peer_addrs.insert(node, addrs));
+        }
     }
 
     /// Like [`NodeView::addrs_of`], but returns none if it is up to `node` to dial.
     pub(crate) fn dial_addrs(&self, node: NodeId, listed: SocketAddr) -> Vec<SocketAddr> {
-        let dials = node > self.node || read(&self.nodes).peer_addrs.contains_key(&node);
+        let dials = node > self.node || self.nodes.read().peer_addrs.contains_key(&node);
         if dials { self.addrs_of(node, listed) } else { Vec::new() }
     }
 
     /// Returns the addresses to try for `node`, which the node table lists at `listed`.
     pub(crate) fn addrs_of(&self, node: NodeId, listed: SocketAddr) -> Vec<SocketAddr> {
-        let nodes = read(&self.nodes);
+        let nodes = self.nodes.read();
         let all = &nodes.peer_addrs;
         let mut addrs = all.get(&node).cloned().unwrap_or_default();
         // A listed address that is now another node's would displace the connection to that node.
@@ -203,55 +205,58 @@ impl NodeView {
     /// Returns the current nodes, in ascending order of ID.
     #[must_use]
     pub fn nodes(&self) -> Arc<Vec<NodeSpec>> {
-        Arc::clone(&read(&self.nodes).specs)
+        Arc::clone(&self.nodes.read().specs)
     }
 
     /// Replaces the node list. Called by shard 0 and by tests.
     pub fn note_nodes(&self, nodes: Vec<NodeSpec>) {
-        let mut all = write(&self.nodes);
-        all.connected.retain(|id| nodes.iter().any(|node| node.id == *id));
-        all.specs = Arc::new(nodes);
-        self.update_lowest_command_version(&all);
+        self.nodes.update(|all| {
+            all.connected.retain(|id| nodes.iter().any(|node| node.id == *id));
+            all.specs = Arc::new(nodes);
+            self.update_lowest_command_version(all);
+        });
     }
 
     /// Returns the known groups in ascending order of number: those with a local replica and those
     /// announced by peers.
     #[must_use]
     pub fn groups(&self) -> Arc<Vec<GroupSpec>> {
-        Arc::clone(&read(&self.groups))
+        Arc::clone(&self.groups.read())
     }
 
     /// Calls `look` with the group that has this number, in any generation. Returns `None` if there
     /// is none.
     pub fn with_group<R>(&self, group: GroupId, look: impl FnOnce(&GroupSpec) -> R) -> Option<R> {
-        let groups = read(&self.groups);
-        let place = groups.binary_search_by_key(&group.number(), |spec| spec.id.number()).ok()?;
+        let groups = self.groups.read();
+        let place = search(&groups, group).ok()?;
         Some(look(&groups[place]))
     }
 
     /// Records the voters of a group. Called by the owning shard and by tests.
     pub fn note_group(&self, new: GroupSpec) {
-        let mut groups = write(&self.groups);
-        match groups.binary_search_by_key(&new.id.number(), |spec| spec.id.number()) {
-            Ok(place) if groups[place] == new => {}
-            Ok(place) => Arc::make_mut(&mut groups)[place] = new,
-            Err(place) => Arc::make_mut(&mut groups).insert(place, new),
+        if self.with_group(new.id, |known| *known == new) == Some(true) {
+            return;
         }
+        self.groups.update(|groups| match search(groups, new.id) {
+            Ok(place) => groups[place] = new,
+            Err(place) => groups.insert(place, new),
+        });
     }
 
     /// Removes a destroyed group, unless its number already has a later generation.
     pub fn note_gone(&self, group: GroupId) {
-        let mut groups = write(&self.groups);
-        let found = groups.binary_search_by_key(&group.number(), |spec| spec.id.number());
-        if let Some(place) = found.ok().filter(|place| groups[*place].id <= group) {
-            Arc::make_mut(&mut groups).remove(place);
-        }
+        self.groups.update(|groups| {
+            let found = search(groups, group);
+            if let Some(place) = found.ok().filter(|place| groups[*place].id <= group) {
+                groups.remove(place);
+            }
+        });
     }
 
     /// Returns the addresses of a node, if it is in the cluster.
     #[must_use]
     pub fn node_spec(&self, id: NodeId) -> Option<NodeSpec> {
-        read(&self.nodes).specs.iter().find(|n| n.id == id).cloned()
+        self.nodes.read().specs.iter().find(|n| n.id == id).cloned()
     }
 
     /// Returns the last known leader of a group. The hint may be stale.
@@ -274,25 +279,43 @@ impl NodeView {
     /// Returns whether the peer connection to a node is up. Always true for this node.
     #[must_use]
     pub fn is_connected(&self, id: NodeId) -> bool {
-        read(&self.nodes).connected.contains(&id)
+        self.nodes.read().connected.contains(&id)
+    }
+
+    /// Returns the number of nodes, including this one.
+    #[must_use]
+    pub fn node_count(&self) -> usize {
+        self.nodes.read().specs.len()
+    }
+
+    /// Returns the number of peers whose connection is down.
+    #[must_use]
+    pub fn disconnected_count(&self) -> usize {
+        let nodes = self.nodes.read();
+        nodes.specs.len().saturating_sub(nodes.connected.len())
     }
 
     /// Records whether a node is connected. Called by shard 0, whose connection represents the
     /// node, and by tests.
     pub fn note_connected(&self, id: NodeId, up: bool) {
-        let mut nodes = write(&self.nodes);
-        let known = nodes.specs.iter().any(|node| node.id == id);
-        nodes.connected.retain(|other| *other != id || id == self.node);
-        if up && known && id != self.node {
-            nodes.connected.push(id);
-        }
+        self.nodes.update(|nodes| {
+            let known = nodes.specs.iter().any(|node| node.id == id);
+            nodes.connected.retain(|other| *other != id || id == self.node);
+            if up && known && id != self.node {
+                nodes.connected.push(id);
+            }
+        });
     }
 
     /// Records the highest command version that a node supports.
     pub fn note_command_version(&self, id: NodeId, version: u8) {
-        let mut nodes = write(&self.nodes);
-        nodes.command_versions.insert(id, version);
-        self.update_lowest_command_version(&nodes);
+        if self.command_version(id) == Some(version) {
+            return;
+        }
+        self.nodes.update(|nodes| {
+            nodes.command_versions.insert(id, version);
+            self.update_lowest_command_version(nodes);
+        });
     }
 
     fn update_lowest_command_version(&self, nodes: &Nodes) {
@@ -312,19 +335,21 @@ impl NodeView {
     /// from the data directory or from another node. Returns `None` if none of them tells.
     #[must_use]
     pub fn command_version(&self, id: NodeId) -> Option<u8> {
-        read(&self.nodes).command_versions.get(&id).copied()
+        self.nodes.read().command_versions.get(&id).copied()
     }
 
     /// Records the shard count of a peer.
     pub(crate) fn note_shards(&self, id: NodeId, shards: usize) {
-        write(&self.nodes).shards.insert(id, shards);
+        if self.shards_of(id) != shards {
+            self.nodes.update(|nodes| nodes.shards.insert(id, shards));
+        }
     }
 
     /// Returns the shard count of a node. For a peer that has not connected since this node
     /// started, it returns the local count.
     #[must_use]
     pub fn shards_of(&self, id: NodeId) -> usize {
-        read(&self.nodes).shards.get(&id).copied().unwrap_or(self.shards.len())
+        self.nodes.read().shards.get(&id).copied().unwrap_or(self.shards.len())
     }
 
     /// Returns the current measurements of this node and of its connected peers, in ascending order
@@ -382,6 +407,10 @@ pub fn shard_of(group: GroupId, shards: usize) -> usize {
     (group.number() % shards.max(1) as u64) as usize
 }
 
+fn search(groups: &[GroupSpec], group: GroupId) -> Result<usize, usize> {
+    groups.binary_search_by_key(&group.number(), |spec| spec.id.number())
+}
+
 /// Returns the chunk and offset of a group's leader hint.
 fn place(group: GroupId) -> Option<(usize, usize)> {
     let place = usize::try_from(group.number().checked_sub(1)?).ok()?;
@@ -437,6 +466,7 @@ mod tests {
         assert_eq!(up(), [true, true, false]);
         view.note_nodes(vec![node(1), node(3)]);
         assert_eq!(up(), [true, false, false]);
+        assert_eq!((view.node_count(), view.disconnected_count()), (2, 1));
         view.note_connected(NodeId(1), false);
         view.note_connected(NodeId(3), true);
         assert_eq!(up(), [true, false, true]);

@@ -49,13 +49,12 @@ impl Sequencer {
         };
         let replicas = replicas_of(table.group_of(anchor.slot()))
             .filter(|_| self.server.supports_extended_begin(view))?;
-        let nodes = view.nodes();
         let has_reserve = || {
-            let absent = nodes.iter().filter(|node| !view.is_connected(node.id)).count();
+            let absent = view.disconnected_count();
             // A full node refuses the scripts of a whole batch.
             2 * (absent + 1) < replicas.len() && !self.server.is_any_node_full()
         };
-        if replicas.len() == nodes.len() || has_reserve() {
+        if replicas.len() == view.node_count() || has_reserve() {
             return Some((anchor, None));
         }
         // The run must not come to depend on a quorum that it does not need by itself.
