@@ -54,6 +54,7 @@ const SAMPLE_EVERY_MS: u64 = 1000;
 
 /// Client statistics of one shard. Written only by the shard's thread.
 #[derive(Debug, Default)]
+#[repr(align(64))]
 pub struct DoorCounters {
     /// Commands received from clients.
     pub commands: Counter,
@@ -82,6 +83,7 @@ struct Baseline {
 ///
 /// It owns no sockets or threads. Use `node::Node` to run a server.
 #[derive(Debug)]
+#[repr(align(64))]
 pub struct Server {
     settings: Settings,
     slots: SlotMap,
@@ -331,16 +333,15 @@ impl Server {
 
     /// Whether a local replica has keys outside database 0.
     pub(crate) fn has_databases(&self) -> bool {
-        !lock(&self.ownership.databases).is_empty()
+        !self.ownership.databases.is_empty()
     }
 
     /// Adds up the sizes of the databases other than 0 in some local replicas.
     pub(crate) fn database_totals(&self, groups: &[GroupId]) -> DatabaseTotals {
-        let (by_group, mut sums) = (lock(&self.ownership.databases), DatabaseTotals::new());
-        for (database, [keys, expiring]) in
-            groups.iter().filter_map(|it| by_group.get(it)).flatten()
-        {
-            let sum = sums.entry(*database).or_default();
+        let mut sums = DatabaseTotals::new();
+        let of_group = |group: &GroupId| self.ownership.databases.lock(*group).get(group).cloned();
+        for (database, [keys, expiring]) in groups.iter().filter_map(of_group).flatten() {
+            let sum = sums.entry(database).or_default();
             *sum = [sum[0] + keys, sum[1] + expiring];
         }
         sums

@@ -81,6 +81,7 @@ pub(super) fn logged_read(query: &[u8], stamp: u64) -> Bytes {
 
 /// The transactions of all replicas on a node.
 #[derive(Debug, Default)]
+#[repr(align(64))]
 pub(crate) struct TransactionTotals {
     /// Open transactions, blocked transactions and locked keys.
     sums: [AtomicU64; 3],

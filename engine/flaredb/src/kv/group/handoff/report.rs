@@ -13,6 +13,7 @@ use crate::kv::format::codec::{put_value, start};
 use crate::kv::format::{Answer, PLACE_BITS, query};
 use crate::kv::group::Kv;
 use crate::kv::group::blocking::Waiters;
+use crate::kv::group::databases::NodeDatabases;
 use crate::kv::group::distributed::TransactionTotals;
 use crate::kv::partition::tracker::tracked;
 use crate::slots::{Assignment, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
@@ -162,9 +163,7 @@ pub(crate) struct NodeOwnership {
     pub(crate) exchange: crate::register::Exchange,
     /// The latest version of the user table that a local replica has applied.
     pub(crate) users_version: Mutex<crate::kv::group::users::Version>,
-    /// Only for the groups that have keys outside database 0.
-    pub(crate) databases:
-        Mutex<BTreeMap<engine::GroupId, crate::kv::partition::databases::DatabaseTotals>>,
+    pub(crate) databases: NodeDatabases,
     pub(crate) events: crate::kv::group::events::NodeEvents,
     pub(crate) memory: crate::kv::group::memory::NodeMemory,
 }
@@ -179,7 +178,7 @@ impl NodeOwnership {
             waiters: Arc::default(),
             exchange: Default::default(),
             users_version: Mutex::default(),
-            databases: Mutex::default(),
+            databases: NodeDatabases::new(),
             events: Default::default(),
             memory: Default::default(),
         }
