@@ -17,7 +17,7 @@ pub(super) struct Report {
     pub(super) loss_per_mille: u64,
     pub(super) has_lagged: bool,
     pub(super) load: u64,
-    /// The nodes to which it can relay a connection.
+    /// The nodes to which it can relay a connection, in ascending order.
     pub(super) direct: Vec<NodeId>,
 }
 
@@ -33,6 +33,10 @@ pub(super) struct LinkReport {
 
 impl Report {
     pub(super) fn encode(&self, link: LinkReport) -> Vec<u8> {
+        let blocks = self.direct.chunk_by(|a, b| a.0 / 64 == b.0 / 64).map(|nodes| {
+            [nodes[0].0 & !63, nodes.iter().fold(0, |bits, node| bits | (1 << (node.0 % 64)))]
+        });
+        let blocks = Vec::from_iter(blocks);
         let fixed = [
             link.sent,
             link.lost,
@@ -47,11 +51,11 @@ impl Report {
             self.loss_per_mille,
             self.has_lagged.into(),
             self.load,
-            self.direct.len() as u64,
+            blocks.len() as u64,
         ];
-        let mut out = Vec::with_capacity(1 + 8 * (fixed.len() + self.direct.len()));
+        let mut out = Vec::with_capacity(1 + 8 * (fixed.len() + 2 * blocks.len()));
         out.push(HEALTH_TAG);
-        for word in fixed.into_iter().chain(self.direct.iter().map(|node| node.0)) {
+        for word in fixed.into_iter().chain(blocks.into_iter().flatten()) {
             out.extend_from_slice(&word.to_le_bytes());
         }
         out
@@ -70,7 +74,7 @@ impl Report {
             echo_micros: word()?,
         };
         let (code, known) = (word()?, [UnappliedLog, PacketLoss, SlowDisk, StalledDisk]);
-        let report = Self {
+        let mut report = Self {
             impairment: known.into_iter().find(|impairment| *impairment as u64 == code),
             penalty: Penalty { is_impaired: word()? != 0, distance: word()? },
             disk_micros: word()?,
@@ -79,8 +83,13 @@ impl Report {
             loss_per_mille: word()?,
             has_lagged: word()? != 0,
             load: word()?,
-            direct: (0..word()?).map(|_| word().map(NodeId)).collect::<Option<_>>()?,
+            direct: Vec::new(),
         };
+        for _ in 0..word()? {
+            let (first, bits) = (word()?, word()?);
+            let offsets = (0..64).filter(|offset| (bits >> offset) & 1 == 1);
+            report.direct.extend(offsets.map(|offset| NodeId(first | offset)));
+        }
         Some((report, link))
     }
 }

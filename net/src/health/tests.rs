@@ -141,7 +141,7 @@ fn a_peer_relays_once_its_direct_connection_has_settled() {
 
 #[test]
 fn the_bytes_of_a_health_report_do_not_change() {
-    let words = [90, 2, 5000, 4000, 3, 1, 6, 200, 300, 7, 22, 1, 1234, 2, 8, 9];
+    let words = [90, 2, 5000, 4000, 3, 1, 6, 200, 300, 7, 22, 1, 1234, 2, 0, 0x300, !63, 1 << 63];
     let bytes = [&[0x48], words.map(u64::to_le_bytes).as_flattened()].concat();
     let link = LinkReport { sent: 90, lost: 2, clock_micros: 5000, echo_micros: 4000 };
     let report = Report {
@@ -153,9 +153,18 @@ fn the_bytes_of_a_health_report_do_not_change() {
         loss_per_mille: 22,
         has_lagged: true,
         load: 1234,
-        direct: vec![NodeId(8), NodeId(9)],
+        direct: vec![NodeId(8), NodeId(9), NodeId(u64::MAX)],
     };
     assert_eq!(report.encode(link), bytes);
     assert_eq!(Report::decode(&[&bytes[..], b"later"].concat()), Some((report, link)));
     assert!((0..bytes.len()).all(|end| Report::decode(&bytes[..end]).is_none()));
+}
+
+#[test]
+fn a_report_grows_by_two_bits_per_node() {
+    let sizes = [3, 9, 30, 100].map(|nodes| {
+        let report = Report { direct: (2..=nodes).map(NodeId).collect(), ..Report::default() };
+        report.encode(LinkReport::default()).len()
+    });
+    assert_eq!(sizes, [129, 129, 129, 145]);
 }
