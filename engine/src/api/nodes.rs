@@ -89,7 +89,7 @@ impl NodeTable {
     /// Merges a record. Returns whether the table changed.
     pub(crate) fn merge(&mut self, new: NodeRecord) -> bool {
         match self.0.get_mut(&new.spec.id) {
-            Some(known) if known.rank() >= new.rank() => false,
+            Some(known) if *known == new || known.rank() >= new.rank() => false,
             Some(known) => {
                 *known = new;
                 true

@@ -23,14 +23,15 @@ impl Host {
     }
 
     /// Records the version of a newly connected peer, and sends it all known versions. If its
-    /// version is news, every peer gets them.
+    /// version is news, the other peers get that one.
     fn exchange_versions(&mut self, peer: PeerShard) {
         let (Some(versions), Some(hello)) = (&mut self.versions, self.peers.hello(peer)) else {
             return;
         };
-        let is_news = versions.observe(&hello, &self.view);
+        let change = versions.observe(&hello, &self.view).map(Bytes::from);
         let table = Bytes::from(versions.table().encode());
-        for node in if is_news { self.peers.up() } else { vec![peer.node()] } {
+        for node in if change.is_some() { self.peers.up() } else { vec![peer.node()] } {
+            let table = change.as_ref().filter(|_| node != peer.node()).unwrap_or(&table);
             if self.peers.supports(node, net::FEATURE_VERSIONS) {
                 self.peers.push_note(node, |shard| shard.shard() == 0, || table.clone());
             }
@@ -55,7 +56,8 @@ impl Host {
         }
     }
 
-    /// Sends a changed node table to the other shards and to all peers. Only shard 0 sees changes.
+    /// Sends a changed node table to the other shards, and its changes to all peers. Only shard 0
+    /// sees changes.
     pub(super) fn broadcast_nodes(&mut self) {
         let retry = std::mem::take(&mut self.work.resend_nodes);
         if !self.shard.take_nodes_changed() && !retry {
@@ -70,10 +72,12 @@ impl Host {
             self.work.resend_nodes |= full;
         }
         // Send before closing connections, so that a removed node learns of its removal.
-        let updates = self.shard.node_updates();
+        let updates = self.shard.take_node_changes();
         for peer in self.peers.up() {
             for update in &updates {
-                self.peers.push_note(peer, |shard| update.is_for(shard), || update.encode());
+                if !self.peers.push_note(peer, |shard| update.is_for(shard), || update.encode()) {
+                    self.shard.send_node_updates(peer);
+                }
             }
         }
         self.peers.flush(self.work.now, &mut self.sockets, &self.metrics);

@@ -39,13 +39,16 @@ impl KnownVersions {
         &self.table
     }
 
-    /// Records the hello of a connected peer. Returns whether its command version is news.
-    pub(crate) fn observe(&mut self, hello: &Hello, view: &NodeView) -> bool {
+    /// Records the hello of a connected peer. If its command version is news, returns a table of
+    /// only that node, for the other peers.
+    pub(crate) fn observe(&mut self, hello: &Hello, view: &NodeView) -> Option<Vec<u8>> {
         let before = self.table.command_version(hello.node);
         if self.table.observe(hello) {
             self.save(view);
         }
-        before != Some(hello.command_version)
+        let mut change = NodeVersions::default();
+        change.observe(hello);
+        (before != Some(hello.command_version)).then(|| change.encode())
     }
 
     /// Takes from a peer's table what it knows about the nodes that are not connected.
@@ -63,5 +66,21 @@ impl KnownVersions {
     fn publish(&self, view: &NodeView) {
         let peers = self.table.command_versions().filter(|(node, _)| *node != view.node());
         peers.for_each(|(node, version)| view.note_command_version(node, version));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn a_new_version_is_announced_without_the_rest_of_the_table() {
+        let (dir, hello) = (tempfile::tempdir().unwrap(), |id| Hello::inquiry(1, NodeId(id)));
+        let view = NodeView::new(NodeId(1), 1, Vec::new(), Vec::new(), 1, None);
+        let mut known = KnownVersions::open(dir.path(), &hello(1), None, &<_>::default(), &view);
+        let sizes = [2, 3, 4, 4].map(|id| known.observe(&hello(id), &view).map(|it| it.len()));
+        assert_eq!(sizes, [Some(22), Some(22), Some(22), None]);
     }
 }

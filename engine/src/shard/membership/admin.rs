@@ -326,6 +326,7 @@ impl<S: Storage> Shard<S> {
         tracing::info!(%node, %addr, removed, "node record updated");
         self.membership.nodes.merge(record.clone());
         self.membership.nodes_changed = true;
+        self.membership.node_changes.push(record.clone());
         self.record(&Record::Node(record), acks, io);
     }
 

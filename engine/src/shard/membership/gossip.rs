@@ -16,8 +16,7 @@ impl<S: Storage> Shard<S> {
         match note {
             ControlMessage::Nodes(records) => {
                 for record in records {
-                    let mut table = self.membership.nodes.clone();
-                    if table.merge(record.clone()) {
+                    if self.membership.nodes.merge(record.clone()) {
                         self.learn_node(record, Vec::new(), io);
                     }
                 }

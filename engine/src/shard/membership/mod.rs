@@ -34,7 +34,7 @@ use self::inactive::InactiveReplica;
 use self::records::Renewal;
 use self::repair::Repair;
 use super::Shard;
-use crate::api::nodes::NodeTable;
+use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 use crate::api::view::NodeSpec;
@@ -82,6 +82,8 @@ pub(crate) struct Membership<S> {
     pub(super) nodes: NodeTable,
     /// Whether the node table has changed since the host last checked.
     pub(super) nodes_changed: bool,
+    /// The changed records that the connected peers have yet to be sent.
+    node_changes: Vec<NodeRecord>,
     /// The latest announced leader of each group number. Leaders announce only to non-voters.
     leader_hints: BTreeMap<u64, LeaderHint>,
     /// Pending membership checks, with the read that confirms leadership for each.
@@ -105,6 +107,7 @@ impl<S> Membership<S> {
             notes: Vec::new(),
             nodes: NodeTable::default(),
             nodes_changed: false,
+            node_changes: Vec::new(),
             leader_hints: BTreeMap::new(),
             asked: BTreeMap::new(),
             inactive: BTreeMap::new(),
@@ -149,19 +152,19 @@ impl<S: Storage> Shard<S> {
         std::mem::take(&mut self.membership.nodes_changed)
     }
 
-    /// The node records that differ from the configuration, as control messages.
-    pub(crate) fn node_updates(&self) -> Vec<ControlMessage> {
-        let records = self.membership.nodes.updates();
-        records
-            .chunks(RECORDS_PER_MESSAGE)
-            .map(|chunk| ControlMessage::Nodes(chunk.to_vec()))
-            .collect()
+    /// Takes the node records that have changed since the last call, as control messages.
+    pub(crate) fn take_node_changes(&mut self) -> Vec<ControlMessage> {
+        node_messages(&std::mem::take(&mut self.membership.node_changes))
     }
 
-    /// Queues [`Shard::node_updates`] for `peer`.
+    /// Queues all node records that differ from the configuration for `peer`.
     pub(crate) fn send_node_updates(&mut self, peer: NodeId) {
-        for update in self.node_updates() {
+        for update in node_messages(&self.membership.nodes.updates()) {
             self.membership.send(peer, update);
         }
     }
+}
+
+fn node_messages(records: &[NodeRecord]) -> Vec<ControlMessage> {
+    records.chunks(RECORDS_PER_MESSAGE).map(|chunk| ControlMessage::Nodes(chunk.to_vec())).collect()
 }

@@ -6,6 +6,7 @@ use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
 use crate::api::admin::{AdminError, AdminOp};
 use crate::api::request::RequestError;
+use crate::api::view::NodeSpec;
 use crate::shard::membership::catalogue::{Catalogue, Record};
 use crate::shard::membership::control::ControlMessage;
 use crate::shard::membership::inactive::InactiveReplica;
@@ -452,4 +453,17 @@ fn who_hands_over_to_another_node_is_told_of_that_one() {
     let refused = RequestError::Refused(AdminError::NotTaken(NodeId(2)));
     assert_eq!(cluster.outcome(0, 1), Some(&Err(refused)));
     assert_eq!(cluster.outcome(0, 2), None);
+}
+
+#[test]
+fn only_the_changed_record_of_a_node_table_is_passed_on() {
+    let (mut cluster, mut table) = (Cluster::led(), Vec::new());
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    for id in (4..=100).map(NodeId) {
+        let spec = NodeSpec { id, peer_addr: ([127, 0, 0, 1], 1).into(), client_addr: None };
+        let record = crate::api::nodes::NodeRecord { spec, version: 1, removed: false };
+        table.push(record.clone());
+        shard.noted(NodeId(2), ControlMessage::Nodes(table.clone()), world);
+        assert_eq!(shard.take_node_changes(), [ControlMessage::Nodes(vec![record])]);
+    }
 }
