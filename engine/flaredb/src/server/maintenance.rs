@@ -75,7 +75,8 @@ impl Maintenance {
         server.repeat_event_classes();
         let mut wanted = Vec::new();
         if let Some(group) = self.next_gossip(server, view, now_ms) {
-            wanted.push((Purpose::Gossip, group, Op::Read(Inspect::SlotTable.encode())));
+            let query = Inspect::slot_table_unless(server.slot_table());
+            wanted.push((Purpose::Gossip, group, Op::Read(query)));
         }
         for (group, peer) in std::mem::take(&mut self.destroyed) {
             let op = Op::Write(Control::PeerDestroyed(peer).encode());
@@ -156,4 +157,33 @@ fn peers(state: &Ownership) -> impl Iterator<Item = GroupId> {
     let targets = state.outgoing.iter().map(|outgoing| outgoing.to);
     let all = sources.chain(targets).chain(state.mail_to.iter().chain(&state.blocked_by).copied());
     all.filter(|peer| *peer != state.group).map(GroupId)
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::StateMachine;
+
+    use super::*;
+    use crate::config::settings::Settings;
+    use crate::slots::{Assignment, SlotMap, SlotRange, SlotTable};
+
+    #[test]
+    fn a_slot_table_is_sent_only_while_it_differs() {
+        let peer = Server::new(Settings { groups: 10_000, ..Settings::for_tests() });
+        let (own, mut kv) = (SlotTable::new(peer.slots()), peer.state_machine(GroupId(1), 1));
+        peer.slot_table().merge(&[Assignment::new(SlotRange { first: 5, last: 9 }, 1, 1)]);
+        let [first, second] = [Vec::new(), Vec::new()].map(|mut reply| {
+            kv.read(&Inspect::slot_table_unless(&own), &mut reply);
+            assert!(Inspect::merge_reply(&reply, &own));
+            reply.len()
+        });
+        assert!(first > 750_000 && second < 10, "{first} and {second} bytes");
+        assert_eq!(own.assignments(), peer.slot_table().assignments());
+    }
+
+    #[test]
+    fn the_bytes_of_a_request_for_a_slot_table_do_not_change() {
+        let query = Inspect::slot_table_unless(&SlotTable::new(SlotMap::new(1)));
+        assert_eq!(hex::encode(&query[1..]), "19000000000000000001a8286cb70dc2b50b");
+    }
 }

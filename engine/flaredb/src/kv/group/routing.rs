@@ -323,7 +323,7 @@ impl Kv {
 
     fn answer_for_group(&self, data: &[u8], stamp: Option<u64>, reply: &mut Vec<u8>) -> Option<()> {
         match header(data)? {
-            (query::INSPECT, _, operands) => self.inspect(take_value(operands)?.0, reply),
+            (query::INSPECT, _, operands) => self.inspect(take_value(operands)?, reply),
             (super::memory::REFUSAL, _, operands) => self.answer_refusal(operands, reply),
             (super::read_only::READ_ONLY, stamp, entry) => {
                 self.answer_read_only(stamp, entry, reply);

@@ -84,7 +84,7 @@ impl Kv {
         let ((waiter, wanted), keys) = take_value::<(WaiterId, Wanted)>(operands)?;
         let (keys, node) = (Reader(keys).list()?, self.node.as_ref()?.waiters());
         if keys.pairs().any(|(key, _)| self.owner(slot_of(key)).is_none()) {
-            self.inspect(Inspect::SlotTable, reply);
+            self.inspect((Inspect::SlotTable, &[]), reply);
             return Some(());
         }
         let new = || ReplicaWaiters { table: node.create_table(self.group), written: Vec::new() };

@@ -143,11 +143,24 @@ impl Inspect {
         out.into()
     }
 
+    /// Encodes [`Inspect::SlotTable`], followed by the digest of `known`. A node with an equal
+    /// table replies with no assignments. An earlier version ignores the digest.
+    pub(crate) fn slot_table_unless(known: &SlotTable) -> Bytes {
+        [&Self::SlotTable.encode()[..], &digest(known)].concat().into()
+    }
+
     /// Merges a reply to [`Inspect::SlotTable`] into `table`. Returns whether it was one.
     pub(crate) fn merge_reply(reply: &[u8], table: &SlotTable) -> bool {
         let Some(Answer::Bulk(json)) = Answer::decode(reply) else { return false };
         serde_json::from_slice::<Vec<Assignment>>(json).map(|all| table.merge(&all)).is_ok()
     }
+}
+
+fn digest(table: &SlotTable) -> [u8; 8] {
+    static CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
+    let mut bytes = Vec::new();
+    put_value(&mut bytes, &*table.assignments());
+    CRC.checksum(&bytes).to_le_bytes()
 }
 
 /// What the replicas of a node publish about ownership.
@@ -263,10 +276,11 @@ impl Kv {
         done.checked_div(all).unwrap_or(100) as u8
     }
 
-    pub(in crate::kv) fn inspect(&self, query: Inspect, reply: &mut Vec<u8>) {
+    pub(in crate::kv) fn inspect(&self, (query, known): (Inspect, &[u8]), reply: &mut Vec<u8>) {
         let json = match query {
             Inspect::Ownership => serde_json::to_vec(&self.ownership()),
             Inspect::SlotTable => match &self.node {
+                Some(node) if !known.is_empty() && known == digest(&node.table) => Ok("[]".into()),
                 Some(node) => serde_json::to_vec(&*node.table.assignments()),
                 None => serde_json::to_vec(&self.assignments()),
             },
