@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use engine::{ConfStep, GroupId, NodeId, NodeView, Op, Term};
 
 use super::backoff::Backoffs;
-use super::message::{Command, Orders, Report};
+use super::message::{Command, Orders};
 use super::observer::{ABSENT_MS, Observer};
 use super::planner::{self, Observation, SETTLE_MS, Status};
 use super::record::{Move, Record};
 use super::reshard::Resharder;
 use super::version_for;
+use super::wire::Parsed;
 use crate::placement::conductor::Conductor;
 use crate::placement::goals::Goals;
 use crate::placement::plan::{Seen, Step};
@@ -193,7 +194,7 @@ impl Coordinator {
         self.last_round
     }
 
-    pub(super) fn receive(&mut self, node: NodeId, report: Report, now_ms: u64) {
+    pub(super) fn receive(&mut self, node: NodeId, report: Parsed, now_ms: u64) {
         self.last_seen.insert(node.0, now_ms);
         self.observer.receive(node, report, now_ms);
     }
@@ -326,7 +327,7 @@ mod tests {
     use engine::GroupSpec;
 
     use super::*;
-    use crate::autopilot::message::{Role, Stamp};
+    use crate::autopilot::message::{Report, Role, Stamp};
     use crate::autopilot::{Policy, Reason};
 
     /// Runs a round on node 1, which leads group 1 in `term`. The first nodes of three report, each
@@ -348,7 +349,7 @@ mod tests {
             let mut report =
                 Report { stamp: Stamp { process: 1, at_ms }, replicas, ..Report::default() };
             report.usage.groups.entry(1).or_default();
-            coordinator.receive(NodeId(node), report, at_ms);
+            coordinator.receive(NodeId(node), report.parse().unwrap(), at_ms);
         }
         let group = GroupSpec { id: GroupId(1), replicas: [1, 2, 3].map(NodeId).into() };
         let view = NodeView::new(NodeId(1), 1, Vec::new(), vec![group], 1, None);

@@ -67,12 +67,12 @@ pub(crate) struct Stamp {
     pub(crate) at_ms: u64,
 }
 
-/// The state of one node.
+/// The state of one node. Its compact encoding fixes the fields and their order, at every level.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct Report<R = String> {
     pub(crate) stamp: Stamp,
     /// The replies of all shards to [`AdminOp::Groups`].
-    pub(crate) replicas: String,
+    pub(crate) replicas: R,
     pub(crate) usage: Usage,
     /// The ID that the number in [`Orders::probe`] would be created with on this node.
     pub(crate) next_id: Option<u64>,

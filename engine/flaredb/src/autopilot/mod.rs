@@ -18,6 +18,7 @@ pub(crate) mod observer;
 pub(crate) mod planner;
 mod record;
 mod reshard;
+mod wire;
 
 use std::collections::BTreeMap;
 
@@ -38,7 +39,7 @@ use crate::state::Server;
 const HEARTBEAT_MS: u64 = 500;
 /// The interval between the heartbeats of a node that takes part in a change.
 const BUSY_HEARTBEAT_MS: u64 = 50;
-/// A node with large reports sends those heartbeats less often, to stay below this rate.
+/// A node with many replicas sends those less often, to keep their text below this rate.
 const REPORT_BYTES_PER_MS: u64 = 1000;
 /// While the autopilot is off, a node checks the record this often.
 const OFF_INTERVAL_MS: u64 = 2000;
@@ -79,7 +80,7 @@ pub struct Autopilot {
     reply: Option<HeartbeatReply>,
     /// When the last heartbeat began.
     heartbeat_at: Option<u64>,
-    /// The size of the last report.
+    /// The size of the text that the shards wrote for the last report.
     report_bytes: u64,
     busy_until: u64,
     probe: Option<u64>,
@@ -202,9 +203,10 @@ impl Autopilot {
         let home = home(view).unwrap_or(FIRST_HOME);
         self.home = home;
         if let Some(report) = self.report.take() {
-            let report = to_json(&Report { usage: Usage::of(server, view), ..report });
-            self.report_bytes = report.len() as u64;
-            let query = Register::heartbeat(view.node(), report.as_bytes());
+            self.report_bytes = report.replicas.len() as u64;
+            let report = Report { usage: Usage::of(server, view), ..report };
+            let report = report.encode(server.command_version(view)).unwrap_or_default();
+            let query = Register::heartbeat(view.node(), &report);
             return self.request(Purpose::Heartbeat, home, Op::Read(query));
         }
         if now_ms < self.due_at(now_ms) {
@@ -260,9 +262,9 @@ impl Autopilot {
             return;
         };
         for (node, report) in reports {
-            match serde_json::from_slice(&report) {
-                Ok(report) => coordinator.receive(node, report, now_ms),
-                Err(error) => tracing::warn!(%node, %error, "malformed autopilot report"),
+            match Report::decode(&report) {
+                Some(report) => coordinator.receive(node, report, now_ms),
+                None => tracing::warn!(%node, "malformed autopilot report"),
             }
         }
         let (version, record) = &self.record;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{AdminStep, GroupId, GroupReport, NodeId, Term};
+use engine::{GroupId, GroupReport, NodeId, Term};
 
-use super::message::{GroupUsage, Report, Stamp, Usage};
+use super::message::{GroupUsage, Stamp, Usage};
 use super::planner::{GroupState, NodeState, Observation, Status};
 use super::record::Record;
+use super::wire::Parsed;
 use crate::placement::plan::Seen;
 use crate::slots::SlotSet;
 
@@ -43,11 +44,9 @@ pub(crate) struct Observer {
 }
 
 impl Observer {
-    pub(crate) fn receive(&mut self, node: NodeId, report: Report, at_ms: u64) {
-        let Report { stamp, replicas, usage, next_id } = report;
-        let Ok(shards) = AdminStep::groups().decode(Ok(replicas.into())) else { return };
-        let is_draining = shards.draining;
-        let replicas = shards.groups.into_iter().map(|report| (report.group, report)).collect();
+    pub(crate) fn receive(&mut self, node: NodeId, report: Parsed, at_ms: u64) {
+        let Parsed { stamp, replicas: (replicas, is_draining), usage, next_id } = report;
+        let replicas = replicas.into_iter().map(|report| (report.group, report)).collect();
         self.present.insert(node, Received { at_ms, stamp, replicas, is_draining, usage, next_id });
     }
 

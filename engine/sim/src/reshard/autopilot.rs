@@ -40,8 +40,9 @@ const SECOND: Nanos = 1000 * NANOS_PER_MS;
 const GRACE: Nanos = 5 * SECOND;
 /// The autopilot has settled when its record is unchanged for this long.
 const QUIET: Nanos = 5 * SECOND;
-/// A larger query to group 1 is a heartbeat with a report.
-const REPORT_BYTES_MIN: usize = 64;
+/// The operation of a heartbeat, and its size without a report.
+const HEARTBEAT: u8 = 27;
+const EMPTY_HEARTBEAT_BYTES: usize = 11;
 
 /// What the run waits for after healing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +130,8 @@ impl Cluster {
                 Op::Read(_) => format!("node {} autopilot {ticket}: read group {group}", node + 1),
                 op => format!("node {} autopilot {ticket}: group {group} {op:?}", node + 1),
             });
-            let has_report = matches!(&op, Op::Read(query) if query.len() > REPORT_BYTES_MIN);
+            let is_report = |it: &[u8]| it.len() > EMPTY_HEARTBEAT_BYTES && it[1] == HEARTBEAT;
+            let has_report = matches!(&op, Op::Read(query) if is_report(query));
             let reported_at = has_report.then_some(self.now);
             // A write or a step may take effect long after it was planned.
             let is_read = matches!(&op, Op::Read(_)) || op == Op::Admin(AdminOp::Groups.into());

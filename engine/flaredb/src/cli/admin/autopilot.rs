@@ -307,7 +307,10 @@ fn observe(
         let Ok(replicas) = cluster.ask(node, &["GROUPS"]) else { continue };
         let usage = cluster.ask(node, &["AUTOPILOT", "USAGE"]).unwrap_or_default();
         let Ok(usage) = serde_json::from_str(&usage) else { continue };
-        observer.receive(node, Report { replicas, usage, ..Report::default() }, now_ms);
+        let Some(report) = Report { replicas, usage, ..Report::default() }.parse() else {
+            continue;
+        };
+        observer.receive(node, report, now_ms);
     }
     let mut record = record.clone();
     record.policy.cooldown_ms = SAMPLE_MS;
