@@ -19,10 +19,20 @@ const CHANGE_AFTER: Duration = Duration::from_secs(5);
 /// The interval between identical warnings.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
+/// A collection asks every shard of the cluster. While trouble lasts without a new sign, a node
+/// asks about this many per check, but collects at least every 15 checks.
+const SHARDS_PER_CHECK: usize = 128;
+
+/// `checks` have passed since the last new sign. The first ones suffice to log a warning.
+fn is_collection_due(checks: usize, shards: usize) -> bool {
+    checks < 5 || checks % shards.div_ceil(SHARDS_PER_CHECK).clamp(1, 15) == 0
+}
+
 /// Starts the thread.
 pub(crate) fn start(client: Client, server: Arc<Server>) -> std::io::Result<Periodic> {
     let (mut warnings, mut signs) = (Warnings::default(), 0);
     let mut memory_warnings = Warnings::default();
+    let (mut troubled, mut checks) = (Default::default(), 0);
     Periodic::start("health", CHECK_INTERVAL, move || {
         let view = client.view();
         match memory_warnings.update(describe_memory(&server, view), Instant::now()) {
@@ -41,7 +51,10 @@ pub(crate) fn start(client: Client, server: Arc<Server>) -> std::io::Result<Peri
         let count = count_signs(view);
         let has_changed = std::mem::replace(&mut signs, count) != count;
         let is_quiet = !has_changed && unreachable.is_empty() && impaired.is_empty();
-        if is_quiet && warnings.current.is_empty() {
+        let before = std::mem::replace(&mut troubled, (unreachable.clone(), impaired.len()));
+        checks = if has_changed || troubled != before { 0 } else { checks + 1 };
+        let shards = view.node_count() * view.shards().len();
+        if is_quiet && warnings.current.is_empty() || !is_collection_due(checks, shards) {
             return;
         }
         match warnings.update(describe(impaired, &unreachable, &collect(&client)), Instant::now()) {
@@ -166,5 +179,11 @@ mod tests {
             let now = start + Duration::from_secs(second);
             assert_eq!(warnings.update(description.into(), now), logged, "at {second} s");
         }
+    }
+
+    #[test]
+    fn only_a_large_cluster_collects_less_often_during_an_outage() {
+        let in_ten_minutes = |shards| (0..300).filter(|it| is_collection_due(*it, shards)).count();
+        assert_eq!([3, 128, 576, 6400].map(in_ten_minutes), [300, 300, 64, 24]);
     }
 }
