@@ -6,6 +6,11 @@ use raft_core::{GroupId, Prefetcher, RaftCore, Storage};
 
 use crate::multi::{MultiRaft, Slot};
 
+/// With more expired timers per tick, so many groups are awake that their commit notices would be
+/// half of all messages.
+const CROWDED_TIMERS: u64 = 16;
+/// Groups that woke together expire together, so a burst counts for up to this many ticks.
+const CROWDED_TICKS_MAX: u64 = 16;
 /// The number of replicas whose cache misses are overlapped.
 pub(crate) const PREFETCHED_SLOTS: usize = 32;
 
@@ -15,6 +20,16 @@ impl<S: Storage> MultiRaft<S> {
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.is_crowded
+    }
+
+    /// Records that this many timers have expired within `ticks` ticks.
+    pub(crate) fn count_expired(&mut self, timers: u64, ticks: u64) {
+        if ticks > 0 {
+            let excess =
+                (self.excess_timers + timers).saturating_sub(ticks.saturating_mul(CROWDED_TIMERS));
+            self.excess_timers = excess.min(CROWDED_TICKS_MAX * CROWDED_TIMERS);
+            self.is_crowded = excess > 0;
+        }
     }
 
     /// Sets the function that loads the state of groups into the CPU cache while the shard is

@@ -19,9 +19,6 @@ use crate::tombstones::Tombstones;
 
 /// The number of deferred elections that are rescheduled for the same tick.
 const ELECTIONS_SPREAD: u64 = 64;
-/// With more expired timers per tick, so many groups are awake that their commit notices would be
-/// half of all messages.
-const CROWDED_TIMERS: u64 = 16;
 /// The slot vector grows by its length divided by this, and by at least this many slots.
 const SLOTS_SPARE: usize = 16;
 /// The capacity that a list of slots to visit keeps after a poll.
@@ -69,7 +66,9 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) outbox: Outbox,
     /// The number of elections in flight.
     electing: u64,
-    /// Many groups were awake at the last tick.
+    /// The timers that have recently expired in excess of the rate that counts as crowded.
+    pub(crate) excess_timers: u64,
+    /// Many groups were awake during the last ticks.
     pub(crate) is_crowded: bool,
     /// When the disk last completed a write, if the host reports that.
     pub(crate) disk_progress: Tick,
@@ -100,6 +99,7 @@ impl<S: Storage> MultiRaft<S> {
             receipts: Receipts::default(),
             outbox: Outbox::default(),
             electing: 0,
+            excess_timers: 0,
             is_crowded: false,
             disk_progress: Tick(0),
             prefetcher: Prefetcher::NONE,
@@ -227,9 +227,7 @@ impl<S: Storage> MultiRaft<S> {
             }
             self.touch_slot(slot, |_| ());
         }
-        if let Some(per_tick) = (self.touched - touched).checked_div(ticks) {
-            self.is_crowded = per_tick > CROWDED_TIMERS;
-        }
+        self.count_expired(self.touched - touched, ticks);
         self.advance_coalescer();
     }
 

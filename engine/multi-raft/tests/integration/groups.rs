@@ -261,3 +261,17 @@ fn pending_output_of_a_stopped_replica_is_dropped() {
     node.multi.stop(GroupId(1)).unwrap();
     assert!(!node.poll() && !node.multi.has_ready());
 }
+
+#[test]
+fn a_shard_stays_crowded_between_the_bursts_of_its_timers() {
+    let mut node = Node::with_groups(1, 1000, &[1, 2, 3]);
+    let groups = (1..=1000).map(GroupId);
+    groups.clone().for_each(|group| node.multi.campaign_at(group, raft_core::Tick(1)).unwrap());
+    for _ in 0..5 {
+        node.multi.tick();
+        assert!(node.multi.is_crowded());
+    }
+    groups.for_each(|group| _ = node.multi.destroy(group, true).unwrap());
+    (0..16).for_each(|_| node.multi.tick());
+    assert!(!node.multi.is_crowded());
+}
