@@ -191,6 +191,14 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
+    /// Reports that the host may be unable to confirm its rounds. The next poll sends heartbeats
+    /// for the reads that still wait.
+    pub fn handle_rounds_lost(&mut self) {
+        if self.reads.has_rounds() {
+            self.lead.heartbeat_due = true;
+        }
+    }
+
     /// Returns whether any read waits for its confirmation.
     #[must_use]
     #[inline]

@@ -71,6 +71,10 @@ impl<S: Storage> MultiRaft<S> {
         let Some(at) = coalescer.ensure_peer(peer) else { return };
         coalescer.peers[at].supports_beats = speaks;
         coalescer.peers[at].up = true;
+        if coalescer.peers[at].leading.has_reads() {
+            // Their heartbeat was lost with the last connection.
+            (coalescer.beats_due, coalescer.has_output) = (true, true);
+        }
         if !speaks {
             self.reset_leader_set(at);
         }

@@ -13,6 +13,8 @@ const BACKLOG_MAX: usize = 1 << 16;
 /// Every heartbeat repeats the unacknowledged changes. With more than this, reads do not add
 /// heartbeats to one that is in flight.
 const REPEATED_CHANGES_MAX: usize = 64;
+/// The maximum number of read rounds that wait for one peer.
+const READS_MAX: usize = 1 << 15;
 
 /// A read round that waits for the peer's reply.
 #[derive(Clone, Copy, Debug)]
@@ -104,13 +106,17 @@ impl Leading {
     /// Whether the next heartbeat may be used to confirm a read of the slot.
     pub(super) fn can_confirm(&self, slot: u32) -> bool {
         let max = if self.acked_seq == self.seq { CHANGES_MAX } else { REPEATED_CHANGES_MAX };
-        self.is_member(slot) && self.changes.len() <= max
+        self.is_member(slot) && self.changes.len() <= max && self.reads.len() < READS_MAX
     }
 
     /// Makes a read round wait for the reply to heartbeat `seq`, which is not built yet.
     pub(super) fn ask(&mut self, slot: u32, round: u64, seq: u64) {
         debug_assert!(seq > self.seq, "a read is confirmed by a later heartbeat");
         self.reads.push_back(AskedRead { slot, round, seq, since: self.since(slot) });
+    }
+
+    pub(super) fn has_reads(&self) -> bool {
+        !self.reads.is_empty()
     }
 
     /// Whether a read waits for the next heartbeat.
@@ -123,7 +129,7 @@ impl Leading {
         loop {
             let read = *self.reads.front().filter(|read| read.seq <= self.acked_seq)?;
             self.reads.pop_front();
-            if read.since > 0 && read.since == self.since(read.slot) {
+            if read.since == self.since(read.slot) {
                 return Some(read);
             }
         }
@@ -207,6 +213,9 @@ impl Leading {
     pub(super) fn beat(&mut self, seq: u64, now: Tick) -> Beat {
         debug_assert!(seq > self.seq, "sequence numbers increase");
         self.seq = seq;
+        if !self.has_reads() {
+            self.reads.shrink_to_fit();
+        }
         if self.sent.len() == SENT_MAX {
             self.sent.pop_front();
         }

@@ -349,7 +349,7 @@ impl<S: Storage> MultiRaft<S> {
         let slots = coalescer.peers[at].leading.members();
         // Unquiesce before the reset: a leader needs the peer's last contact to stay in office.
         for slot in &slots {
-            self.touch_slot(*slot, |_| ());
+            self.touch_slot(*slot, RaftCore::handle_rounds_lost);
         }
         if let Some(coalescer) = &mut self.coalescer {
             coalescer.peers[at].leading.reset();
@@ -359,7 +359,7 @@ impl<S: Storage> MultiRaft<S> {
 
     /// Unquiesces a leader and makes it send heartbeats immediately.
     fn wake_leader(&mut self, slot: u32) {
-        self.touch_or_nudge(slot, true, |_| ());
+        self.touch_or_nudge(slot, true, RaftCore::handle_rounds_lost);
     }
 
     /// Takes a group out of the heartbeat sets if it is stopped or no longer has its role.

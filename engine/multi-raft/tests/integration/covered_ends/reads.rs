@@ -69,7 +69,17 @@ fn a_replica_that_no_longer_follows_confirms_nothing() {
         change(&mut nodes[1]);
         let reply = ask_node_2(&mut nodes, 1);
         assert_eq!(confirmed_by(&mut nodes, reply), []);
+        assert_eq!(nodes[0].outbox.len(), 2, "the group sends its own heartbeats at once");
     }
+}
+
+#[test]
+fn a_new_connection_repeats_the_heartbeat_of_a_read() {
+    let mut nodes = led(true);
+    ask_node_2(&mut nodes, 1);
+    nodes[0].multi.peer_up(NodeId(2), true);
+    exchange(&mut nodes, &[0, 1]);
+    assert!(matches!(nodes[0].reads[..], [(G, ReadId(1), ReadOutcome::Ready { .. })]));
 }
 
 #[test]
