@@ -246,6 +246,9 @@ impl NodeView {
 
     /// Removes a destroyed group, unless its number already has a later generation.
     pub fn note_gone(&self, group: GroupId) {
+        if self.with_group(group, |known| known.id <= group) != Some(true) {
+            return;
+        }
         self.groups.update(|groups| {
             let found = search(groups, group);
             if let Some(place) = found.ok().filter(|place| groups[*place].id <= group) {

@@ -6,7 +6,6 @@
 //! pipelines, and are redirected when leadership is lost.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -93,7 +92,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn evaluate_group(&mut self, group: GroupId, end: Duration, io: &mut impl Effects) {
-        let (view, unix_ms) = (Arc::clone(&self.view), self.unix_ms);
+        let (view, unix_ms) = (&*self.view, self.unix_ms);
         let bytes_max = self.limits.entry_bytes_max;
         let Some(replica) = self.replicas.get_mut(group).filter(|r| r.leading && r.is_drained())
         else {
@@ -106,7 +105,7 @@ impl<S: Storage> Shard<S> {
         });
         let in_time = writes.enumerate().take_while(|(place, _)| *place == 0 || io.clock() <= end);
         let mut writes = in_time.map(|(_, command)| command);
-        let mut batch = EvaluationBatch::new(&mut writes, &view, unix_ms, bytes_max);
+        let mut batch = EvaluationBatch::new(&mut writes, view, unix_ms, bytes_max);
         // After a panic, the requests are refused when they are submitted again.
         self.panics.guard(group, || replica.machine.evaluate(&mut batch));
         let mut replacements = batch.into_replacements().into_iter();

@@ -333,13 +333,13 @@ impl Server {
 
     /// Whether a local replica has keys outside database 0.
     pub(crate) fn has_databases(&self) -> bool {
-        !self.ownership.databases.is_empty()
+        self.ownership.databases.each().any(|groups| !groups.is_empty())
     }
 
     /// Adds up the sizes of the databases other than 0 in some local replicas.
     pub(crate) fn database_totals(&self, groups: &[GroupId]) -> DatabaseTotals {
         let mut sums = DatabaseTotals::new();
-        let of_group = |group: &GroupId| self.ownership.databases.lock(*group).get(group).cloned();
+        let of_group = |group: &GroupId| self.ownership.databases.lock(group.0).get(group).cloned();
         for (database, [keys, expiring]) in groups.iter().filter_map(of_group).flatten() {
             let sum = sums.entry(database).or_default();
             *sum = [sum[0] + keys, sum[1] + expiring];

@@ -1,10 +1,5 @@
 //! Flushes a database in a group, and publishes the sizes of its databases.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
-
-use engine::GroupId;
-
 use super::Kv;
 use super::routing::{put_covered, put_moved};
 use crate::database::Database;
@@ -12,30 +7,6 @@ use crate::kv::format::answer::ArrayWriter;
 use crate::kv::format::codec::{Reader, header, take_value};
 use crate::kv::partition::databases::{DatabaseTotals, FLUSH_PAGE_KEYS};
 use crate::slots::SlotSet;
-use crate::sync::lock;
-
-/// The database sizes of the local groups that have keys outside database 0. Each applied batch
-/// updates them, so consecutive groups have different locks.
-#[derive(Debug)]
-pub(crate) struct NodeDatabases([Stripe; 64]);
-
-#[derive(Debug, Default)]
-#[repr(align(64))]
-struct Stripe(Mutex<BTreeMap<GroupId, DatabaseTotals>>);
-
-impl NodeDatabases {
-    pub(super) fn new() -> Self {
-        Self(std::array::from_fn(|_| Stripe::default()))
-    }
-
-    pub(crate) fn lock(&self, group: GroupId) -> MutexGuard<'_, BTreeMap<GroupId, DatabaseTotals>> {
-        lock(&self.0[engine::shard_of(group, self.0.len())].0)
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.iter().all(|stripe| lock(&stripe.0).is_empty())
-    }
-}
 
 impl Kv {
     /// Applies a page of a flush to the partition of its first slot. Further partitions follow
@@ -85,24 +56,10 @@ impl Kv {
         let Some(node) = &self.node else { return };
         let mut totals = DatabaseTotals::new();
         self.serving().for_each(|partition| partition.add_database_totals(&mut totals));
-        let mut by_group = node.databases.lock(self.group);
+        let mut by_group = node.databases.lock(self.group.0);
         match totals.is_empty() {
             true => by_group.remove(&self.group),
             false => by_group.insert(self.group, totals),
         };
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sixty_four_groups_publish_under_as_many_locks() {
-        let all = NodeDatabases::new();
-        for group in (1..=64).map(GroupId) {
-            all.lock(group).insert(group, DatabaseTotals::new());
-        }
-        assert!(all.0.iter().all(|stripe| lock(&stripe.0).len() == 1));
     }
 }

@@ -80,7 +80,7 @@ impl Connection {
         if groups.len() == 1 {
             return None;
         }
-        let absent = view.nodes().iter().filter(|node| !view.is_connected(node.id)).count();
+        let absent = view.disconnected_count();
         let mut sets = Vec::with_capacity(groups.len());
         for group in groups {
             view.leader(group)?;

@@ -4,7 +4,7 @@
 //! be lost: the next poll replaces a wake-up, and the lease replaces a cancellation.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use engine::{ConnectionWaker, GroupId, Messenger, NodeId};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::table::{WaiterId, WaiterTable};
 use super::turns::Turns;
 use crate::kv::format::codec::{put_value, take_value};
-use crate::sync::lock;
+use crate::sync::{Striped, lock};
 
 /// The first byte of the node messages about blocked clients.
 pub(crate) const MESSAGE_TAG: u8 = 2;
@@ -55,11 +55,12 @@ pub(super) type SharedTable = Arc<Mutex<WaiterTable>>;
 /// The blocked clients and the waiter tables of a node. No lock is held while another is taken.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
-    /// By client ID.
-    clients: Mutex<BTreeMap<u64, Client>>,
+    /// By client ID, whose low bits are its core.
+    clients: Striped<BTreeMap<u64, Client>>,
     /// By group number. A replica owns its table.
     tables: Mutex<BTreeMap<u64, Weak<Mutex<WaiterTable>>>>,
-    turns: Mutex<Turns>,
+    /// By slot.
+    turns: Striped<Turns>,
     messenger: OnceLock<Messenger>,
 }
 
@@ -89,16 +90,16 @@ impl Waiters {
 
     /// The number of blocked clients.
     pub(crate) fn blocked_clients(&self) -> usize {
-        lock(&self.clients).values().filter(|client| client.is_blocked).count()
+        self.clients.each().map(|all| all.values().filter(|it| it.is_blocked).count()).sum()
     }
 
     pub(crate) fn is_blocked(&self, client: u64) -> bool {
-        lock(&self.clients).get(&client).is_some_and(|client| client.is_blocked)
+        self.clients.lock(client).get(&client).is_some_and(|client| client.is_blocked)
     }
 
     /// Ends the wait of a client. Returns whether it was blocked.
     pub(crate) fn unblock(&self, client: u64, reply: Unblock) -> bool {
-        let mut clients = lock(&self.clients);
+        let mut clients = self.clients.lock(client);
         let Some(client) = clients.get_mut(&client).filter(|client| client.is_blocked) else {
             return false;
         };
@@ -123,8 +124,8 @@ impl Waiters {
 
     /// Returns the waiters whose commands have ended.
     fn wake_clients(&self, mut waiters: Vec<WaiterId>) -> Vec<WaiterId> {
-        let mut clients = lock(&self.clients);
         waiters.retain(|waiter| {
+            let mut clients = self.clients.lock(waiter.client);
             let client = clients.get_mut(&waiter.client).filter(|client| client.waiter == *waiter);
             let Some(client) = client else { return true };
             client.signals.is_woken = true;
@@ -172,7 +173,7 @@ pub(crate) struct Waiter {
 impl Waiter {
     pub(crate) fn new(id: WaiterId, waker: ConnectionWaker, node: Arc<Waiters>) -> Self {
         let client = Client { waiter: id, waker, signals: Signals::default(), is_blocked: false };
-        lock(&node.clients).insert(id.client, client);
+        node.clients.lock(id.client).insert(id.client, client);
         Self { registrations: Registrations { id, node, polled: Vec::new() }, turn: None }
     }
 
@@ -184,25 +185,27 @@ impl Waiter {
         &self.registrations
     }
 
+    fn clients(&self) -> MutexGuard<'_, BTreeMap<u64, Client>> {
+        self.registrations.node.clients.lock(self.id().client)
+    }
+
     pub(crate) fn take_signals(&self) -> Signals {
-        let mut clients = lock(&self.registrations.node.clients);
+        let mut clients = self.clients();
         let client = clients.get_mut(&self.registrations.id.client);
         client.map(|client| std::mem::take(&mut client.signals)).unwrap_or_default()
     }
 
     pub(crate) fn mark_blocked(&self) {
-        lock(&self.registrations.node.clients).entry(self.registrations.id.client).and_modify(
-            |client| {
-                client.is_blocked = client.signals.unblock.is_none();
-            },
-        );
+        self.clients().entry(self.registrations.id.client).and_modify(|client| {
+            client.is_blocked = client.signals.unblock.is_none();
+        });
     }
 
     /// Returns whether it may attempt a command across groups whose first key is in `slot`.
     /// Otherwise its connection is woken when it may.
     pub(crate) fn request_turn(&mut self, slot: u16) -> bool {
         let Registrations { id, node, .. } = &self.registrations;
-        let mut turns = lock(&node.turns);
+        let mut turns = node.turns.lock(slot.into());
         if self.turn.replace(slot).is_none() {
             turns.join(slot, id.client);
         }
@@ -212,9 +215,10 @@ impl Waiter {
     /// Gives up its turn, or its wait for one.
     pub(crate) fn end_turn(&mut self) {
         let Registrations { id, node, .. } = &self.registrations;
-        let next = self.turn.take().and_then(|slot| lock(&node.turns).leave(slot, id.client));
+        let next =
+            self.turn.take().and_then(|slot| node.turns.lock(slot.into()).leave(slot, id.client));
         if let Some(next) = next {
-            lock(&node.clients).entry(next).and_modify(|client| client.waker.wake());
+            node.clients.lock(next).entry(next).and_modify(|client| client.waker.wake());
         }
     }
 
@@ -228,7 +232,7 @@ impl Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         self.end_turn();
-        lock(&self.registrations.node.clients).remove(&self.registrations.id.client);
+        self.clients().remove(&self.registrations.id.client);
         self.registrations.cancel();
     }
 }

@@ -13,11 +13,11 @@ use crate::kv::format::codec::{put_value, start};
 use crate::kv::format::{Answer, PLACE_BITS, query};
 use crate::kv::group::Kv;
 use crate::kv::group::blocking::Waiters;
-use crate::kv::group::databases::NodeDatabases;
 use crate::kv::group::distributed::TransactionTotals;
+use crate::kv::partition::databases::DatabaseTotals;
 use crate::kv::partition::tracker::tracked;
 use crate::slots::{Assignment, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
-use crate::sync::lock;
+use crate::sync::{Striped, lock};
 
 /// Keys that one page of [`Inspect::SlotBytes`] examines.
 const PAGE_KEYS: usize = 4096;
@@ -176,7 +176,8 @@ pub(crate) struct NodeOwnership {
     pub(crate) exchange: crate::register::Exchange,
     /// The latest version of the user table that a local replica has applied.
     pub(crate) users_version: Mutex<crate::kv::group::users::Version>,
-    pub(crate) databases: NodeDatabases,
+    /// Only for the groups that have keys outside database 0. Each applied batch updates it.
+    pub(crate) databases: Striped<BTreeMap<engine::GroupId, DatabaseTotals>>,
     pub(crate) events: crate::kv::group::events::NodeEvents,
     pub(crate) memory: crate::kv::group::memory::NodeMemory,
 }
@@ -191,7 +192,7 @@ impl NodeOwnership {
             waiters: Arc::default(),
             exchange: Default::default(),
             users_version: Mutex::default(),
-            databases: NodeDatabases::new(),
+            databases: Striped::default(),
             events: Default::default(),
             memory: Default::default(),
         }
