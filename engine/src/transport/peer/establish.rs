@@ -287,7 +287,7 @@ impl PeerConnections {
             for group in appended.iter().filter(|group| peer.holds(**group)) {
                 new.recent_appends.note(*group);
             }
-            self.connections.push(new);
+            self.insert(new);
         }
     }
 }

@@ -27,11 +27,15 @@ use crate::api::view::NodeSpec;
 use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
+/// Among more connections, a node is found by binary search.
+const LINEAR_SEARCH_MAX: usize = 8;
+
 /// The peer connections of one shard.
 pub(crate) struct PeerConnections {
     own: Hello,
     /// The nodes allowed to connect, with the latest incarnation seen of each.
     peers: Peers,
+    /// Sorted by node, then by number.
     connections: Vec<PeerConnection>,
     hello: Vec<u8>,
     outbox: OutboxLimits,
@@ -69,7 +73,8 @@ impl PeerConnections {
             OutboxLimits { bytes_max: limits.peer_bytes, reserve_bytes: limits.peer_reserve_bytes };
         let others = nodes.iter().filter(|n| n.id != own.node);
         let connections = others.map(|node| PeerConnection::new(&own, node, outbox, metrics, now));
-        let connections: Vec<PeerConnection> = connections.collect();
+        let mut connections: Vec<PeerConnection> = connections.collect();
+        connections.sort_by_key(|c| c.peer.node());
         let peers = Peers::new(connections.iter().map(|c| c.peer.node()));
         let unsent_bytes_max = limits.peer_unsent_bytes;
         Self {
@@ -120,9 +125,33 @@ impl PeerConnections {
         for node in nodes.iter().filter(|n| n.id != own.node) {
             if self.connections.iter().all(|connection| connection.peer.node() != node.id) {
                 self.peers.admit(node.id);
-                self.connections.push(PeerConnection::new(&own, node, self.outbox, metrics, now));
+                self.insert(PeerConnection::new(&own, node, self.outbox, metrics, now));
             }
         }
+    }
+
+    fn insert(&mut self, new: PeerConnection) {
+        let place = self.connections.partition_point(|c| c.peer.node() <= new.peer.node());
+        self.connections.insert(place, new);
+    }
+
+    /// Finds the first connection to `node` that `is_wanted` selects. It must select no other node.
+    #[inline(always)]
+    fn find(
+        &mut self,
+        node: NodeId,
+        is_wanted: impl Fn(PeerShard) -> bool,
+    ) -> Option<&mut PeerConnection> {
+        let mut rest = &mut self.connections[..];
+        if rest.len() > LINEAR_SEARCH_MAX {
+            let first = rest.partition_point(|c| c.peer.node() < node);
+            rest = &mut rest[first..];
+        }
+        rest.iter_mut().find(|c| is_wanted(c.peer))
+    }
+
+    fn get_mut(&mut self, peer: PeerShard) -> Option<&mut PeerConnection> {
+        self.find(peer.node(), |other| other == peer)
     }
 
     /// Returns this shard's hello.
@@ -141,7 +170,8 @@ impl PeerConnections {
     }
 
     fn of_node(&self, node: NodeId) -> impl Iterator<Item = &PeerConnection> {
-        self.connections.iter().filter(move |c| c.peer.node() == node)
+        let first = self.connections.partition_point(|c| c.peer.node() < node);
+        self.connections[first..].iter().take_while(move |c| c.peer.node() == node)
     }
 
     /// Whether there is any other node.
@@ -158,14 +188,13 @@ impl PeerConnections {
     }
 
     fn established(&mut self, to: PeerShard) -> Option<&mut PeerConnection> {
-        self.connections.iter_mut().find(|c| c.peer == to && c.is_up())
+        self.get_mut(to).filter(|c| c.is_up())
     }
 
     /// Queues a Raft message. Returns false if it was dropped.
     #[inline(always)]
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) -> bool {
-        let Some(connection) = self.connections.iter_mut().find(|c| c.peer.serves(to, group))
-        else {
+        let Some(connection) = self.find(to, |peer| peer.serves(to, group)) else {
             return false;
         };
         let pushed = connection.push(group, message);
@@ -178,7 +207,7 @@ impl PeerConnections {
     /// The groups whose entries may have been lost with the last connection to a node, in ascending
     /// order, each once. Their IDs have generation 0.
     pub(crate) fn take_recent_appends(&mut self, to: PeerShard) -> Vec<GroupId> {
-        let connection = self.connections.iter_mut().find(|c| c.peer == to);
+        let connection = self.get_mut(to);
         connection.map(|c| c.recent_appends.take()).unwrap_or_default()
     }
 
@@ -216,7 +245,7 @@ impl PeerConnections {
 
     /// Takes the next coalesced heartbeat or reply. Call it after draining the Raft messages.
     pub(crate) fn next_node_message(&mut self, from: PeerShard) -> Option<NodeMessage> {
-        self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_node_message()
+        self.get_mut(from)?.inbox.take_node_message()
     }
 
     /// Queues a control message for each connected shard of `to` that `is_for` selects. Returns
@@ -246,7 +275,7 @@ impl PeerConnections {
             Bulk::Answer(answer) => answer.group,
             Bulk::Note(_) => unreachable!("control messages name their shards in push_note"),
         };
-        let connection = self.connections.iter_mut().find(|c| c.peer.serves(to, group));
+        let connection = self.find(to, |peer| peer.serves(to, group));
         connection.is_some_and(|connection| connection.push_bulk(bulk))
     }
 
@@ -262,13 +291,13 @@ impl PeerConnections {
     /// Returns the bytes that a new bulk frame would wait behind, or `None` if the connection is
     /// not established.
     pub(crate) fn unsent_bytes(&self, to: PeerShard, sockets: &Sockets) -> Option<usize> {
-        let connection = self.connections.iter().find(|c| c.peer == to && c.is_up())?;
+        let connection = self.of_node(to.node()).find(|c| c.peer == to && c.is_up())?;
         Some(connection.bulk.len() + sockets.pending_output(connection.socket()?))
     }
 
     /// Takes the next bulk frame. Call it after draining the Raft messages.
     pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
-        self.connections.iter_mut().find(|c| c.peer == from)?.inbox.take_bulk()
+        self.get_mut(from)?.inbox.take_bulk()
     }
 
     /// Moves queued messages to the sockets, one frame per peer.
@@ -319,7 +348,7 @@ impl PeerConnections {
         max: usize,
         out: &mut Vec<(GroupId, Message)>,
     ) -> Result<(), net::FrameError> {
-        let Some(connection) = self.connections.iter_mut().find(|c| c.peer == from) else {
+        let Some(connection) = self.get_mut(from) else {
             return Ok(());
         };
         let decoded = connection.inbox.decode(max, |group, message| out.push((group, message)));
