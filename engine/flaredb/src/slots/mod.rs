@@ -61,38 +61,33 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hashed) % SLOTS
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021, starting at 0, two bytes per step.
+/// CRC-16/XMODEM: polynomial 0x1021, starting at 0, four bytes per step.
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    let mut pairs = bytes.chunks_exact(2);
-    let mut crc = 0u16;
-    for pair in &mut pairs {
-        let word = crc ^ u16::from_be_bytes([pair[0], pair[1]]);
-        crc = TABLES[1][usize::from(word >> 8)] ^ TABLES[0][usize::from(word & 0xff)];
-    }
-    match pairs.remainder() {
-        [last] => (crc << 8) ^ TABLES[0][usize::from((crc >> 8) as u8 ^ last)],
-        _ => crc,
-    }
+    let mut words = bytes.chunks_exact(4);
+    let crc = words.by_ref().fold(0, |crc: u16, word| {
+        let [high, low] = crc.to_be_bytes();
+        let word = [word[3], word[2], word[1] ^ low, word[0] ^ high];
+        (0..4).fold(0, |sum, zeros| sum ^ TABLES[zeros][usize::from(word[zeros])])
+    });
+    let extend = |crc: u16, byte: &u8| (crc << 8) ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)];
+    words.remainder().iter().fold(crc, extend)
 }
 
-/// The CRC of each byte, and of each byte with a zero byte after it.
-static TABLES: [[u16; 256]; 2] = tables();
+/// The CRC of each byte, followed by no zero byte and by up to three.
+static TABLES: [[u16; 256]; 4] = tables();
 
-const fn tables() -> [[u16; 256]; 2] {
-    let mut tables = [[0u16; 256]; 2];
+const fn tables() -> [[u16; 256]; 4] {
+    let mut tables = [[0u16; 256]; 4];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 16 {
+        while bit < 32 {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
+            tables[bit / 8][byte] = crc;
             bit += 1;
-            if bit == 8 {
-                tables[0][byte] = crc;
-            }
         }
-        tables[1][byte] = crc;
         byte += 1;
     }
     tables

@@ -72,7 +72,10 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) -> Option<(&'static Spec, Option<Once>)> {
         let once = Once::strip(args).map_err(|error| self.reject(&error, context)).ok()?;
-        let Some(spec) = command::find(args.at(0)) else {
+        // Clients often repeat a command.
+        let (name, last) = (args.at(0), command::SPECS.get(usize::from(self.trace.command)));
+        let last = last.filter(|last| name.eq_ignore_ascii_case(last.name.as_bytes()));
+        let Some(spec) = last.or_else(|| command::find(name)) else {
             // An HTTP request, which a web page may have made a browser send.
             self.closing |=
                 [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));

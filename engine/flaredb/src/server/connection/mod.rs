@@ -310,6 +310,7 @@ impl Connection {
     }
 
     /// Whether no more commands may be taken for now.
+    #[inline(always)]
     fn is_full(&self, context: &mut ProtocolContext<'_>) -> bool {
         context.is_full()
             || self.watching.is_some()

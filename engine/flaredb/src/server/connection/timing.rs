@@ -81,6 +81,7 @@ impl KeptWords {
 
 impl Connection {
     /// Starts the trace of a command.
+    #[inline(always)]
     pub(super) fn begin_trace(&mut self, spec: &Spec, args: &Args<'_>, micros: u64) {
         if self.queue.is_empty() {
             self.kept_words.clear();
@@ -108,6 +109,7 @@ impl Connection {
     }
 
     /// Records the latency of a command whose result has arrived.
+    #[inline(always)]
     pub(super) fn record_latency(&self, trace: &CommandTrace, context: &ProtocolContext<'_>) {
         let (now, counters) = (context.unix_micros(), self.server.door(self.shard));
         let took = now.saturating_sub(trace.micros);
@@ -143,6 +145,7 @@ impl Connection {
         self.session.activity.commands.add(commands);
     }
 
+    #[cold]
     fn note_slow(&self, trace: &CommandTrace, now: u64, took: u64) {
         let (at, tuning) = (now / 1_000_000, self.server.tuning());
         let limit = |tunable| u64::try_from(tuning.get(tunable)).ok();
