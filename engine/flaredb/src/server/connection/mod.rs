@@ -335,7 +335,7 @@ impl Connection {
     }
 
     /// Makes an outcome the reply to its command.
-    #[inline]
+    #[inline(always)]
     fn finish(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         let outcome = self.settle_watch(ticket, outcome);
         let place = self.place_of(ticket);

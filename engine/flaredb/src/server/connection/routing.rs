@@ -211,7 +211,9 @@ impl Connection {
     /// Writes the replies that are known, and reroutes the moved requests once that is possible.
     #[inline]
     pub(super) fn advance(&mut self, context: &mut ProtocolContext<'_>) {
-        self.flush(context);
+        if !self.queue.front().is_some_and(|oldest| matches!(oldest.state, State::Outstanding)) {
+            self.flush(context);
+        }
         while self.routing.moved > 0 && self.reroute(context) {
             self.flush(context);
         }

@@ -278,11 +278,17 @@ impl<'a> Query<'a> {
 
     /// Decodes a query and its timestamp. Returns `None` if it is malformed.
     #[must_use]
+    #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Option<(u64, Self)> {
-        let (operation, stamp, operands) = header(bytes)?;
+        match header(bytes)? {
+            (GET, stamp, key) => Some((stamp, Self::Get(key))),
+            (operation, stamp, operands) => Self::decode_other(operation, stamp, operands),
+        }
+    }
+
+    fn decode_other(operation: u8, stamp: u64, operands: &'a [u8]) -> Option<(u64, Self)> {
         let mut reader = Reader(operands);
         let query = match operation {
-            GET => Self::Get(reader.rest()),
             LENGTH => Self::Length(reader.rest()),
             KIND => Self::Kind(reader.rest()),
             DUMP => Self::Dump(reader.rest()),
