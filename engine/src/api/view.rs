@@ -71,7 +71,6 @@ impl Nodes {
 
 /// A node's view of the cluster, and its metrics. Readable from any thread.
 #[derive(Debug)]
-#[repr(align(64))]
 pub struct NodeView {
     node: NodeId,
     cluster_id: u128,

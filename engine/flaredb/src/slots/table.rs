@@ -74,7 +74,6 @@ impl Route {
 /// Maps every slot to its owner, as far as this node knows. Looking up a slot takes no lock.
 #[derive(Debug)]
 #[non_exhaustive]
-#[repr(align(64))]
 pub struct SlotTable {
     initial: SlotMap,
     /// One [`Route`] per slot, allocated at the first change.

@@ -55,15 +55,3 @@ impl Groups {
 fn index_of(group: GroupId) -> Option<usize> {
     usize::try_from(group.number().checked_sub(1)?).ok()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_counters_of_each_group_have_one_cache_line_of_their_own() {
-        let groups = Groups::new(128);
-        let offsets = groups.iter().map(|stats| Arc::as_ptr(&stats.gauges).addr() % 64);
-        assert_eq!((offsets.filter(|it| *it == 0).count(), size_of::<KvGauges>()), (128, 64));
-    }
-}

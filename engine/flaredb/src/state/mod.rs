@@ -54,7 +54,6 @@ const SAMPLE_EVERY_MS: u64 = 1000;
 
 /// Client statistics of one shard. Written only by the shard's thread.
 #[derive(Debug, Default)]
-#[repr(align(64))]
 pub struct DoorCounters {
     /// Commands received from clients.
     pub commands: Counter,
@@ -83,7 +82,6 @@ struct Baseline {
 ///
 /// It owns no sockets or threads. Use `node::Node` to run a server.
 #[derive(Debug)]
-#[repr(align(64))]
 pub struct Server {
     settings: Settings,
     slots: SlotMap,

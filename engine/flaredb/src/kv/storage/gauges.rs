@@ -4,7 +4,6 @@ use engine::Counter;
 
 /// Statistics of one group's state machine, read by INFO. Sizes are updated once per applied batch.
 #[derive(Debug, Default)]
-#[repr(align(64))]
 pub struct KvGauges {
     /// Number of keys, including expired keys that have not been removed yet.
     pub keys: Counter,
