@@ -1,5 +1,6 @@
 //! Runs three engines with one shard each, and a fixed number of requests to random groups of three
-//! replicas: first durable writes of 128 bytes, then linearizable reads.
+//! replicas: first durable writes of 128 bytes, then linearizable reads. With `disk`, the state
+//! machines use the on-disk interface, but do no I/O.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -11,11 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::{
-    ApplyBatch, Engine, EngineConfig, GroupId, GroupSpec, LogSync, NodeId, NodeSpec, Outcome,
-    ShardHandle, StateMachine,
+    ApplyBatch, DiskStateMachine, Engine, EngineConfig, GroupId, GroupSpec, Index, LogSync,
+    MachineResult, NodeId, NodeSpec, Outcome, ShardHandle, SnapshotChunks, StateMachine,
 };
 
-const USAGE: &str = "usage: cost-library GROUPS TICK_MS DIR PORT,PORT,PORT WRITES READS";
+const USAGE: &str = "usage: cost-library GROUPS TICK_MS DIR PORT,PORT,PORT WRITES READS [disk]";
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const IN_FLIGHT_PER_NODE: usize = 267;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -43,6 +44,44 @@ impl StateMachine for Counter {
 
     fn digest(&self) -> u64 {
         self.0
+    }
+}
+
+#[derive(Default)]
+struct DiskCounter {
+    count: u64,
+    applied: Index,
+}
+
+impl DiskStateMachine for DiskCounter {
+    fn applied_index(&self) -> Index {
+        self.applied
+    }
+
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
+        while let Some((id, _, reply)) = batch.next_entry() {
+            (self.count, self.applied) = (self.count + 1, id.index);
+            reply.extend_from_slice(b"OK");
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, _query: &[u8], reply: &mut Vec<u8>) -> MachineResult {
+        reply.extend_from_slice(&self.count.to_be_bytes());
+        Ok(())
+    }
+
+    fn sync(&mut self) -> MachineResult {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
+        Ok(Box::new(std::iter::once(Ok(self.count.to_be_bytes().to_vec()))))
+    }
+
+    fn restore(&mut self, chunk: &[u8]) -> MachineResult {
+        self.count = u64::from_be_bytes(chunk.try_into()?);
+        Ok(())
     }
 }
 
@@ -81,6 +120,7 @@ fn start(
     tick: Duration,
     dir: &Path,
     ports: &str,
+    is_on_disk: bool,
 ) -> Result<Vec<Engine>, Box<dyn Error>> {
     let mut nodes = Vec::new();
     for (id, port) in NODES.into_iter().zip(ports.split(',')) {
@@ -102,7 +142,11 @@ fn start(
             tick,
             ..EngineConfig::new(id, nodes.clone(), dir.join(id.to_string()))
         };
-        Engine::builder(config).state_machine(|_| Box::<Counter>::default()).start()
+        let builder = Engine::builder(config);
+        match is_on_disk {
+            true => builder.disk_state_machine(|_, _: &Path| Ok(DiskCounter::default())).start(),
+            false => builder.state_machine(|_| Box::<Counter>::default()).start(),
+        }
     };
     Ok(NODES.into_iter().map(start).collect::<Result<_, _>>()?)
 }
@@ -113,12 +157,14 @@ fn led_by(engine: &Engine, groups: u64) -> Vec<GroupId> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    let mut args: Vec<String> = std::env::args().skip(1).collect();
+    let is_on_disk = args.last().is_some_and(|last| last == "disk");
+    args.truncate(args.len() - usize::from(is_on_disk));
     let [groups, tick, dir, ports, writes, reads] = &args[..] else { return Err(USAGE.into()) };
     let (groups, tick) = (groups.parse()?, Duration::from_millis(tick.parse()?));
     let writes: u64 = writes.parse()?;
     let requests = writes + reads.parse::<u64>()?;
-    let engines = start(groups, tick, Path::new(dir), ports)?;
+    let engines = start(groups, tick, Path::new(dir), ports, is_on_disk)?;
     let started = Instant::now();
     while engines.iter().map(|engine| led_by(engine, groups).len() as u64).sum::<u64>() < groups {
         if started.elapsed() > ELECTION_TIMEOUT {

@@ -34,6 +34,8 @@ Build first: cargo build --release -p bench -p bench-cost";
 enum System {
     /// The engine with a counter as its state machine.
     Library,
+    /// The same counter behind the on-disk interface, without I/O.
+    Disk,
     /// FlareDB with pipelines of 16 on the cluster port. The clients' work is not counted.
     Flaredb,
     /// FlareDB with 48 unpipelined clients on the cluster port.
@@ -43,6 +45,10 @@ enum System {
 }
 
 impl System {
+    fn is_library(self) -> bool {
+        matches!(self, Self::Library | Self::Disk)
+    }
+
     fn is_unpipelined(self) -> bool {
         matches!(self, Self::Cluster | Self::Standalone)
     }
@@ -86,6 +92,7 @@ impl fmt::Display for Point {
         let cores = system.cores(groups);
         f.pad(&match system {
             System::Library => format!("library {kind}, {groups} groups"),
+            System::Disk => format!("disk {kind}, {groups} groups"),
             System::Flaredb => format!("FlareDB {command}, {groups} groups"),
             System::Cluster => format!("cluster {command}, {cores} cores"),
             System::Standalone => format!("standalone {command}, {cores} cores"),
@@ -99,12 +106,12 @@ impl fmt::Display for Point {
 pub(crate) struct CostArgs {
     /// Systems to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',')]
-    #[arg(default_value = "library,flaredb,cluster,standalone")]
+    #[arg(default_value = "library,disk,flaredb,cluster,standalone")]
     system: Vec<System>,
     /// Requests to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "write,read")]
     request: Vec<Request>,
-    /// Group counts for library and flaredb, comma-separated.
+    /// Group counts for library, disk and flaredb, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "6,300,3000")]
     #[arg(value_parser = value_parser!(u64).range(3..=16_384))]
     groups: Vec<u64>,

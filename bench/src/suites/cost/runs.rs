@@ -47,7 +47,7 @@ impl Runner {
         groups: u64,
         request: Option<Request>,
     ) -> Result<Profile, BenchError> {
-        let name = if system == System::Library { "cost-library" } else { "cost-flaredb" };
+        let name = if system.is_library() { "cost-library" } else { "cost-flaredb" };
         let program = self.programs.join(name);
         if !program.is_file() {
             let missing = program.display();
@@ -63,16 +63,17 @@ impl Runner {
         command.arg(groups.to_string()).arg(TICK_MS).arg(scratch.path()).arg(list(peers));
         let measured = |kind| if request == Some(kind) { system.requests() } else { 0 };
         match system {
-            System::Library => command
+            System::Library | System::Disk => command
                 .arg((LIBRARY_BASE + measured(Request::Write)).to_string())
-                .arg(measured(Request::Read).to_string()),
+                .arg(measured(Request::Read).to_string())
+                .args((system == System::Disk).then_some("disk")),
             _ => command.args([list(clients), list(standalone), system.cores(groups).to_string()]),
         };
         let errors = File::create(&log).tried(format!("creating {}", log.display()))?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors);
         let mut child = command.spawn().tried("starting valgrind")?;
         let loaded = match system {
-            System::Library => Ok(()),
+            System::Library | System::Disk => Ok(()),
             _ => load_flaredb(&mut child, system, clients, standalone, request),
         };
         // This closes standard input, which stops cost-flaredb.
