@@ -129,6 +129,11 @@ impl Tls {
     }
 }
 
+#[allow(deprecated, reason = "newer rustls deprecates ring, which lacks post-quantum key exchange")]
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 fn configs(
     certs: &[u8],
     key: &[u8],
@@ -141,7 +146,7 @@ fn configs(
     // Peer connections are long-lived, so sessions are never resumed.
     server.send_tls13_tickets = 0;
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&TLS13_ONLY)
         .map_err(|error| unusable(&error))?
@@ -184,7 +189,7 @@ fn server_config(
 ) -> Result<ServerConfig, TlsError> {
     let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
         .map_err(|error| unusable(&error))?;
@@ -231,7 +236,7 @@ impl NodeTls {
         };
         let names = names.iter().map(name).collect::<Result<Vec<_>, _>>()?;
         let name = names.first().cloned();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = provider();
         let roots = Arc::new(roots(authorities)?);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
             .build()

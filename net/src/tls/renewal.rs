@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use x509_cert::Certificate;
@@ -13,7 +12,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 use x509_cert::time::Time;
 
-use super::{certificates, roots};
+use super::{certificates, provider, roots};
 
 /// Why connections would fail with a certificate.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,7 +71,7 @@ impl Chain {
             return Err(CertificateError::NodeName(name.to_str().into()));
         }
         self.verify_as_server(ca, now)?;
-        let (roots, provider) = (roots(ca).map_err(untrusted)?, Arc::new(default_provider()));
+        let (roots, provider) = (roots(ca).map_err(untrusted)?, provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().map_err(untrusted)?;
         verifier.verify_client_cert(&self.0[0], &self.0[1..], now).map(drop).map_err(untrusted)
@@ -125,7 +124,7 @@ impl Chain {
     fn verify_as_server(&self, ca: &[u8], now: UnixTime) -> Result<()> {
         let leaf = ParsedCertificate::try_from(&self.0[0]).map_err(malformed)?;
         let roots = roots(ca).map_err(untrusted)?;
-        let algorithms = default_provider().signature_verification_algorithms.all;
+        let algorithms = provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &self.0[1..], now, algorithms)
             .map_err(untrusted)
     }
