@@ -87,6 +87,8 @@ pub use api::transactions::{
 };
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use api::waker::ConnectionWaker;
+/// The type of commands, queries and replies.
+pub use bytes::Bytes;
 /// The version of glommio that runs on the shards. Tasks use its timers, sockets and files.
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};

@@ -51,6 +51,14 @@ pub enum Plant {
     DestroyWithoutReplacement,
     /// A restored on-disk state gets a checkpoint while its applied index is zero.
     CheckpointWithoutIndex,
+    /// A failed read or snapshot stops an on-disk replica.
+    QueryFailureStops,
+    /// A leader keeps its group although its on-disk state machine has stalled or fails.
+    UnfitLeaderStays,
+    /// Only a leader sends a repair snapshot.
+    OnlyLeaderRepairs,
+    /// An on-disk state that has lost synced entries is used.
+    RolledBackStateUsed,
     /// A read is confirmed by a term that a follower sent before the read arrived.
     TermReadTooEarly,
     /// An early lock that arrives after its transaction has ended is never released.

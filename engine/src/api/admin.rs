@@ -119,8 +119,9 @@ pub enum AdminError {
     /// The data of the previous replica is still being deleted.
     #[error("the previous replica is still being deleted; retry shortly")]
     Deleting,
-    /// The replica failed to start.
-    #[error("failed to create the replica; see the node's log output")]
+    /// The operation failed locally: a new replica did not start, or a method that changes nothing
+    /// [failed](crate::StateMachine#panics) on a read or write.
+    #[error("the replica failed to start or to process the request; see the node's log output")]
     NotMade,
     /// The snapshot does not exist, or was deleted.
     #[error("snapshot not found, possibly replaced by a newer one; request another snapshot")]

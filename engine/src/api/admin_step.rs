@@ -7,7 +7,7 @@ use super::admin::AdminOp;
 use super::admin_wire::AdminRequest;
 use super::cut::{address_on, is_address};
 use super::nodes::NodeRecord;
-use super::report::{GroupReport, ShardReport};
+use super::report::{FAULT_KEY, GroupReport, ShardReport};
 use super::request::{Op, Outcome, RequestError};
 use super::view::NodeView;
 
@@ -150,6 +150,16 @@ impl AdminStep<GroupReport> {
     /// [`AdminOp::Status`]: returns the status of the local replica.
     pub fn status() -> Self {
         Self::new(AdminOp::Status, |reply| GroupReport::parse(text(&reply)?))
+    }
+}
+
+impl AdminStep<Option<String>> {
+    /// [`AdminOp::Status`]: returns the cause of the replica's
+    /// [`Event::Faulted`](crate::Event::Faulted) or of its failed restore, until it is repaired.
+    pub fn fault() -> Self {
+        Self::new(AdminOp::Status, |reply| {
+            Some(text(&reply)?.split_once(FAULT_KEY).map(|(_, cause)| cause.to_owned()))
+        })
     }
 }
 

@@ -14,6 +14,8 @@ pub struct ApplyBatch<'a> {
     slice: Slice,
     /// The slice was spent while the next entry was being prepared.
     is_suspended: bool,
+    /// [`ApplyBatch::end_step`] may end the batch.
+    has_steps: bool,
 }
 
 /// A batch ends once its replies exceed this many bytes. This also bounds memory on followers,
@@ -101,7 +103,17 @@ impl<'a> ApplyBatch<'a> {
     #[inline(always)]
     pub(crate) fn within(slice: Slice, entries: &'a [Entry], replies: &'a mut Replies) -> Self {
         replies.clear();
-        Self { entries, next: 0, replies, slice, is_suspended: false }
+        Self { entries, next: 0, replies, slice, is_suspended: false, has_steps: true }
+    }
+
+    /// Like [`ApplyBatch::within`], but the batch ends only after an entry.
+    #[inline]
+    pub(crate) fn without_steps(
+        slice: Slice,
+        entries: &'a [Entry],
+        replies: &'a mut Replies,
+    ) -> Self {
+        Self { has_steps: false, ..Self::within(slice, entries, replies) }
     }
 
     /// Returns what remains of the slice.
@@ -157,16 +169,18 @@ impl<'a> ApplyBatch<'a> {
     /// A step should take a few milliseconds. It must leave the replicated state unchanged, because
     /// reads and snapshots may run before the entry is applied.
     pub fn end_step(&mut self) -> bool {
-        self.slice.charge();
-        self.is_suspended = self.slice.is_spent();
+        if self.has_steps {
+            self.slice.charge();
+            self.is_suspended = self.slice.is_spent();
+        }
         !self.is_suspended
     }
 
     /// Returns the next entry and the buffer to append its reply to. The reply ends at the next
     /// call.
     ///
-    /// Returns `None` after the last entry, once the replies exceed 16 MiB, or after about 10 ms.
-    /// Remaining entries then arrive in another batch.
+    /// Returns `None` after the last entry, once the replies exceed 16 MiB, or after about 10 ms
+    /// (100 ms on disk). Remaining entries then arrive in another batch.
     pub fn next_entry(&mut self) -> Option<(LogId, &'a Bytes, &mut Vec<u8>)> {
         if self.next > 0 && self.replies.ends.len() < self.next {
             self.replies.ends.push(self.replies.bytes.len());

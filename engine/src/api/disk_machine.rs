@@ -9,7 +9,7 @@ use raft_core::{GroupId, Index};
 use super::apply_batch::ApplyBatch;
 use super::mailbox::Mailbox;
 
-/// The result of a [`DiskStateMachine`]. An error stops the replica until its node restarts.
+/// The result of a [`DiskStateMachine`].
 pub type MachineResult<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The chunks of a snapshot. About 1 MiB each is best, and 64 MiB is the limit.
@@ -19,8 +19,11 @@ pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send
 /// `docs/ON-DISK.md`.
 ///
 /// Its methods run on a thread pool, one at a time, and may block. `apply` must be
-/// [deterministic](crate::StateMachine#determinism). An error or a panic stops only this replica,
-/// so return errors for local faults, and reply to invalid input instead.
+/// [deterministic](crate::StateMachine#determinism). Return errors for local faults, and reply to
+/// invalid input instead.
+///
+/// An error or a panic in `read`, `digest`, `snapshot` or its chunks fails only that operation, so
+/// these must leave the state usable. One in a method that writes stops this replica.
 pub trait DiskStateMachine: 'static {
     /// Returns the index that [`DiskStateMachine::apply`] has stored last, or zero if there is
     /// none. After a restore, it may be zero or the value in the snapshot. Prefer that value: while
@@ -98,6 +101,22 @@ pub trait DiskStore: Send + Sync + 'static {
     /// database. Its state machine is not open, and there may be no state.
     fn destroy(&self, group: GroupId) -> MachineResult {
         let _ = group;
+        Ok(())
+    }
+
+    /// Returns whether all groups are in one database, so that [`DiskStateMachine::sync`] on any of
+    /// them makes all durable. The engine then shares syncs and [commits](Self::commit_applied).
+    fn shares_database(&self) -> bool {
+        false
+    }
+
+    /// Atomically writes the changes that [`DiskStateMachine::apply`] has staged in these state
+    /// machines. They need not be durable. Each `apply` is followed by this call, before its
+    /// replies are sent and before any other method runs.
+    ///
+    /// With a shared database, a call has up to 256 groups of one shard. An error stops them all.
+    fn commit_applied(&self, machines: &mut [&mut Self::Machine]) -> MachineResult {
+        let _ = machines;
         Ok(())
     }
 }

@@ -7,6 +7,9 @@ use raft_core::{ConfState, GroupId, Index, NodeId, PeerState, Role, Storage, Ter
 
 use super::admin::DRAINING;
 
+/// Precedes the cause of a fault, which ends the line in the reply to `AdminOp::Status`.
+pub(crate) const FAULT_KEY: &str = " fault=";
+
 /// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {

@@ -66,7 +66,8 @@ pub enum RequestError {
         /// The suggested delay before a retry.
         retry_after: Duration,
     },
-    /// An administrative operation was refused. The state is unchanged.
+    /// An administrative operation was refused, or the state machine failed on the request. The
+    /// state is unchanged.
     #[error(transparent)]
     Refused(AdminError),
     /// The command exceeds the maximum entry size. Not applied.

@@ -17,6 +17,8 @@ pub(crate) enum SliceLength {
 pub(crate) enum Slice {
     Unlimited,
     Until(fn() -> u64, u64),
+    /// These nanoseconds begin after the first entry or read.
+    Unstarted(fn() -> u64, u64),
     Steps(u32),
     Spent,
 }
@@ -29,6 +31,15 @@ impl SliceLength {
             Self::Steps(steps) => Slice::Steps(steps),
         }
     }
+
+    /// Returns the slice of an on-disk state machine. A call of a database has a high fixed cost,
+    /// so the slice is longer and does not count the time until the first entry is complete.
+    pub(crate) fn on_disk(self) -> Slice {
+        match self {
+            Self::Time(clock, length) => Slice::Unstarted(clock, 10 * length),
+            _ => self.start(),
+        }
+    }
 }
 
 impl Slice {
@@ -37,6 +48,15 @@ impl Slice {
     pub(crate) fn charge(&mut self) {
         match self {
             Self::Until(clock, end) if clock() > *end => *self = Self::Spent,
+            Self::Until(..) => {}
+            _ => self.charge_untimed(),
+        }
+    }
+
+    #[inline(never)]
+    fn charge_untimed(&mut self) {
+        match self {
+            Self::Unstarted(clock, length) => *self = Self::Until(*clock, clock() + *length),
             Self::Steps(0 | 1) => *self = Self::Spent,
             Self::Steps(steps) => *steps -= 1,
             Self::Until(..) | Self::Unlimited | Self::Spent => {}

@@ -39,10 +39,16 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// `read` must not affect later `apply` calls.
 ///
 /// # Panics
-/// A panic stops only this replica, with [`Event::Faulted`](crate::Event::Faulted), until its node
-/// restarts. The same request may stop the other replicas too, so reply to invalid input with an
-/// error instead. A panic in the constructor or `defers_replies` stops the shard, and one during
-/// the restore at startup fails the start.
+/// A panic in a method that changes nothing, such as `read`, `admit`, `evaluate`, `digest` or
+/// those for snapshots, fails only that operation. A request gets
+/// [`AdminError::NotMade`](crate::AdminError::NotMade) and is not retried. If such a method changes
+/// the state temporarily, implement [`StateMachine::is_intact`].
+///
+/// A panic in `apply`, `proposed`, `installed` or `free_garbage` stops this replica, with
+/// [`Event::Faulted`](crate::Event::Faulted), until its node restarts. The same command may stop
+/// the other replicas too, so reply to invalid input with an error instead. A panic in the
+/// constructor or `defers_replies` stops the shard, and one during the restore at startup fails
+/// the start.
 pub trait StateMachine: 'static {
     /// Applies committed entries in order. Call [`ApplyBatch::next_entry`] until it returns `None`,
     /// and append one reply per entry.
@@ -119,6 +125,12 @@ pub trait StateMachine: 'static {
     /// by [`ClusterAdmin::compare_replicas`](crate::ClusterAdmin::compare_replicas), and blocks the
     /// shard like a slow entry.
     fn digest(&self) -> u64;
+
+    /// Called after a [panic](StateMachine#panics) in a read, an evaluation or a snapshot. Return
+    /// `false` if that may have left a temporary change behind; the replica then stops.
+    fn is_intact(&self) -> bool {
+        true
+    }
 
     /// Returns the embedded [`Mailbox`], if this state machine exchanges messages with other
     /// groups.

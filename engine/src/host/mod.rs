@@ -79,6 +79,8 @@ pub(crate) struct Host {
     index: usize,
     shard: Shard<WalStorage>,
     ring: Ring,
+    /// Dropped while the WAL still locks the data directory.
+    disk: Option<Box<dyn DiskWorkers>>,
     wal: ShardLog,
     sockets: Sockets,
     peers: PeerConnections,
@@ -87,7 +89,6 @@ pub(crate) struct Host {
     handshakes: Handshakes,
     relays: Relays,
     worker: Worker,
-    disk: Option<Box<DiskWorkers>>,
     transfers: Transfers,
     catchup: CatchUp,
     snapshots: SnapshotTable,
@@ -159,6 +160,7 @@ impl Host {
 
     /// Starts the scrubber, Raft time and the first elections.
     fn start(&mut self) {
+        self.open_disk_machines();
         self.wal.grow_segments_on_demand();
         self.start_scrub(ScrubConfig::default());
         self.work.ticked = Instant::now();

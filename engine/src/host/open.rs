@@ -9,7 +9,7 @@ use net::{ClientTls, Hello, Tls};
 use raft_core::{BootError, ConfState, Index};
 use wal::{SnapshotTable, WalConfig, WalStorage};
 
-use super::disk::DiskStartup;
+use super::disk::start_workers;
 use super::handle::ShardHandle;
 use super::listener::ClientListener;
 use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
@@ -128,10 +128,11 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         .map_err(|error| StartError::Folder { path: path.clone(), error })?;
     let found = dir.list().map_err(|error| StartError::Folder { path, error })?;
     let snapshots = SnapshotTable::default();
-    let open_disk = |store| {
-        DiskStartup::open(store, (index, mesh.clone()), &config, (&catalogue, &wal), dir.clone())
-    };
-    let mut disk = store.map(open_disk).transpose()?;
+    shard.set_replica_factory(replica_factory(&config, &wal, &snapshots));
+    let disk = store.map(|store| {
+        start_workers(&store, (index, mesh.clone()), &config, (&mut shard, &catalogue), dir.clone())
+    });
+    let disk = disk.transpose()?;
     let mut confs: Vec<Rc<ConfState>> = Vec::new();
     for origin in catalogue.origins().cloned() {
         let found_in_log = recovered.groups.remove(&origin.group).map(|found| found.hard_state);
@@ -146,8 +147,13 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         let inactive = |corrupt| {
             InactiveReplica::new(config.node, (hard, ConfState::clone(&conf)), &storage(), corrupt)
         };
+        let files = found.get(&group).map_or(&[][..], Vec::as_slice);
         if lost.contains(&group) {
             shard.add_inactive(group, inactive(true), machines(group));
+            shard.note_fault(group, "its log is corrupt");
+            if disk.is_some() {
+                shard.recover_on_disk(group, None, files);
+            }
             if rebuildable.contains(&group) {
                 shard.allow_rebuild(group);
             }
@@ -157,25 +163,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         // installation on an empty disk. Ignore it: neither the log nor the record of a lost
         // predecessor accounts for it.
         let begun = conf.voters.len() < 2 || wal.reader().last_index(group) > Index(0);
-        let known = found.get(&group).filter(|_| begun).map(Vec::as_slice).unwrap_or_default();
-        let restored = match disk.as_mut().map(|disk| disk.match_log(group, &storage(), known)) {
-            None => restore(&dir, group, known, &*machines),
-            Some(Ok(meta)) => meta.map(|meta| (machines(group), meta)),
-            Some(Err(is_log_lost)) => {
-                shard.add_inactive(group, inactive(true), machines(group));
-                if is_log_lost {
-                    shard.allow_rebuild(group);
-                }
-                continue;
-            }
-        };
-        let machine = match restored {
-            Some((machine, meta)) => {
-                snapshots.insert(group, meta);
-                machine
-            }
-            None => machines(group),
-        };
+        let known = if begun { files } else { &[] };
         let mut members = conf.voters.clone();
         // The voter listed first in the configuration campaigns first.
         let place = usize::try_from(group.number()).unwrap_or(usize::MAX).wrapping_sub(1);
@@ -183,6 +171,20 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         if let Some(first) = named.and_then(|spec| spec.replicas.first()) {
             members.sort_by_key(|member| member != first);
         }
+        if disk.is_some() {
+            let newest =
+                known.iter().find_map(|it| Some(dir.read(group, *it).ok()?.meta().clone()));
+            let is_preferred = members.first() == Some(&config.node);
+            shard.open_on_disk(group, inactive(false), is_preferred, (files, newest));
+            continue;
+        }
+        let machine = match restore(&dir, group, known, &*machines) {
+            Some((machine, meta)) => {
+                snapshots.insert(group, meta);
+                machine
+            }
+            None => machines(group),
+        };
         let core = core_config(&config, group);
         match shard.create(group, members, core, storage(), machine) {
             Err(StartError::Group {
@@ -192,22 +194,19 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
                 tracing::error!(
                     group = %id, %snapshot, first_index = %first, dir = %dir,
                     "replica not started: entries are missing between its latest readable \
-                     snapshot and its log. Other groups are unaffected. It recovers when its \
-                     leader sends a snapshot; if there is no leader, stop this node, copy the \
-                     group's latest snapshot file from another node into this directory, and \
-                     restart"
+                     snapshot and its log. Other groups are unaffected. It recovers when another \
+                     replica sends a snapshot"
                 );
                 shard.add_inactive(group, inactive(false), machines(group));
+                shard.note_fault(group, "entries are missing between its snapshot and its log");
             }
             created => created?,
         }
     }
-    let disk = disk.map(|disk| disk.finish(&mut shard, &found));
     for &Origin { group, .. } in catalogue.origins() {
         shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
     }
     delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
-    shard.set_replica_factory(replica_factory(&config, &wal, &snapshots));
     let worker = start_worker(index, &config, mesh.clone(), dir)?;
     let mut own = own_hello(index, &config, identity);
     if node_messages.is_some() {

@@ -318,6 +318,10 @@ impl Executor for &ClusterAdmin {
         ClusterAdmin::observe(self).unwrap_or_default()
     }
 
+    fn replica_fault(&mut self, group: GroupId, node: NodeId) -> Option<String> {
+        self.run(node, group, AdminStep::fault()).ok()?
+    }
+
     fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String> {
         tracing::info!(%group, ?step, "changing the placement");
         let change =

@@ -154,7 +154,8 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
     }
 
     /// Like [`CutReader::read`], into an on-disk state machine, which is synced at the end. Each
-    /// call of `open` must return an empty one.
+    /// call of `open` must return an empty one. If `apply` only stages its changes, they must
+    /// accumulate: [commit](crate::DiskStore::commit_applied) and sync the result.
     ///
     /// # Errors
     /// As for [`CutReader::read`], and [`CutError::Request`] if `open` or the sync fails.

@@ -1,5 +1,5 @@
 //! Schedules placement changes across groups. It bounds the number of concurrent changes and allows
-//! one state transfer at a time from any leader's node to any target node.
+//! one state transfer at a time from any leader's node to any target node, unless states are small.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,8 @@ pub struct Conductor {
     /// Initial term of each replica created by this command.
     joined: BTreeMap<GroupId, BTreeMap<NodeId, Term>>,
     done: usize,
+    /// All limits are multiplied by one more than this.
+    extra_width: usize,
 }
 
 /// The result of one scheduling round.
@@ -58,14 +60,18 @@ impl Conductor {
         self.joined.entry(group).or_default().insert(node, began);
     }
 
+    pub(super) fn set_extra_width(&mut self, extra_width: usize) {
+        self.extra_width = extra_width;
+    }
+
     /// Returns the next steps, given the current state `seen` of all groups.
     pub fn round(&mut self, seen: &BTreeMap<GroupId, Seen>) -> Round {
         let mut round = Round::default();
         let mut moving: Vec<(NodeId, NodeId)> = seen.values().flat_map(Seen::catching_up).collect();
         let mut finished = Vec::new();
-        let mut active = 0;
+        let (mut active, width) = (0, 1 + self.extra_width);
         for (group, wanted) in &self.wanted {
-            if active == ACTIVE_MAX {
+            if active == ACTIVE_MAX * width {
                 break;
             }
             let mut now = seen.get(group).cloned().unwrap_or_default();
@@ -78,8 +84,8 @@ impl Conductor {
                 Step::Blocked(why) => round.blocked.push((*group, why)),
                 step => {
                     let begins = begun_by(&step, &now);
-                    let same = moving.iter().find(|pair| begins.contains(pair));
-                    let full = !begins.is_empty() && moving.len() >= MOVING_MAX;
+                    let same = moving.iter().filter(|pair| begins.contains(pair)).nth(width - 1);
+                    let full = !begins.is_empty() && moving.len() >= MOVING_MAX * width;
                     if let Some((from, to)) = same.or(moving.first().filter(|_| full)) {
                         let why = format!("waiting for a transfer from node {from} to node {to}");
                         round.waiting.push((*group, why));

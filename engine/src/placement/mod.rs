@@ -6,6 +6,7 @@
 
 pub mod conductor;
 pub mod goals;
+mod joins;
 pub mod plan;
 mod run;
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use raft_core::{GroupId, NodeId, Term};
+use raft_core::{GroupId, Index, NodeId, Term};
 
 use super::conductor::Conductor;
 use super::goals::Goals;
+use super::joins::Joins;
 use super::plan::{Seen, Step};
 
 /// The interval between observations of the groups.
@@ -22,6 +23,12 @@ pub trait Executor {
     /// # Errors
     /// The cause of the failure. The step is planned again if it is still needed.
     fn execute(&mut self, group: GroupId, step: &Step) -> Result<Option<Term>, String>;
+
+    /// Returns the result of [`AdminStep::fault`](crate::AdminStep::fault) on a node.
+    fn replica_fault(&mut self, group: GroupId, node: NodeId) -> Option<String> {
+        let _ = (group, node);
+        None
+    }
 
     /// Reports that no step is due, with the first group that is waiting.
     fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
@@ -49,7 +56,7 @@ pub struct Unfinished {
 /// Blocks until every group in `goals` has its target placement. Returns the number of groups.
 ///
 /// # Errors
-/// If the remaining groups are blocked, or none makes progress for `timeout`.
+/// If a new replica fails, the remaining groups are blocked, or none makes progress for `timeout`.
 pub fn reach(
     cluster: &mut impl Executor,
     goals: Goals,
@@ -57,8 +64,23 @@ pub fn reach(
 ) -> Result<usize, Unfinished> {
     let mut conductor = Conductor::new(goals.clone());
     let (mut progressed_at, mut learners) = (Instant::now(), BTreeMap::new());
+    let mut joins = Joins::default();
     loop {
         let seen = cluster.observe();
+        let observed_at = Instant::now();
+        for (group, node, is_last_attempt) in joins.stopped(&seen) {
+            let unknown =
+                || format!("the replica on node {node} keeps stopping; see its log output");
+            if let Some(cause) = fault(cluster, group, node).or(is_last_attempt.then(unknown)) {
+                return Err(Unfinished {
+                    group,
+                    cause,
+                    remaining: conductor.left(),
+                    is_blocked: true,
+                });
+            }
+        }
+        conductor.set_extra_width(joins.update_width(&seen));
         let round = conductor.round(&seen);
         if conductor.left() == 0 {
             return Ok(conductor.done());
@@ -71,7 +93,10 @@ pub fn reach(
             // Leaders could change for ever.
             has_progressed |= reply.is_ok() && !matches!(step, Step::Transfer(..));
             match (step, reply) {
-                (Step::Join(node), Ok(Some(term))) => conductor.note_joined(*group, *node, term),
+                (Step::Join(node), Ok(Some(term))) => {
+                    conductor.note_joined(*group, *node, term);
+                    joins.note_created(*group, *node);
+                }
                 (_, Err(cause)) => failure = failure.or(Some((*group, cause))),
                 _ => {}
             }
@@ -83,13 +108,22 @@ pub fn reach(
         if is_blocked || progressed_at.elapsed() > timeout {
             let first = round.waiting.first().or(round.blocked.first()).cloned();
             let (group, cause) = failure.or(first).unwrap_or_default();
+            let mut added = goals.get(&group).into_iter().flat_map(|goal| &goal.with);
+            let cause = match added.find_map(|node| fault(cluster, group, *node)) {
+                Some(fault) => format!("{cause}; {fault}"),
+                None => cause,
+            };
             return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked });
         }
         if let Some((group, cause)) = round.waiting.first().filter(|_| round.steps.is_empty()) {
             cluster.note_wait(&conductor, *group, cause);
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep(POLL_INTERVAL.saturating_sub(observed_at.elapsed()));
     }
+}
+
+fn fault(cluster: &mut impl Executor, group: GroupId, node: NodeId) -> Option<String> {
+    Some(format!("the replica on node {node}: {}", cluster.replica_fault(group, node)?))
 }
 
 /// Returns the matched index of each learner that a goal adds.
@@ -98,8 +132,12 @@ fn progress(seen: &BTreeMap<GroupId, Seen>, goals: &Goals) -> BTreeMap<(GroupId,
     for (group, goal) in goals {
         let Some((_, report)) = seen.get(group).and_then(Seen::leader) else { continue };
         for learner in report.conf.learners.iter().filter(|node| goal.with.contains(node)) {
-            // A snapshot transfer shows no progress until it ends.
+            // A snapshot transfer shows no progress until it ends. A log also grows while the
+            // restore is blocked, which is no progress.
             let matched = report.peer(*learner).map_or(0, |peer| peer.matched.0);
+            let restores =
+                seen[group].reports.get(learner).is_some_and(|it| it.applied == Index(0));
+            let matched = if restores { matched.min(1) } else { matched };
             all.insert((*group, *learner), matched);
         }
     }

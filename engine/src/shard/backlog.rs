@@ -164,10 +164,12 @@ impl<S: Storage> Shard<S> {
         let mut shared = None;
         while progress.is_suspended() && !self.slice.is_spent() {
             let step = || replica.machine.read_step(&read.query, progress, answer);
-            let Some(result) = self.panics.guard(group, step) else {
+            let Some(result) = self.panics.query(group, step) else {
                 self.backlog.finish_read(group);
                 // Its pipeline's later writes may have failed already, with an unknown outcome.
-                return self.reply(suspended.read.reply_to, Err(RequestError::LOST), io);
+                let to = suspended.read.reply_to;
+                let error = self.error_after_panic(group, &to).unwrap_or(RequestError::LOST);
+                return self.reply(to, Err(error), io);
             };
             shared = result;
             self.slice.charge();
@@ -229,8 +231,10 @@ impl<S: Storage> Shard<S> {
 
     #[cold]
     fn exceeds_unapplied_share(&self, group: GroupId) -> bool {
-        let groups = self.backlog.parts.len() + self.disk.paused_groups();
-        let share = 2 * self.limits.log_fill_bytes_max / groups.max(1);
+        let share = match self.disk.is_enabled() {
+            true => self.disk.log_bytes_max(group),
+            false => 2 * self.limits.log_fill_bytes_max / self.backlog.parts.len().max(1),
+        };
         let core = self.raft.replica(group).filter(|core| core.cached_log_bytes() > share);
         core.is_some_and(|core| {
             self.replicas.get(group).is_some_and(|replica| replica.applied.index < core.commit())

@@ -92,7 +92,7 @@ impl<S: Storage> Shard<S> {
             return self.disk.queue_digest(group, index);
         }
         let replica = self.replicas.get(group);
-        let digest = replica.and_then(|it| self.panics.guard(group, || it.machine.digest()));
+        let digest = replica.and_then(|it| self.panics.query(group, || it.machine.digest()));
         *progress = Progress::Done(digest);
     }
 }

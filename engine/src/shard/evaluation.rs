@@ -104,11 +104,14 @@ impl<S: Storage> Shard<S> {
             _ => None,
         });
         let in_time = writes.enumerate().take_while(|(place, _)| *place == 0 || io.clock() <= end);
-        let mut writes = in_time.map(|(_, command)| command);
+        let mut taken = 0;
+        let mut writes = in_time.map(|(_, command)| command).inspect(|_| taken += 1);
         let mut batch = EvaluationBatch::new(&mut writes, view, unix_ms, bytes_max);
-        // After a panic, the requests are refused when they are submitted again.
-        self.panics.guard(group, || replica.machine.evaluate(&mut batch));
+        let is_evaluated = self.panics.query(group, || replica.machine.evaluate(&mut batch));
         let mut replacements = batch.into_replacements().into_iter();
+        if is_evaluated.is_none() {
+            return self.fail_evaluation(group, parked, taken, io);
+        }
         let (count, mut newest) = (parked.len(), replica.newest.index);
         for request in parked {
             self.parked_bytes -= request.op.bytes();
@@ -129,6 +132,25 @@ impl<S: Storage> Shard<S> {
         if self.replica(group).is_some_and(|replica| replica.parked.len() == count) {
             self.evaluations.groups.remove(&group);
         }
+    }
+
+    /// Fails the last write that the state machine had taken when it panicked, and routes the other
+    /// requests again.
+    #[cold]
+    fn fail_evaluation(
+        &mut self,
+        group: GroupId,
+        mut parked: Vec<Parked>,
+        taken: usize,
+        io: &mut impl Effects,
+    ) {
+        self.parked_bytes -= parked.iter().map(|it| it.op.bytes()).sum::<usize>();
+        let writes = (0..parked.len()).filter(|place| matches!(parked[*place].op, Op::Write(_)));
+        match writes.take(taken.max(1)).last() {
+            Some(place) => self.reject_after_panic(group, parked.remove(place).reply_to, io),
+            None => self.check_intact(group),
+        }
+        parked.into_iter().for_each(|request| self.resubmit(group, request, None, io));
     }
 
     fn resubmit(

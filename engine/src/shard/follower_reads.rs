@@ -155,7 +155,8 @@ impl<S: Storage> Shard<S> {
     /// Returns whether a read is due, but must wait for the next turn.
     fn serve_follower_reads(&mut self, group: GroupId, io: &mut impl Effects) -> bool {
         loop {
-            let is_busy = self.disk.is_enabled() && self.is_disk_machine_slow(group);
+            let is_busy = self.disk.is_enabled()
+                && (self.disk.is_unfit(group, self.now) || self.is_disk_machine_busy(group));
             let replica = self.replicas.get(group).filter(|replica| !replica.stopped && !is_busy);
             let Some(reads) = self.follower_reads.groups.get_mut(&group) else { return false };
             let Some(&(index, until, _)) = reads.confirmed.front() else { return false };

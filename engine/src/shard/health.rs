@@ -23,7 +23,8 @@ impl<S: Storage> Shard<S> {
     fn replica_state(&self, replica: &Replica) -> ReplicaState {
         let core = self.raft.replica(replica.id);
         let Some(core) = core.filter(|core| !replica.stopped && !core.is_stopped()) else {
-            return ReplicaState::Stopped;
+            let is_opening = self.disk.is_opening(replica.id);
+            return if is_opening { ReplicaState::CatchingUp } else { ReplicaState::Stopped };
         };
         // Until then, a leader serves no read, and a follower may have its whole log to replay.
         let has_applied_term = replica.applied.term >= core.term();

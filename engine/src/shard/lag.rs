@@ -37,7 +37,7 @@ impl<S: Storage> Shard<S> {
             replica.map_or(0, |(core, r)| core.commit().0.saturating_sub(r.applied.index.0));
         unapplied > 0 && self.replays.contains(group)
             || unapplied > self.limits.lag_entries_max && self.is_overloaded()
-            || self.disk.is_unavailable(group, self.now)
+            || self.disk.is_unfit(group, self.now)
     }
 
     /// Call it when this node has won an election.
@@ -67,7 +67,7 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replicas.get(group).filter(|r| r.leading) else { return };
         // An offer voids the lease for the rest of the term, so the group needs a new term.
         let has_lost_lease = earlier > 0 && core.config().lease_ticks > 0;
-        let has_caught_up = replica.applied.term == term;
+        let has_caught_up = replica.applied.term == term && !self.disk.is_unfit(group, self.now);
         if has_caught_up && !has_lost_lease {
             return;
         }

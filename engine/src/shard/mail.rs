@@ -124,7 +124,7 @@ impl<S: Storage> Shard<S> {
         ask: impl FnOnce(&'a dyn StateMachine) -> Option<T>,
     ) -> Option<T> {
         let replica = self.replicas.get(group).filter(|r| r.leading)?;
-        self.panics.guard(group, || ask(&*replica.machine))?
+        self.panics.query(group, || ask(&*replica.machine))?
     }
 
     fn led_mailbox(&self, group: GroupId) -> Option<&Mailbox> {

@@ -18,6 +18,7 @@ mod digests;
 pub(crate) mod disk;
 mod effects;
 mod evaluation;
+mod faults;
 mod follower_reads;
 mod forward;
 mod health;
@@ -74,7 +75,7 @@ use self::replay::Replays;
 use self::replica::Replica;
 use self::replicas::Replicas;
 use self::snapshot::Snapshots;
-pub(crate) use self::snapshot::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
+pub(crate) use self::snapshot::jobs::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
 pub(crate) use self::timers::earliest;
 use crate::api::apply_batch::Replies;
 use crate::api::config::EngineConfig;
@@ -114,6 +115,7 @@ pub(crate) struct Shard<S: Storage> {
     slice: Slice,
     backlog: backlog::Backlog,
     panics: panics::Panics,
+    faults: faults::Faults,
     disk: disk::DiskMachines,
     /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
@@ -185,7 +187,8 @@ impl<S: Storage> Shard<S> {
             slice: Slice::Unlimited,
             backlog: backlog::Backlog::default(),
             panics: panics::Panics::default(),
-            disk: disk::DiskMachines::default(),
+            faults: faults::Faults::default(),
+            disk: disk::DiskMachines::new(&limits),
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
             parked: BTreeSet::new(),
@@ -242,7 +245,7 @@ impl<S: Storage> Shard<S> {
         self.add(group, members.first() == Some(&self.node), applied, machine);
         if !self.apply_mark(group) {
             tracing::error!(%group, "replica not started: its log lacks or contradicts commits");
-            self.note_fault(group);
+            self.note_fault(group, "its log lacks or contradicts commits");
             if let Some(replica) = self.replica(group) {
                 replica.stopped = true;
             }

@@ -1,7 +1,8 @@
-//! Confines a panic of a state machine to its replica.
+//! Confines a panic of a state machine to one operation or, if the state may have changed, to its
+//! replica.
 //!
-//! The state machine is not called again. Its replica stops before or after the next poll of Raft,
-//! where no caller is in the middle of its queues.
+//! In the latter case the state machine is not called again. Its replica stops before or after the
+//! next poll of Raft, where no caller is in the middle of its queues.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -10,7 +11,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use raft_core::{GroupId, Storage};
 
 use super::{Effects, Shard};
+use crate::api::admin::AdminError;
 use crate::api::panics::panic_message;
+use crate::api::reply::ReplyTo;
+use crate::api::request::RequestError;
 
 /// The state machines that have panicked, and whose replicas still run.
 #[derive(Debug, Default)]
@@ -31,6 +35,15 @@ impl Panics {
         catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.record(group, panic)).ok()
     }
 
+    /// Like [`Panics::guard`], for a method that changes nothing. A panic is only logged.
+    #[inline(always)]
+    pub(super) fn query<T>(&self, group: GroupId, call: impl FnOnce() -> T) -> Option<T> {
+        if self.has_caught.get() && self.contains(group) {
+            return None;
+        }
+        catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.log(group, panic)).ok()
+    }
+
     pub(super) fn has_caught(&self) -> bool {
         self.has_caught.get()
     }
@@ -41,12 +54,26 @@ impl Panics {
     }
 
     #[cold]
+    fn log(&self, group: GroupId, panic: Box<dyn Any + Send>) {
+        let cause = self.cause(panic);
+        tracing::error!(%group, cause, "a state machine operation failed");
+    }
+
+    #[cold]
     fn record(&self, group: GroupId, panic: Box<dyn Any + Send>) {
+        self.add(group, self.cause(panic));
+    }
+
+    fn cause(&self, panic: Box<dyn Any + Send>) -> String {
         if !self.is_enabled {
             resume_unwind(panic);
         }
+        format!("panic: {}", panic_message(&*panic))
+    }
+
+    fn add(&self, group: GroupId, cause: String) {
         self.has_caught.set(true);
-        self.caught.borrow_mut().push((group, format!("panic: {}", panic_message(&*panic))));
+        self.caught.borrow_mut().push((group, cause));
     }
 }
 
@@ -67,6 +94,49 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Call it after a failed [`Panics::query`] that could change the state temporarily.
+    #[cold]
+    pub(super) fn check_intact(&self, group: GroupId) {
+        let Some(replica) = self.replicas.get(group) else { return };
+        if self.panics.guard(group, || replica.machine.is_intact()) == Some(false) {
+            self.panics.add(group, "a panic interrupted a temporary change".to_owned());
+        }
+    }
+
+    /// Returns the error for the request of a failed [`Panics::query`], or `None` if the method was
+    /// not called because of an earlier panic.
+    #[cold]
+    pub(super) fn error_after_panic(
+        &mut self,
+        group: GroupId,
+        to: &ReplyTo,
+    ) -> Option<RequestError> {
+        (!self.panics.contains(group)).then(|| {
+            self.check_intact(group);
+            self.machine_error(to)
+        })
+    }
+
+    /// Fails the request of a failed [`Panics::query`].
+    #[cold]
+    pub(super) fn reject_after_panic(
+        &mut self,
+        group: GroupId,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let error = self.error_after_panic(group, &to).unwrap_or(RequestError::Stopped);
+        self.reject(group, to, error, io);
+    }
+
+    /// Returns the error for a request on which the state machine has failed.
+    pub(super) fn machine_error(&mut self, to: &ReplyTo) -> RequestError {
+        match to {
+            ReplyTo::Forwarded(from) if !self.decodes_refusals(from) => RequestError::LOST,
+            _ => RequestError::Refused(AdminError::NotMade),
+        }
+    }
+
     /// Stops a replica whose state machine has failed.
     #[cold]
     pub(super) fn stop_failed(&mut self, group: GroupId, cause: &str, io: &mut impl Effects) {
@@ -76,7 +146,7 @@ impl<S: Storage> Shard<S> {
              cause and restart the node"
         );
         if self.replicas.get(group).is_some_and(|replica| !replica.stopped) {
-            self.stop_faulted(group, io);
+            self.stop_faulted(group, &format!("its state machine failed: {cause}"), io);
         }
     }
 }

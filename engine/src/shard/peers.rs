@@ -69,6 +69,10 @@ impl<S: Storage> Shard<S> {
             if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
                 replica.leader = Some(from);
                 self.view.note_leader(group, Some(from));
+                if !self.request_rebuild(group, from) {
+                    self.request_snapshot(group, from);
+                }
+            } else if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
                 self.request_snapshot(group, from);
             }
             return false;
@@ -86,6 +90,7 @@ impl<S: Storage> Shard<S> {
                 let _ = self.raft.decline_transfer(group, from, *request);
                 return false;
             }
+            return !self.hold_transfer(group, from, *request);
         }
         if (self.is_disk_behind() || self.is_apply_behind(group))
             && matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())

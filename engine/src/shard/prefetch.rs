@@ -92,7 +92,7 @@ impl<S: Storage> Shard<S> {
             for place in &mut batch[..count] {
                 place.take_if(|(replica, command)| {
                     let prefetch = || replica.machine.prefetch_apply(command, step, CACHE);
-                    self.panics.guard(replica.id, prefetch) != Some(true)
+                    self.panics.query(replica.id, prefetch) != Some(true)
                 });
                 has_more |= place.is_some();
             }

@@ -40,8 +40,11 @@ impl<S: Storage> Shard<S> {
         let (leading, leader) = (replica.leading, replica.leader);
         if replica.stopped {
             let elsewhere = leader.filter(|leader| self.view.is_connected(*leader));
-            let error = elsewhere
-                .map_or(RequestError::Stopped, |leader| RequestError::NotLeader { leader });
+            let error = match elsewhere {
+                Some(leader) => RequestError::NotLeader { leader },
+                None if self.disk.is_opening(group) => RequestError::Replaying,
+                None => RequestError::Stopped,
+            };
             return self.reject(group, to, error, io);
         }
         if let Op::ReadHere(query) = op {
@@ -85,7 +88,7 @@ impl<S: Storage> Shard<S> {
         }
         let unix_ms = self.unix_ms;
         let Some(replica) = self.replicas.get(group) else { return };
-        let admission = self.panics.guard(group, || match evaluated {
+        let admission = self.panics.query(group, || match evaluated {
             None => replica.machine.admit(&op, unix_ms),
             Some(command) => {
                 let admission = replica.machine.admit(&Op::Write(command.clone()), unix_ms);
@@ -94,7 +97,7 @@ impl<S: Storage> Shard<S> {
         });
         let Some(Admission { may_wait, evaluates, may_be_stale, command, query }) = admission
         else {
-            return self.reject(group, to, RequestError::Stopped, io);
+            return self.reject_after_panic(group, to, io);
         };
         if evaluates {
             return self.await_evaluation(group, op, to, until, io);
@@ -142,7 +145,7 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) -> Option<ReplyTo> {
-        if let Some(error) = self.version_refusal(group, command) {
+        if let Some(error) = self.version_refusal(group, command, &to) {
             self.reject(group, to, error, io);
         } else if self.cuts.is_paused() {
             return Some(to);

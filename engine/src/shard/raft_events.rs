@@ -24,7 +24,7 @@ impl<S: Storage> Shard<S> {
                 }
                 Event::Fault(fault) => {
                     tracing::error!(%group, ?fault, "replica stopped after a fault");
-                    self.note_fault(group);
+                    self.note_fault(group, &format!("Raft detected a fault: {fault:?}"));
                     self.stop_replica(group, io);
                     match fault {
                         Fault::CommitBeyondLog { .. } if self.repairs_automatically() => {
@@ -90,18 +90,13 @@ impl<S: Storage> Shard<S> {
              --join to start a node that lost its disk"
         );
         self.destroy_replica(group, false, Vec::new(), io);
+        self.keep_fault(group, "its data was lost");
     }
 
     /// Reports that fetched entries are in memory. The core reads them in the next turn.
     pub(crate) fn fetched(&mut self, group: GroupId) {
         // Fails only if the group has been removed since.
         let _ = self.raft.fetched(group);
-    }
-
-    /// Counts and publishes that a replica has stopped or could not start.
-    pub(super) fn note_fault(&self, group: GroupId) {
-        self.metrics.groups_faulted.add(1);
-        self.view.events().publish(events::Event::Faulted { group });
     }
 
     fn changed(

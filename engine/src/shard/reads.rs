@@ -239,7 +239,7 @@ impl<S: Storage> Shard<S> {
     fn prefetch(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
         if let Some(replica) = self.replicas.get(group).filter(|_| reads.len() > 1) {
             let mut queries = reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]);
-            self.panics.guard(group, || replica.machine.expect(&mut queries));
+            self.panics.query(group, || replica.machine.expect(&mut queries));
         }
     }
 
@@ -264,7 +264,7 @@ impl<S: Storage> Shard<S> {
         let mut answer = std::mem::take(&mut self.answer_scratch);
         let machine = &mut self.replicas.get_mut(group)?.machine;
         let mut progress = ReadProgress::default();
-        let served = self.panics.guard(group, || {
+        let served = self.panics.query(group, || {
             let shared = machine.read_step(&read.query, &mut progress, &mut answer);
             let is_checked = early && !progress.is_suspended();
             let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer));
@@ -273,6 +273,7 @@ impl<S: Storage> Shard<S> {
         let Some((shared, waits)) = served else {
             let later = self.write_after(group, &read);
             let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
+            let error = self.error_after_panic(group, &read.reply_to).unwrap_or(error);
             self.reject(group, read.reply_to, error, io);
             return None;
         };
@@ -317,9 +318,9 @@ impl<S: Storage> Shard<S> {
         }
         let mut answer = Vec::new();
         let served = self.replicas.get_mut(group).and_then(|replica| {
-            self.panics.guard(group, || replica.machine.read_shared(&query, &mut answer))
+            self.panics.query(group, || replica.machine.read_shared(&query, &mut answer))
         });
-        let Some(shared) = served else { return self.reject(group, to, RequestError::Stopped, io) };
+        let Some(shared) = served else { return self.reject_after_panic(group, to, io) };
         self.answer_bytes += answer.len();
         self.metrics.reads.add(1);
         self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);

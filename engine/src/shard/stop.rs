@@ -40,8 +40,8 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Stops a replica and its Raft core, and reports the fault.
-    pub(super) fn stop_faulted(&mut self, group: GroupId, io: &mut impl Effects) {
-        self.note_fault(group);
+    pub(super) fn stop_faulted(&mut self, group: GroupId, cause: &str, io: &mut impl Effects) {
+        self.note_fault(group, cause);
         self.stop_replica(group, io);
         // Fails only if the group has been removed since.
         let _ = self.raft.stop(group);

@@ -163,7 +163,7 @@ impl<S: Storage> Shard<S> {
             }
             let last = snapshot.last;
             tracing::error!(%group, %last, "replica stopped: the snapshot to install is missing");
-            self.stop_faulted(group, io);
+            self.stop_faulted(group, "the snapshot to install is missing", io);
             ready.hard_states.retain(|(of, _)| *of != group);
             ready.entries_to_persist.retain(|(of, _)| *of != group);
         }

@@ -4,15 +4,21 @@ use raft_core::{ConfState, Entry, EntryKind, GroupId, LogId, NodeId, Storage};
 
 use super::replica::Replica;
 use super::{Effects, Shard};
+use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 
 impl<S: Storage> Shard<S> {
     /// Refuses `command` if a member is known not to support it. Members of unknown version are
     /// ignored: they may never start, and if they do, their replicas stop at the command.
-    pub(super) fn version_refusal(&self, group: GroupId, command: &[u8]) -> Option<RequestError> {
+    pub(super) fn version_refusal(
+        &mut self,
+        group: GroupId,
+        command: &[u8],
+        to: &ReplyTo,
+    ) -> Option<RequestError> {
         let machine = &self.replicas.get(group)?.machine;
-        let Some(version) = self.panics.guard(group, || machine.command_version(command)) else {
-            return Some(RequestError::Stopped);
+        let Some(version) = self.panics.query(group, || machine.command_version(command)) else {
+            return self.error_after_panic(group, to).or(Some(RequestError::Stopped));
         };
         let (own, known) = (self.node, self.limits.command_version);
         if version <= known.min(self.view.lowest_peer_command_version()) {
@@ -46,6 +52,6 @@ impl<S: Storage> Shard<S> {
             "replica stopped: its log contains a command from a newer version; upgrade this node \
              to resume"
         );
-        self.stop_faulted(group, io);
+        self.stop_faulted(group, "its log contains a command from a newer version", io);
     }
 }

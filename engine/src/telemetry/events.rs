@@ -49,6 +49,7 @@ pub enum Event {
         last: LogId,
     },
     /// The local replica has stopped after a fault, or could not start.
+    /// [`AdminStep::fault`](crate::AdminStep::fault) returns the cause.
     Faulted {
         /// The group.
         group: GroupId,

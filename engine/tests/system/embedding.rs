@@ -1,6 +1,8 @@
 //! The features for embedders, on real nodes: on-disk state, clients, faults and placement.
 
 mod clients;
+mod database;
+mod failing_database;
 mod faults;
 mod last_copy;
 mod on_disk;
@@ -10,6 +12,8 @@ mod processes;
 mod range;
 #[path = "../../examples/range_store/server.rs"]
 mod server;
+mod shared_database;
+mod slow_database;
 #[path = "../../examples/range_store/store.rs"]
 mod store;
 mod transactions;

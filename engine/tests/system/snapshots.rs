@@ -325,13 +325,16 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     seen.lock().unwrap().retain(|(node, _), _| *node != 3);
     // It is left out, and the other group runs.
     let own = start(3, &nodes, 2, folder.path(), &seen);
-    assert_eq!(metric(&own, "groups_faulted"), 1);
+    wait_for("the fault or its repair", || {
+        metric(&own, "groups_faulted") + metric(&own, "snapshots_installed") == 1
+    });
     write(&with(clients, &own), 2, 5, 1);
     wait_for("the other group runs", || seen.lock().unwrap().contains_key(&(3, 2)));
     let ask = || own.client().write(GroupId(1), vec![9; 8]).wait();
     wait_for("it says where to go", || matches!(ask(), Err(RequestError::NotLeader { .. })));
     // Its leader sends it a snapshot, and it runs again without being started again.
     wait_for("it runs again", || metric(&own, "snapshots_installed") == 1);
+    assert_eq!(metric(&own, "groups_faulted"), 0);
     write(&with(clients, &own), 1, 8, 10);
     let equal = || {
         let seen = seen.lock().unwrap();

@@ -2,20 +2,27 @@
 //!
 //! It has the file `CHECKPOINT`, and the directory `data/` for the state machine.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use std::{fs, io};
 
 use raft_core::{GroupId, Index};
 use wal::snapshot::FileError;
 
+use super::abandoned::{EarlierLocks, lock_groups};
+use super::database::{Database, FIRST_CHANGE};
+use super::if_found;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::{state_file, sync};
 use crate::shard::disk::ReplicaFiles;
 
 const CHECKPOINT: &str = "CHECKPOINT";
+const SHUTTING_DOWN: &str = "the node is shutting down";
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The directories that the replicas of a shard share.
 #[derive(Debug)]
@@ -23,6 +30,9 @@ pub(crate) struct StateDir {
     path: PathBuf,
     snapshots: SnapshotDir,
     is_closing: AtomicBool,
+    earlier_locks: EarlierLocks,
+    /// Set if the shutdown has ended without some state machines.
+    lock: OnceLock<fs::File>,
 }
 
 impl StateDir {
@@ -30,7 +40,8 @@ impl StateDir {
         let path = data.join("state");
         fs::create_dir_all(&path)?;
         sync(data)?;
-        Ok(Self { path, snapshots, is_closing: AtomicBool::new(false) })
+        let (earlier_locks, lock) = (EarlierLocks::read(&path)?, OnceLock::new());
+        Ok(Self { path, snapshots, is_closing: AtomicBool::new(false), earlier_locks, lock })
     }
 
     /// Returns the groups of all shards that have a directory.
@@ -39,7 +50,7 @@ impl StateDir {
         Ok(fs::read_dir(&self.path)?.flatten().filter_map(group).map(GroupId).collect())
     }
 
-    pub(crate) fn of_group(&self, group: GroupId) -> PathBuf {
+    fn of_group(&self, group: GroupId) -> PathBuf {
         self.path.join(format!("{:016x}", group.0))
     }
 
@@ -47,18 +58,52 @@ impl StateDir {
     pub(super) fn close(&self) {
         self.is_closing.store(true, Ordering::Relaxed);
     }
+
+    /// Locks these groups until their state machines are dropped.
+    pub(super) fn abandon(&self, groups: &[u64]) -> io::Result<()> {
+        lock_groups(&self.path, groups).map(|file| _ = self.lock.set(file))
+    }
 }
 
 pub(super) struct Files<S> {
-    store: Arc<S>,
+    database: Arc<Database<S>>,
+    /// Dropped after the database, because it may hold a lock.
     shared: Arc<StateDir>,
     group: GroupId,
     dir: PathBuf,
+    /// The group's last change of a shared database. `None` during a restore.
+    last_change: Cell<Option<u64>>,
 }
 
-impl<S> Files<S> {
-    pub(super) fn new(store: Arc<S>, shared: Arc<StateDir>, group: GroupId) -> Self {
-        Self { dir: shared.of_group(group), store, shared, group }
+impl<S: DiskStore> Files<S> {
+    pub(super) fn new(database: Arc<Database<S>>, shared: Arc<StateDir>, group: GroupId) -> Self {
+        let last_change = Cell::new(Some(FIRST_CHANGE));
+        Self { dir: shared.of_group(group), database, shared, group, last_change }
+    }
+
+    /// Commits the staged changes of at least one group.
+    pub(super) fn commit_all(
+        files: &[&mut Self],
+        machines: &mut [&mut S::Machine],
+    ) -> MachineResult {
+        let database = &files[0].database;
+        database.store().commit_applied(machines)?;
+        if database.is_shared() {
+            let change = database.note_change();
+            files.iter().for_each(|files| files.last_change.set(Some(change)));
+        }
+        Ok(())
+    }
+
+    /// Waits until no earlier run uses the state. Fails if this run has ended.
+    fn acquire(&self) -> MachineResult {
+        while self.shared.earlier_locks.contains(self.group) {
+            if self.shared.is_closing.load(Ordering::Relaxed) {
+                return Err(SHUTTING_DOWN.into());
+            }
+            std::thread::sleep(LOCK_POLL_INTERVAL);
+        }
+        self.shared.lock.get().map_or(Ok(()), |_| Err(SHUTTING_DOWN.into()))
     }
 
     fn read_snapshot(
@@ -77,7 +122,7 @@ impl<S> Files<S> {
         let mut chunk = Vec::new();
         while file.next(&mut chunk).inspect_err(quarantine)? {
             if self.shared.is_closing.load(Ordering::Relaxed) {
-                return Err("the node is shutting down".into());
+                return Err(SHUTTING_DOWN.into());
             }
             visit(&chunk)?;
         }
@@ -85,18 +130,11 @@ impl<S> Files<S> {
     }
 }
 
-/// Converts a missing file to `None`.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 impl<S: DiskStore> ReplicaFiles for Files<S> {
     type Machine = S::Machine;
 
     fn open(&mut self) -> MachineResult<S::Machine> {
+        self.acquire()?;
         let data = self.dir.join("data");
         if !data.exists() {
             if self.dir.join(CHECKPOINT).exists() {
@@ -105,15 +143,17 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
             fs::create_dir_all(&data)?;
             sync(&self.shared.path)?;
         }
-        self.store.open(self.group, &data)
+        self.database.store().open(self.group, &data)
     }
 
     fn destroy(&mut self, calls_hook: bool) -> MachineResult {
+        self.acquire()?;
         if if_found(fs::remove_file(self.dir.join(CHECKPOINT)))?.is_some() {
             sync(&self.dir)?;
         }
         if calls_hook {
-            self.store.destroy(self.group)?;
+            self.database.store().destroy(self.group)?;
+            self.acquire()?;
         }
         if if_found(fs::remove_dir_all(&self.dir))?.is_some() {
             sync(&self.shared.path)?;
@@ -122,10 +162,12 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
     }
 
     fn read_checkpoint(&self) -> MachineResult<Option<Vec<u8>>> {
+        self.acquire()?;
         Ok(if_found(fs::read(self.dir.join(CHECKPOINT)))?)
     }
 
     fn write_checkpoint(&mut self, checkpoint: &[u8]) -> MachineResult {
+        self.acquire()?;
         // Some databases do not sync the directory in which they create their files.
         let written = sync(&self.dir.join("data"))
             .and_then(|()| state_file::replace(&self.dir, CHECKPOINT, checkpoint));
@@ -133,6 +175,7 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
     }
 
     fn restore(&self, index: Index, machine: &mut S::Machine) -> MachineResult {
+        self.last_change.set(None);
         self.read_snapshot(index, |chunk| machine.restore(chunk))
     }
 
@@ -142,5 +185,21 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
 
     fn has_directory(&self) -> bool {
         self.dir.try_exists().unwrap_or(true)
+    }
+
+    fn shares_database(&self) -> bool {
+        self.database.is_shared()
+    }
+
+    fn commit_applied(&mut self, machine: &mut S::Machine) -> MachineResult {
+        Self::commit_all(&[self], &mut [machine])
+    }
+
+    fn sync_machine(&mut self, machine: &mut S::Machine) -> MachineResult {
+        if !self.database.is_shared() {
+            return machine.sync();
+        }
+        let change = self.last_change.get_mut().get_or_insert_with(|| self.database.note_change());
+        self.database.sync(*change, machine)
     }
 }

@@ -1,148 +1,253 @@
-//! Runs the on-disk state machines of a shard on a thread pool.
+//! Runs the on-disk state machines of a shard on a thread pool. A runner travels with its task.
 
+mod abandoned;
+mod commit;
+mod database;
 mod files;
 mod pool;
 pub(crate) mod snapshot_files;
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Sender, unbounded};
 use raft_core::GroupId;
-use rustix::thread::{CpuSet, sched_getaffinity};
+use rustix::thread::sched_getaffinity;
 
+use self::commit::Committer;
+use self::database::Database;
 use self::files::Files;
 pub(crate) use self::files::StateDir;
-use self::pool::Pool;
+use self::pool::{Pool, Spawner};
 use crate::api::disk_machine::DiskStore;
-use crate::shard::disk::{DiskRecovery, DiskReport, DiskRunner, DiskTask};
+use crate::shard::disk::{DiskReport, DiskRunner, DiskTask, GroupMap};
 
-/// A [`DiskRunner`] without the type of its state machine.
-trait Runner: Send + Sync {
-    fn open(&self, has_log: bool) -> Result<DiskRecovery, String>;
-    fn run(&self, task: DiskTask) -> DiskReport;
-    fn close(&self) -> Result<(), String>;
+/// The interval at which a starting or stopping shard looks for reports.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A shutdown stops waiting for the state machines once no call has returned for this time.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Runner<S> = Box<DiskRunner<Files<S>>>;
+type Finished<S> = (Runner<S>, DiskReport);
+/// Tells the shard that there are reports.
+type Wake = Box<dyn Fn() + Send + Sync>;
+type WorkersFactory =
+    dyn Fn(String, StateDir, Wake) -> io::Result<Box<dyn DiskWorkers>> + Send + Sync;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Only `close` can find the mutex locked, because a group has one task at a time.
-impl<S: DiskStore> Runner for Mutex<DiskRunner<Files<S>>> {
-    fn open(&self, has_log: bool) -> Result<DiskRecovery, String> {
-        self.lock().unwrap_or_else(PoisonError::into_inner).open(has_log)
-    }
-
-    fn run(&self, task: DiskTask) -> DiskReport {
-        self.lock().unwrap_or_else(PoisonError::into_inner).run(task)
-    }
-
-    fn close(&self) -> Result<(), String> {
-        self.lock().unwrap_or_else(PoisonError::into_inner).close()
+/// Converts a missing file to `None`.
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 
-type RunnerFactory = dyn Fn(Arc<StateDir>, GroupId) -> Arc<dyn Runner> + Send + Sync;
-
-/// A node's [`DiskStore`], and the CPUs that it may use.
+/// A node's [`DiskStore`], without its type.
 #[derive(Clone)]
-pub(crate) struct SharedStore {
-    runners: Arc<RunnerFactory>,
-    cpus: Option<CpuSet>,
-}
+pub(crate) struct SharedStore(Arc<WorkersFactory>);
 
 impl SharedStore {
     /// `is_pinned` says whether the shards are. The calling thread must not be one of them.
     pub(crate) fn new(store: impl DiskStore, is_pinned: bool) -> Self {
-        let store = Arc::new(store);
-        let runners = move |dir, group| -> Arc<dyn Runner> {
-            Arc::new(Mutex::new(DiskRunner::new(Files::new(Arc::clone(&store), dir, group))))
-        };
+        let database = Arc::new(Database::new(store));
         let cpus = sched_getaffinity(None).ok().filter(|_| is_pinned);
-        Self { runners: Arc::new(runners), cpus }
+        Self(Arc::new(move |name, dir, wake| {
+            Ok(Box::new(Workers::new(Arc::clone(&database), Spawner::new(name, cpus), dir, wake)?))
+        }))
+    }
+
+    /// Starts the threads of a shard.
+    pub(crate) fn start(
+        &self,
+        name: String,
+        dir: StateDir,
+        wake: Wake,
+    ) -> io::Result<Box<dyn DiskWorkers>> {
+        self.0(name, dir, wake)
     }
 }
 
 /// The on-disk state machines of a shard. Dropping it syncs and closes them.
-pub(crate) struct DiskWorkers {
-    store: SharedStore,
+pub(crate) trait DiskWorkers {
+    /// Adds a task to those that [`DiskWorkers::submit`] starts.
+    fn push(&mut self, task: DiskTask);
+
+    fn submit(&mut self);
+
+    /// Passes the results of the finished tasks to `take`. Returns whether there were any.
+    fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool;
+
+    fn skip_final_sync(&mut self);
+}
+
+enum Work {
+    Task(DiskTask),
+    Close { group: GroupId, syncs: bool, closed: Sender<GroupId> },
+}
+
+/// The finished tasks that the shard has not taken yet.
+struct Reports<S: DiskStore> {
+    all: Mutex<Vec<Finished<S>>>,
+    wake: Wake,
+}
+
+impl<S: DiskStore> Reports<S> {
+    fn add(&self, add: impl FnOnce(&mut Vec<Finished<S>>)) {
+        let mut all = lock(&self.all);
+        let was_empty = all.is_empty();
+        add(&mut all);
+        drop(all);
+        if was_empty {
+            (self.wake)();
+        }
+    }
+}
+
+struct Workers<S: DiskStore> {
+    database: Arc<Database<S>>,
     dir: Arc<StateDir>,
-    runners: BTreeMap<GroupId, Arc<dyn Runner>>,
-    pool: Pool,
-    reports: (Sender<DiskReport>, Receiver<DiskReport>),
-    /// Tells the shard that there is a report.
-    wake: Arc<dyn Fn() + Send + Sync>,
+    /// `None` while the group has a task.
+    runners: GroupMap<Option<Runner<S>>>,
+    unsubmitted: VecDeque<(Runner<S>, Work)>,
+    pool: Pool<(Runner<S>, Work)>,
+    committer: Option<Arc<Committer<S>>>,
+    reports: Arc<Reports<S>>,
+    /// An empty buffer to exchange for the reports.
+    spare: Vec<Finished<S>>,
     syncs_on_drop: bool,
 }
 
-impl DiskWorkers {
-    pub(crate) fn new(
-        name: String,
-        store: SharedStore,
+impl<S: DiskStore> Workers<S> {
+    fn new(
+        database: Arc<Database<S>>,
+        spawner: Spawner,
         dir: StateDir,
-        wake: impl Fn() + Send + Sync + 'static,
+        wake: Wake,
     ) -> io::Result<Self> {
-        let (pool, dir, wake) = (Pool::new(name, store.cpus)?, Arc::new(dir), Arc::new(wake));
-        let (runners, reports) = (BTreeMap::new(), unbounded());
-        Ok(Self { store, dir, runners, pool, reports, wake, syncs_on_drop: true })
+        let reports = Arc::new(Reports { all: Mutex::default(), wake });
+        let committer =
+            database.is_shared().then(|| Committer::start(&spawner, Arc::clone(&reports)));
+        let committer = committer.transpose()?.map(Arc::new);
+        Ok(Self {
+            database,
+            dir: Arc::new(dir),
+            runners: GroupMap::default(),
+            unsubmitted: VecDeque::new(),
+            committer: committer.clone(),
+            reports: Arc::clone(&reports),
+            pool: Pool::new(spawner, move |(runner, work)| {
+                run(runner, work, committer.as_deref(), &reports)
+            })?,
+            spare: Vec::new(),
+            syncs_on_drop: true,
+        })
     }
 
-    pub(crate) fn skip_final_sync(&mut self) {
-        self.syncs_on_drop = false;
-    }
-
-    pub(crate) fn dir(&self) -> &StateDir {
-        &self.dir
-    }
-
-    fn runner(&mut self, group: GroupId) -> Arc<dyn Runner> {
-        let create = || (self.store.runners)(Arc::clone(&self.dir), group);
-        Arc::clone(self.runners.entry(group).or_insert_with(create))
-    }
-
-    /// Opens state machines in parallel, and blocks until all are open or have failed. Each group
-    /// comes with whether it has a log.
-    pub(crate) fn open(
-        &mut self,
-        groups: impl Iterator<Item = (GroupId, bool)>,
-    ) -> BTreeMap<GroupId, Result<DiskRecovery, String>> {
-        let (sender, results) = unbounded();
-        for (group, has_log) in groups {
-            let (runner, sender) = (self.runner(group), sender.clone());
-            self.pool.run(move || drop(sender.send((group, runner.open(has_log)))));
+    /// Closes the state machines that have no task.
+    fn close_idle(&mut self, closed: &Sender<GroupId>) {
+        for (&group, runner) in &mut self.runners {
+            let close = || Work::Close { group, syncs: self.syncs_on_drop, closed: closed.clone() };
+            self.unsubmitted.extend(runner.take().map(|runner| (runner, close())));
         }
-        drop(sender);
-        results.into_iter().inspect(|_| self.pool.note_finished()).collect()
-    }
-
-    pub(crate) fn start(&mut self, task: DiskTask) {
-        let runner = self.runner(task.group());
-        let (reports, wake) = (self.reports.0.clone(), Arc::clone(&self.wake));
-        self.pool.run(move || {
-            // Cannot fail: the receiver outlives the pool.
-            let _ = reports.send(runner.run(task));
-            wake();
-        });
-    }
-
-    pub(crate) fn take_report(&mut self) -> Option<DiskReport> {
-        let report = self.reports.1.try_recv().ok()?;
-        self.pool.note_finished();
-        if let Some(group) = report.destroyed() {
-            self.runners.remove(&group);
-        }
-        Some(report)
+        self.pool.submit(&mut self.unsubmitted);
     }
 }
 
-impl Drop for DiskWorkers {
+/// Runs on a thread of the pool.
+fn run<S: DiskStore>(
+    mut runner: Runner<S>,
+    work: Work,
+    committer: Option<&Committer<S>>,
+    reports: &Reports<S>,
+) {
+    match work {
+        Work::Task(task) => {
+            let report = runner.stage(task);
+            let finished = match committer {
+                Some(committer) => committer.offer((runner, report)),
+                None => Some((runner, report)),
+            };
+            if let Some(finished) = finished {
+                reports.add(|all| all.push(finished));
+            }
+        }
+        Work::Close { group, syncs, closed } => {
+            if !syncs {
+                runner.discard();
+            } else if let Err(cause) = runner.close() {
+                tracing::warn!(%group, cause, "failed to sync a state machine at shutdown");
+            }
+            drop(runner);
+            // Fails only if the shutdown has stopped waiting.
+            let _ = closed.send(group);
+        }
+    }
+}
+
+impl<S: DiskStore> DiskWorkers for Workers<S> {
+    fn push(&mut self, task: DiskTask) {
+        let group = task.group();
+        let files = || Files::new(Arc::clone(&self.database), Arc::clone(&self.dir), group);
+        let create = || Some(Box::new(DiskRunner::new(files())));
+        let Some(runner) = self.runners.entry(group).or_insert_with(create).take() else {
+            unreachable!("a group has one task at a time");
+        };
+        self.unsubmitted.push_back((runner, Work::Task(task)));
+    }
+
+    fn submit(&mut self) {
+        if !self.unsubmitted.is_empty() {
+            self.committer.iter().for_each(|it| it.expect(self.unsubmitted.len()));
+            self.pool.submit(&mut self.unsubmitted);
+        }
+    }
+
+    fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool {
+        std::mem::swap(&mut *lock(&self.reports.all), &mut self.spare);
+        let has_reports = !self.spare.is_empty();
+        for (runner, report) in self.spare.drain(..) {
+            match report.destroyed() {
+                Some(group) => self.runners.remove(&group),
+                None => self.runners.insert(report.group(), Some(runner)),
+            };
+            take(report);
+        }
+        has_reports
+    }
+
+    fn skip_final_sync(&mut self) {
+        self.syncs_on_drop = false;
+    }
+}
+
+impl<S: DiskStore> Drop for Workers<S> {
     fn drop(&mut self) {
         self.dir.close();
-        self.runners.retain(|_, _| self.syncs_on_drop);
-        for (group, runner) in std::mem::take(&mut self.runners) {
-            self.pool.run(move || {
-                if let Err(cause) = runner.close() {
-                    tracing::warn!(%group, cause, "failed to sync a state machine at shutdown");
-                }
-            });
+        self.pool.raise_limit();
+        let ((sender, closed), mut progressed_at) = (unbounded(), Instant::now());
+        self.close_idle(&sender);
+        while !self.runners.is_empty() {
+            if let Ok(group) = closed.recv_timeout(POLL_INTERVAL) {
+                self.runners.remove(&group);
+            } else if self.take_reports(&mut drop) {
+                self.close_idle(&sender);
+            } else if progressed_at.elapsed() < CLOSE_TIMEOUT {
+                continue;
+            } else {
+                let groups = Vec::from_iter(self.runners.keys().map(|group| group.0));
+                let Err(error) = self.dir.abandon(&groups) else {
+                    tracing::warn!(?groups, "state machines are blocked; stopping without them");
+                    return;
+                };
+                tracing::warn!(?groups, %error, "failed to lock blocked state machines; waiting");
+            }
+            progressed_at = Instant::now();
         }
     }
 }

@@ -1,65 +1,141 @@
-//! Threads for blocking work. One is started whenever all others are busy, up to a limit.
+//! Threads for blocking work.
+//!
+//! A thread that takes an item, and leaves others in the queue, wakes or starts one more thread. So
+//! a blocked item delays no other, and a batch of quick items costs few wakeups.
 
+use std::collections::VecDeque;
 use std::io;
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// This many groups of a shard can block at once without delaying the others.
-const THREADS_MAX: usize = 64;
+use super::lock;
+use crate::shard::disk::THREADS_MAX;
 
-type Work = Box<dyn FnOnce() + Send>;
-
-/// Dropping it waits for all work.
-pub(super) struct Pool {
+/// The name and the CPUs of a shard's state machine threads.
+pub(super) struct Spawner {
     name: String,
     /// A thread would otherwise inherit the CPU of its pinned shard.
     cpus: Option<CpuSet>,
-    queue: (Sender<Work>, Receiver<Work>),
-    threads: Vec<JoinHandle<()>>,
-    unfinished: usize,
 }
 
-impl Pool {
-    pub(super) fn new(name: String, cpus: Option<CpuSet>) -> io::Result<Self> {
-        let mut pool = Self { name, cpus, queue: unbounded(), threads: Vec::new(), unfinished: 0 };
-        pool.add_thread().map(|()| pool)
+impl Spawner {
+    pub(super) fn new(name: String, cpus: Option<CpuSet>) -> Self {
+        Self { name, cpus }
     }
 
-    /// Call [`Pool::note_finished`] when the result arrives.
-    pub(super) fn run(&mut self, work: impl FnOnce() + Send + 'static) {
-        self.unfinished += 1;
-        // Cannot fail: the pool has a receiver.
-        let _ = self.queue.0.send(Box::new(work));
-        if self.threads.len() < self.unfinished.min(THREADS_MAX) {
-            if let Err(error) = self.add_thread() {
-                tracing::debug!(%error, "failed to start another state machine thread");
-            }
-        }
-    }
-
-    pub(super) fn note_finished(&mut self) {
-        self.unfinished -= 1;
-    }
-
-    fn add_thread(&mut self) -> io::Result<()> {
-        let (queue, cpus) = (self.queue.1.clone(), self.cpus);
-        self.threads.push(thread::Builder::new().name(self.name.clone()).spawn(move || {
+    pub(super) fn spawn(&self, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let cpus = self.cpus;
+        thread::Builder::new().name(self.name.clone()).spawn(move || {
             if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {
                 tracing::warn!(%error, "failed to unpin a state machine thread");
             }
-            queue.into_iter().for_each(|work| work());
-        })?);
+            run();
+        })?;
         Ok(())
     }
 }
 
-impl Drop for Pool {
-    fn drop(&mut self) {
-        self.queue = unbounded();
-        if self.threads.drain(..).filter_map(|thread| thread.join().err()).count() > 0 {
-            tracing::error!("a state machine thread panicked");
+/// After it is dropped, its threads finish the queue and exit.
+pub(super) struct Pool<T>(Arc<Shared<T>>);
+
+struct Shared<T> {
+    spawner: Spawner,
+    /// Must not panic.
+    run: Box<dyn Fn(T) + Send + Sync>,
+    state: Mutex<State<T>>,
+    has_work: Condvar,
+}
+
+struct State<T> {
+    queue: VecDeque<T>,
+    /// The number of threads that may still be started.
+    unstarted: usize,
+    idle: usize,
+    /// A thread was woken or started, and has yet to look at the queue.
+    is_waking: bool,
+    is_closed: bool,
+}
+
+impl<T: Send + 'static> Pool<T> {
+    pub(super) fn new(
+        spawner: Spawner,
+        run: impl Fn(T) + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let (queue, unstarted) = (VecDeque::new(), THREADS_MAX - 1);
+        let state = State { queue, unstarted, idle: 0, is_waking: true, is_closed: false }.into();
+        let shared =
+            Arc::new(Shared { spawner, run: Box::new(run), state, has_work: Condvar::new() });
+        shared.add_thread().map(|()| Self(shared))
+    }
+
+    /// Moves `items` to the end of the queue.
+    pub(super) fn submit(&self, items: &mut VecDeque<T>) {
+        let mut state = lock(&self.0.state);
+        match state.queue.is_empty() {
+            true => std::mem::swap(&mut state.queue, items),
+            false => state.queue.append(items),
         }
+        self.0.wake_one(state);
+    }
+
+    /// Allows as many threads again, for work that must not wait for the blocked ones.
+    pub(super) fn raise_limit(&self) {
+        let mut state = lock(&self.0.state);
+        state.unstarted = THREADS_MAX;
+        self.0.wake_one(state);
+    }
+}
+
+impl<T: Send + 'static> Shared<T> {
+    fn add_thread(self: &Arc<Self>) -> io::Result<()> {
+        let shared = Arc::clone(self);
+        self.spawner.spawn(move || shared.work())
+    }
+
+    #[inline]
+    fn wake_one(self: &Arc<Self>, state: MutexGuard<'_, State<T>>) {
+        if !state.is_waking && !state.queue.is_empty() {
+            self.wake_or_start(state);
+        }
+    }
+
+    fn wake_or_start(self: &Arc<Self>, mut state: MutexGuard<'_, State<T>>) {
+        if state.idle > 0 {
+            state.is_waking = true;
+            drop(state);
+            self.has_work.notify_one();
+        } else if state.unstarted > 0 {
+            match self.add_thread() {
+                Ok(()) => (state.is_waking, state.unstarted) = (true, state.unstarted - 1),
+                Err(error) => tracing::debug!(%error, "failed to start a state machine thread"),
+            }
+        }
+    }
+
+    fn work(self: &Arc<Self>) {
+        let mut state = lock(&self.state);
+        loop {
+            state.is_waking = false;
+            while let Some(item) = state.queue.pop_front() {
+                self.wake_one(state);
+                (self.run)(item);
+                state = lock(&self.state);
+            }
+            if state.is_closed {
+                return;
+            }
+            state.idle += 1;
+            state = self.has_work.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state.idle -= 1;
+        }
+    }
+}
+
+impl<T> Drop for Pool<T> {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.has_work.notify_all();
     }
 }

@@ -20,7 +20,7 @@ use super::dir::{SnapshotDir, Unfinished};
 use super::outgoing::Outgoing;
 use super::pace;
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
-use crate::shard::{Arrived, SnapshotEvent, SnapshotJob};
+use crate::shard::{Arrived, NO_TERM, SnapshotEvent, SnapshotJob};
 
 /// The queue length at which chunks from peers are dropped. Local jobs are never dropped: a missing
 /// chunk would corrupt the snapshot, and they are few because each waits for an earlier result.
@@ -372,7 +372,7 @@ impl Files {
         if !self.receiving.get(&group).is_some_and(known) {
             // Validate before storing: the next start would trust the file even if the core rejects
             // it now.
-            if !meta.is_valid() || last.term > term {
+            if !meta.is_valid() || last.term > term && term != NO_TERM {
                 return Err(FileError::Damaged("invalid snapshot metadata"));
             }
             if offset != 0 {

@@ -73,8 +73,9 @@ impl Seen {
     #[must_use]
     pub fn catching_up(&self) -> Vec<(NodeId, NodeId)> {
         let Some((leader, report)) = self.leader() else { return Vec::new() };
-        // To one that does not answer nothing moves.
+        // An unreachable or stopped learner receives nothing.
         let there = report.conf.learners.iter().filter(|node| self.reachable.contains(node));
+        let there = there.filter(|node| self.reports.get(node).is_none_or(|it| !it.stopped));
         let behind = there.filter(|node| lag(report, **node).is_some());
         behind.map(|node| (leader, *node)).collect()
     }

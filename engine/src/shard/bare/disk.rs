@@ -1,8 +1,10 @@
 //! The inputs of a simulated shard that concern on-disk state machines.
 
-use raft_core::{GroupId, Index, Storage};
+use raft_core::{GroupId, Index, SnapshotMeta, Storage, StorageError};
 
 use super::{BareShard, Bridge, DiskRecovery, DiskReport, DiskTask, ShardIo};
+use crate::api::view::GroupSpec;
+use crate::shard::InactiveReplica;
 
 impl<S: Storage> BareShard<S> {
     /// Declares that all state machines are on disk, before any replica is created. Each replica is
@@ -15,6 +17,39 @@ impl<S: Storage> BareShard<S> {
     /// Call it right after [`BareShard::create`]. `files` are the group's snapshot files.
     pub fn recover_on_disk(&mut self, group: GroupId, recovery: DiskRecovery, files: &[Index]) {
         self.shard.recover_on_disk(group, Some(recovery), files);
+    }
+
+    /// Adds a replica in place of [`BareShard::create`]. It starts once a task has opened its state
+    /// machine, so the constructors of logs and state machines must be set. `files` are the group's
+    /// snapshot files, newest last.
+    ///
+    /// # Errors
+    /// If the log's initial state is unreadable.
+    pub fn open_on_disk(
+        &mut self,
+        spec: &GroupSpec,
+        log: &S,
+        files: &[SnapshotMeta],
+    ) -> Result<(), StorageError> {
+        let (node, initial) = (self.shard.node, log.initial_state()?);
+        let inactive = InactiveReplica::new(node, (initial.hard, initial.conf), log, false);
+        let indexes = Vec::from_iter(files.iter().map(|file| file.last.index));
+        let is_preferred = spec.replicas.first() == Some(&node);
+        self.shard.open_on_disk(spec.id, inactive, is_preferred, (&indexes, files.last().cloned()));
+        Ok(())
+    }
+
+    /// Makes a running replica compute its digest at its applied index.
+    pub fn request_digest(&mut self, group: GroupId) {
+        if let Some(index) = self.shard.replica(group).map(|replica| replica.applied.index) {
+            // Fails only if the replica has stopped.
+            let _ = self.shard.poll_digest(group, index);
+        }
+    }
+
+    /// Lowers the limit on the entries that are queued for one state machine.
+    pub fn limit_disk_queues(&mut self, bytes: usize) {
+        self.shard.disk.limit_queues(bytes);
     }
 
     /// Passes the tasks that are due to `start`. Call it after each turn.

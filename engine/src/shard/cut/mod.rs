@@ -139,7 +139,7 @@ impl<S: Storage> Shard<S> {
             let leads = |at: &LogId| core.role() == Role::Leader && core.term() == at.term;
             let leader = position(replica).filter(leads).map(|at| LeaderReport {
                 index: at.index,
-                is_settled: self.panics.guard(replica.id, || replica.machine.is_settled())
+                is_settled: self.panics.query(replica.id, || replica.machine.is_settled())
                     == Some(true),
                 voters: [core.conf().voters.clone(), core.conf().voters_outgoing.clone()],
             });

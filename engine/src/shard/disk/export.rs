@@ -4,9 +4,12 @@
 //! whose state is pinned, and written to a snapshot file once a follower, a cut or an operator asks
 //! for it. There is no later checkpoint while it exists, so the log continues it.
 
+use std::collections::BTreeSet;
+
 use multi_raft::MultiReady;
 use raft_core::{
-    GroupId, Index, Message, PeerState, RaftCore, SnapshotMeta, SnapshotStatus, Storage, Tick,
+    GroupId, Index, Message, NodeId, PeerState, RaftCore, SnapshotMeta, SnapshotStatus, Storage,
+    Tick,
 };
 
 use super::task::Job;
@@ -21,18 +24,24 @@ const IDLE_TIMEOUTS: u64 = 10;
 const LOG_FACTOR: u64 = 16;
 /// Followers get no further export while a shard writes or sends this many. Each takes disk space.
 const TRANSFERS_MAX: usize = 2;
+/// The time allowed for a chunk doubles at most this many times.
+const STALLED_EXPORTS_MAX: u8 = 8;
 
 #[derive(Debug)]
 pub(super) struct Export {
     serial: u64,
     meta: SnapshotMeta,
     stage: Stage,
+    /// The state machine has returned from `snapshot`. Until then, no file is begun.
+    is_pinned: bool,
+    /// The inactive replicas that have asked for it.
+    requesters: BTreeSet<NodeId>,
     expires_at: Tick,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Pinned,
+    Unused,
     /// The file is wanted, and the runner has no job for it.
     Wanted,
     /// The runner is reading chunks.
@@ -64,7 +73,7 @@ impl<S: Storage> Shard<S> {
         replica.log_bytes = 0;
         let conf = self.raft.replica(group)?.conf_at(last.index)?.clone();
         let meta = SnapshotMeta { last, conf };
-        self.disk.enqueue(group).jobs.push_back(Job::Checkpoint(meta.clone()));
+        self.disk.enqueue(group).jobs.push_back(Job::Checkpoint(Box::new(meta.clone())));
         Some(meta)
     }
 
@@ -86,8 +95,15 @@ impl<S: Storage> Shard<S> {
         let Some(meta) = self.queue_checkpoint(group) else { return };
         let (serial, expires_at) = (self.disk.next_serial(), self.after_timeouts(IDLE_TIMEOUTS));
         let disk = self.disk.watch(group);
-        disk.jobs.push_back(Job::BeginExport);
-        disk.export = Some(Box::new(Export { serial, meta, stage: Stage::Pinned, expires_at }));
+        disk.jobs.push_back(Job::BeginExport(serial));
+        disk.export = Some(Box::new(Export {
+            serial,
+            meta,
+            stage: Stage::Unused,
+            is_pinned: false,
+            requesters: BTreeSet::new(),
+            expires_at,
+        }));
     }
 
     /// Returns the index of a snapshot file that covers `through`. If there is none, starts writing
@@ -109,11 +125,43 @@ impl<S: Storage> Shard<S> {
         let export = self.export(group)?;
         match export.stage {
             Stage::Written(_) => return Some(export.meta.last.index),
-            Stage::Pinned => export.stage = Stage::Wanted,
+            Stage::Unused => export.stage = Stage::Wanted,
             Stage::Wanted | Stage::Reading => return None,
         }
-        self.disk.exports_due.push_back(group);
+        if export.is_pinned {
+            self.disk.exports_due.push_back(group);
+        }
         None
+    }
+
+    /// Sends the export to an inactive replica once it is written, if it covers `through`.
+    pub(in crate::shard) fn await_export(&mut self, group: GroupId, to: NodeId, through: Index) {
+        if let Some(export) = self.export(group).filter(|it| it.meta.last.index >= through) {
+            export.requesters.insert(to);
+        }
+    }
+
+    pub(super) fn note_pinned(&mut self, group: GroupId, serial: u64) {
+        let Some(export) = self.export(group).filter(|it| it.serial == serial) else { return };
+        export.is_pinned = true;
+        if export.stage == Stage::Wanted {
+            self.disk.exports_due.push_back(group);
+        }
+        self.renew_export(group);
+    }
+
+    pub(super) fn note_failed_export(
+        &mut self,
+        group: GroupId,
+        serial: u64,
+        cause: &str,
+        io: &mut impl Effects,
+    ) {
+        self.suspect_machine(group, &format!("snapshot: {cause}"));
+        if let Some(export) = self.export(group).filter(|it| it.serial == serial) {
+            let index = export.meta.last.index;
+            self.fail_export(group, index, io);
+        }
     }
 
     /// Returns the snapshot from which a cut at `last` is read. Zero means that the log is
@@ -162,8 +210,8 @@ impl<S: Storage> Shard<S> {
         let mut groups = std::mem::take(&mut self.disk.transfers);
         groups.retain(|&other| match self.export(other).map(|export| export.stage) {
             Some(Stage::Written(_)) => self.is_sending_snapshot(other),
-            Some(Stage::Wanted | Stage::Reading) => true,
-            Some(Stage::Pinned) | None => false,
+            Some(Stage::Wanted | Stage::Reading) => !self.disk.is_unavailable(other, self.now),
+            Some(Stage::Unused) | None => false,
         });
         let is_written = self.export(group).is_some_and(|it| matches!(it.stage, Stage::Written(_)));
         if groups.len() < TRANSFERS_MAX || is_written {
@@ -177,7 +225,9 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn advance_exports(&mut self, io: &mut impl Effects) {
         while !self.is_writing_snapshot() {
             let Some(group) = self.disk.exports_due.pop_front() else { return };
-            if let Some(export) = self.export(group).filter(|it| it.stage == Stage::Wanted) {
+            if let Some(export) =
+                self.export(group).filter(|it| it.is_pinned && it.stage == Stage::Wanted)
+            {
                 let meta = export.meta.clone();
                 self.begin_snapshot_file(group, meta, io);
             }
@@ -209,8 +259,17 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Records that the file of an export is durable.
-    pub(in crate::shard) fn finish_export(&mut self, group: GroupId, bytes: u64) {
-        self.export(group).into_iter().for_each(|export| export.stage = Stage::Written(bytes));
+    pub(in crate::shard) fn finish_export(
+        &mut self,
+        group: GroupId,
+        bytes: u64,
+        io: &mut impl Effects,
+    ) {
+        let Some(export) = self.export(group) else { return };
+        export.stage = Stage::Written(bytes);
+        for to in std::mem::take(&mut export.requesters) {
+            self.send_repair_snapshot(to, group, Index(0), io);
+        }
         self.renew_export(group);
     }
 
@@ -249,7 +308,7 @@ impl<S: Storage> Shard<S> {
     /// Whether an export retains more log than it is worth. One that is being written never does.
     fn is_export_outdated(&mut self, group: GroupId) -> bool {
         let bytes = match self.export(group).map(|export| export.stage) {
-            Some(Stage::Pinned) => 0,
+            Some(Stage::Unused) => 0,
             Some(Stage::Written(bytes)) => bytes,
             _ => return false,
         };
@@ -264,9 +323,13 @@ impl<S: Storage> Shard<S> {
         let is_writing = matches!(stage, Stage::Wanted | Stage::Reading);
         // A follower that is restoring the file needs the log after it.
         let is_awaited = self.cuts.retains(0) || self.has_lagging_follower(group);
-        // Other groups may be waiting for their turn to write.
-        let has_stalled = is_writing && self.disk.replicas[&group].has_stalled(self.now);
-        if has_stalled || self.persistence.is_full(self.now) {
+        // A shard writes one file at a time.
+        let blocks_others = stage == Stage::Reading
+            && !self.disk.exports_due.is_empty()
+            && self.disk.has_stalled(&self.disk.replicas[&group], self.now);
+        if blocks_others || self.persistence.is_full(self.now) {
+            let stalled = &mut self.disk.watch(group).stalled_exports;
+            *stalled = (*stalled + u8::from(blocks_others)).min(STALLED_EXPORTS_MAX);
             self.fail_export(group, index, io);
         } else if is_writing
             || self.is_sending_snapshot(group)

@@ -6,9 +6,12 @@
 
 mod checkpoint;
 mod export;
+mod files;
+mod group_map;
 mod recovery;
 mod requests;
 mod runner;
+mod stalls;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,28 +19,50 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use raft_core::{GroupId, Index, SnapshotMeta, Storage, Term, Tick};
 
 use self::export::Export;
+pub use self::files::ReplicaFiles;
+pub(crate) use self::group_map::GroupMap;
 pub use self::recovery::DiskRecovery;
-use self::requests::Callers;
-pub use self::runner::{DiskRunner, ReplicaFiles};
+use self::requests::{Callers, Unapplied};
+pub use self::runner::DiskRunner;
+pub(crate) use self::runner::catch_failure;
+pub(crate) use self::stalls::THREADS_MAX;
+use self::stalls::{HeldTransfer, PoolProgress, RunningTask};
 pub use self::task::{DiskReport, DiskTask, disk_placeholder};
 use self::task::{Job, Output};
+use super::config::ShardLimits;
 use super::{Effects, Shard};
 
-/// A state machine has *stalled* once a task has run for this many election timeouts.
-const STALL_TIMEOUTS: u64 = 10;
+/// The first and lowest limit on the entries in one call of `apply`. A state machine may take all
+/// entries before it works on them, so a time slice alone does not bound the call.
+const BATCH_ENTRIES_MIN: usize = 256;
+/// An idle replica keeps the memory for this many jobs.
+const JOBS_KEPT: usize = 4;
 
 /// The shard's side of one on-disk state machine. It exists until the state is destroyed.
 #[derive(Debug, Default)]
 struct DiskReplica {
     jobs: VecDeque<Job>,
-    /// When the running task stalls. `None` while there is no task.
-    stalls_at: Option<Tick>,
+    task: Option<RunningTask>,
     callers: Callers,
-    /// The size of the entries that are queued or being applied.
-    unapplied_bytes: usize,
+    unapplied: Unapplied,
+    /// The limit on a batch is [`BATCH_ENTRIES_MIN`], doubled this many times.
+    batch_doublings: u8,
+    /// It is in [`DiskMachines::ready`].
+    is_ready: bool,
+    /// It is in [`DiskMachines::watched`].
+    is_watched: bool,
+    /// The creation of the state has not finished, or its restore has failed.
+    lacks_state: bool,
     is_restoring: bool,
     /// A restart would restore the state again, so its snapshot files and its log must stay.
     lacks_checkpoint: bool,
+    lacks_summary: bool,
+    /// The reads that have failed since the last one succeeded.
+    failed_reads: u8,
+    /// The exports that were given up because they stalled.
+    stalled_exports: u8,
+    /// After failures that did not stop it, the replica avoids leading until then.
+    suspect_until: Tick,
     export: Option<Box<Export>>,
     /// After a failed export, none begins until then.
     export_retry_at: Tick,
@@ -49,14 +74,24 @@ struct DiskReplica {
 #[derive(Debug, Default)]
 pub(super) struct DiskMachines {
     is_enabled: bool,
-    replicas: BTreeMap<GroupId, DiskReplica>,
+    timeout_ticks: u64,
+    replicas: GroupMap<DiskReplica>,
+    /// The replicas that wait for a [`Job::Open`], with their newest snapshot files.
+    opening: BTreeMap<GroupId, Option<SnapshotMeta>>,
     /// The groups that may have jobs, and no task.
-    ready: BTreeSet<GroupId>,
+    ready: Vec<GroupId>,
+    /// The size of the entries in all queues, and the limit of one queue.
+    unapplied_bytes: usize,
+    queue_bytes_max: usize,
     /// The groups for which Raft delivers no entries, because their queues are full.
     paused: BTreeSet<GroupId>,
-    /// The groups that may have a task, an export or a snapshot file.
-    watched: BTreeSet<GroupId>,
+    /// The groups that may have a task, an export, a snapshot file or a recent failure.
+    watched: Vec<GroupId>,
     next_check: Tick,
+    /// Failed reads are not logged until then.
+    next_read_error: Tick,
+    pool: PoolProgress,
+    held_transfers: BTreeMap<GroupId, HeldTransfer>,
     /// The groups whose exports wait to be written.
     exports_due: VecDeque<GroupId>,
     /// The groups whose exports may be in the process of reaching a follower.
@@ -65,6 +100,11 @@ pub(super) struct DiskMachines {
 }
 
 impl DiskMachines {
+    pub(super) fn new(limits: &ShardLimits) -> Self {
+        let timeout_ticks = limits.outcome_timeout_ticks / 2;
+        Self { timeout_ticks, queue_bytes_max: limits.log_fill_bytes_max, ..Self::default() }
+    }
+
     /// Whether the state machines of this shard are on disk.
     #[inline]
     pub(super) fn is_enabled(&self) -> bool {
@@ -74,6 +114,10 @@ impl DiskMachines {
     /// Whether a group has a state, which may still be waiting for its destruction.
     pub(super) fn contains(&self, group: GroupId) -> bool {
         self.replicas.contains_key(&group)
+    }
+
+    pub(super) fn is_opening(&self, group: GroupId) -> bool {
+        self.opening.contains_key(&group)
     }
 
     pub(super) fn is_restoring(&self, group: GroupId) -> bool {
@@ -86,26 +130,22 @@ impl DiskMachines {
 
     /// Whether some entries that count as applied have not reached the state yet.
     pub(super) fn is_applying(&self, group: GroupId) -> bool {
-        self.replicas.get(&group).is_some_and(|it| it.unapplied_bytes > 0 || it.is_restoring)
+        self.replicas.get(&group).is_some_and(|it| !it.unapplied.is_empty() || it.is_restoring)
     }
 
-    /// Whether a state machine is being restored or has stalled.
-    pub(super) fn is_unavailable(&self, group: GroupId, now: Tick) -> bool {
-        self.replicas.get(&group).is_some_and(|it| it.is_restoring || it.has_stalled(now))
-    }
-
-    pub(super) fn paused_groups(&self) -> usize {
-        self.paused.len()
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Tick> {
-        (!self.watched.is_empty()).then_some(self.next_check)
+    /// Returns the index that the state has reached, if it is behind the shard.
+    pub(super) fn applied_index(&self, group: GroupId) -> Option<Index> {
+        let replica = self.replicas.get(&group)?;
+        let has_no_state = replica.lacks_state || replica.is_restoring;
+        has_no_state.then_some(Index(0)).or(replica.unapplied.after())
     }
 
     /// Queues a [`Job::Create`], if the state machines are on disk.
     pub(super) fn create(&mut self, group: GroupId, is_new_group: bool) {
         if self.is_enabled {
-            self.enqueue(group).jobs.push_back(Job::Create { is_new_group });
+            let replica = self.enqueue(group);
+            replica.lacks_state = true;
+            replica.jobs.push_back(Job::Create { is_new_group });
         }
     }
 
@@ -120,7 +160,7 @@ impl DiskMachines {
     pub(super) fn restore(&mut self, group: GroupId, meta: SnapshotMeta) {
         let replica = self.enqueue(group);
         (replica.is_restoring, replica.export) = (true, None);
-        replica.jobs.push_back(Job::Restore(meta));
+        replica.jobs.push_back(Job::Restore(Box::new(meta)));
     }
 
     /// Queues the digest of the state, once the entries up to `index` are queued.
@@ -133,6 +173,13 @@ impl DiskMachines {
         self.enqueue(group).jobs.push_back(Job::Barrier(term));
     }
 
+    /// Queues a [`Job::Ping`], and returns its serial number.
+    fn ping(&mut self, group: GroupId) -> u64 {
+        let serial = self.next_serial();
+        self.enqueue(group).jobs.push_back(Job::Ping(serial));
+        serial
+    }
+
     /// Records a received snapshot file, which is deleted once the state includes it.
     pub(super) fn note_file(&mut self, group: GroupId, index: Index) {
         if self.contains(group) {
@@ -141,17 +188,28 @@ impl DiskMachines {
     }
 
     /// Returns a replica that is about to get a job.
+    #[inline]
     fn enqueue(&mut self, group: GroupId) -> &mut DiskReplica {
         let replica = self.replicas.entry(group).or_default();
-        if replica.stalls_at.is_none() {
-            self.ready.insert(group);
+        if replica.task.is_none() {
+            insert_once(&mut self.ready, group, &mut replica.is_ready);
         }
         replica
     }
 
     fn watch(&mut self, group: GroupId) -> &mut DiskReplica {
-        self.watched.insert(group);
-        self.replicas.entry(group).or_default()
+        let replica = self.replicas.entry(group).or_default();
+        insert_once(&mut self.watched, group, &mut replica.is_watched);
+        replica
+    }
+
+    /// Drops the jobs that the task of a stopped replica has left, except those that free resources.
+    #[cold]
+    fn resume_stopped(&mut self, group: GroupId, mut left: VecDeque<Job>) {
+        left.retain(|job| matches!(job, Job::EndExport | Job::Destroy));
+        let replica = self.enqueue(group);
+        left.append(&mut replica.jobs);
+        replica.jobs = left;
     }
 
     fn next_serial(&mut self) -> u64 {
@@ -160,9 +218,10 @@ impl DiskMachines {
     }
 }
 
-impl DiskReplica {
-    fn has_stalled(&self, now: Tick) -> bool {
-        self.stalls_at.is_some_and(|at| at <= now)
+#[inline]
+fn insert_once(list: &mut Vec<GroupId>, group: GroupId, is_listed: &mut bool) {
+    if !std::mem::replace(is_listed, true) {
+        list.push(group);
     }
 }
 
@@ -174,66 +233,110 @@ impl<S: Storage> Shard<S> {
 
     /// Passes the tasks that are due to `start`. Call it after each turn.
     pub(crate) fn start_disk_tasks(&mut self, mut start: impl FnMut(DiskTask)) {
-        let stalls_at = self.after_timeouts(STALL_TIMEOUTS);
-        let DiskMachines { ready, replicas, watched, .. } = &mut self.disk;
+        let slice = self.limits.slice.on_disk();
+        let DiskMachines { ready, replicas, watched, pool, .. } = &mut self.disk;
         ready.retain(|&group| {
-            let Some(replica) = replicas.get_mut(&group).filter(|it| !it.jobs.is_empty()) else {
-                return false;
-            };
+            let Some(replica) = replicas.get_mut(&group) else { return false };
             // Until the log is reset, a restart needs the old state.
             let awaits_log = |job: &Job| {
-                let (Job::Restore(SnapshotMeta { last, .. }), Some(core)) =
-                    (job, self.raft.replica(group))
-                else {
+                let (Job::Restore(meta), Some(core)) = (job, self.raft.replica(group)) else {
                     return false;
                 };
-                core.storage().term_at(last.index) != Ok(last.term)
+                core.storage().term_at(meta.last.index) != Ok(meta.last.term)
             };
-            if replica.is_restoring && replica.jobs.iter().any(awaits_log) {
-                return true;
+            replica.is_ready = replica.is_restoring && replica.jobs.iter().any(awaits_log);
+            if let Some(first) = replica.jobs.front().filter(|_| !replica.is_ready) {
+                assert!(replica.task.is_none(), "a group has one task at a time");
+                replica.task = Some(pool.start(first, self.now));
+                insert_once(watched, group, &mut replica.is_watched);
+                let entries_max = BATCH_ENTRIES_MIN << replica.batch_doublings;
+                let jobs = std::mem::take(&mut replica.jobs);
+                start(DiskTask { group, jobs, slice, entries_max });
             }
-            replica.stalls_at = Some(stalls_at);
-            watched.insert(group);
-            start(DiskTask { group, jobs: std::mem::take(&mut replica.jobs) });
-            false
+            replica.is_ready
         });
     }
 
     /// Processes the result of a task.
     pub(crate) fn finish_disk_task(&mut self, report: DiskReport, io: &mut impl Effects) {
-        let DiskReport { rest, outputs, summary, is_destroyed, has_checkpoint } = report;
-        let DiskTask { group, mut jobs } = rest;
+        let DiskReport { rest, mut outputs, summary, is_destroyed, has_checkpoint } = report;
+        let DiskTask { group, mut jobs, entries_max, .. } = rest;
+        self.disk.pool.finish(self.now);
+        if let Some(Output::Opened(_)) = outputs.first() {
+            self.finish_job(group, outputs.remove(0), io);
+        }
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        (disk.stalls_at, disk.lacks_checkpoint) = (None, !has_checkpoint);
-        self.disk.ready.insert(group);
+        let ticks = disk.task.take().map_or(0, |task| task.ticks(self.now));
+        disk.lacks_checkpoint = !has_checkpoint;
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.stopped) else {
             if let Some(Output::Failed(cause)) = outputs.last() {
                 tracing::warn!(%group, cause, "the state machine of a stopped replica failed");
             }
-            if is_destroyed {
-                self.disk.replicas.remove(&group);
+            match is_destroyed {
+                true => _ = self.disk.replicas.remove(&group),
+                false => self.disk.resume_stopped(group, jobs),
             }
             return;
         };
-        jobs.append(&mut disk.jobs);
-        disk.jobs = jobs;
+        if ticks >= self.disk.timeout_ticks {
+            disk.batch_doublings = disk.batch_doublings.saturating_sub(1);
+        } else if matches!(outputs.last(), Some(Output::Applied(it, _)) if it.len() == entries_max)
+        {
+            disk.batch_doublings += 1;
+        }
+        if !jobs.is_empty() {
+            jobs.append(&mut disk.jobs);
+            disk.jobs = jobs;
+        } else if disk.jobs.is_empty() && jobs.capacity() <= JOBS_KEPT {
+            disk.jobs = jobs;
+        }
+        if !disk.jobs.is_empty() {
+            insert_once(&mut self.disk.ready, group, &mut disk.is_ready);
+        }
         if let Some(summary) = summary {
-            replica.machine = summary;
+            (replica.machine, disk.lacks_summary) = (summary, false);
             self.schedule_own_commands(group);
         }
         for output in outputs {
             match output {
-                Output::Applied(entries, replies) => {
-                    self.finish_entries(group, &entries, &replies, io)
+                Output::Applied(ref entries, ref replies) => {
+                    self.finish_entries(group, entries, replies, io)
                 }
                 Output::Read(serial, reply) => self.finish_read(group, serial, reply, io),
-                Output::Digest(index, digest) => self.digests.finish(group, index, digest),
-                Output::Barrier(term) => self.publish_ready(group, term),
-                Output::Checkpointed(meta) => self.compact_to_snapshot(group, &meta, io),
-                Output::Chunks(serial, chunks) => self.write_export(group, serial, chunks, io),
-                Output::Restored => self.disk.watch(group).is_restoring = false,
-                Output::Failed(cause) => self.stop_failed(group, &cause, io),
+                output => self.finish_job(group, output, io),
             }
+        }
+    }
+
+    #[cold]
+    fn finish_job(&mut self, group: GroupId, output: Output, io: &mut impl Effects) {
+        match output {
+            Output::Applied(..) | Output::Read(..) => unreachable!("the caller handles these"),
+            Output::Opened(opened) => self.finish_open(group, opened, io),
+            Output::Created => self.disk.watch(group).lacks_state = false,
+            Output::Digest(index, digest) => {
+                let log = |cause: &String| tracing::error!(%group, cause, "digest failed");
+                self.digests.finish(group, index, digest.inspect_err(log).ok().flatten());
+            }
+            Output::Barrier(term) => self.publish_ready(group, term),
+            Output::Ping(serial) => self.release_transfer(group, serial),
+            Output::Checkpointed(meta) => self.compact_to_snapshot(group, &meta, io),
+            Output::Pinned(serial) => self.note_pinned(group, serial),
+            Output::Chunks(serial, chunks) => self.write_export(group, serial, chunks, io),
+            Output::ExportFailed(serial, cause) => {
+                self.note_failed_export(group, serial, &cause, io)
+            }
+            Output::SummaryFailed(cause) => {
+                self.disk.watch(group).lacks_summary = true;
+                self.suspect_machine(group, &cause);
+            }
+            Output::Restored(last) => {
+                let disk = self.disk.watch(group);
+                disk.is_restoring = false;
+                disk.unapplied.advance_to(last.index);
+                self.publish_installed(group, last);
+            }
+            Output::Failed(cause) => self.stop_failed(group, &cause, io),
         }
     }
 
@@ -244,10 +347,13 @@ impl<S: Storage> Shard<S> {
         }
         self.fail_disk_requests(group, io);
         self.abort_snapshot(group, io);
+        self.disk.opening.remove(&group);
         self.disk.paused.remove(&group);
+        self.disk.held_transfers.remove(&group);
         let replica = self.disk.enqueue(group);
         replica.jobs = replica.export.take().map(|_| Job::EndExport).into_iter().collect();
-        (replica.unapplied_bytes, replica.is_restoring) = (0, false);
+        replica.lacks_state |= std::mem::take(&mut replica.is_restoring);
+        self.disk.unapplied_bytes -= replica.unapplied.abandon();
     }
 
     /// Handles stalls, unused exports and obsolete files, once per election timeout.
@@ -255,39 +361,29 @@ impl<S: Storage> Shard<S> {
         if !self.disk.paused.is_empty() {
             self.note_overload();
         }
+        self.expire_held_transfers();
         if self.now < self.disk.next_check {
             return;
         }
         self.disk.next_check = self.after_timeouts(1);
+        self.check_pool();
         for group in std::mem::take(&mut self.disk.watched) {
+            let Some(disk) = self.disk.replicas.get_mut(&group) else { continue };
+            disk.is_watched = false;
             if self.replicas.get(group).is_none_or(|replica| replica.stopped) {
                 continue;
             }
+            self.check_stall(group, io);
             self.check_export(group, io);
             self.delete_obsolete_files(group, io);
-            self.check_stall(group, io);
-            let replica = &self.disk.replicas[&group];
-            let may_delete = !replica.files.is_empty() && !replica.lacks_checkpoint;
-            if replica.stalls_at.is_some() || replica.export.is_some() || may_delete {
-                self.disk.watched.insert(group);
-            }
-        }
-    }
-
-    /// Moves leadership away from a state machine that cannot serve requests.
-    fn check_stall(&mut self, group: GroupId, io: &mut impl Effects) {
-        if self.disk.replicas[&group].has_stalled(self.now) {
-            self.fail_disk_requests(group, io);
-            self.fail_unqueued_requests(group, io);
-        }
-        if self.disk.is_unavailable(group, self.now) && !self.is_transferring(group) {
-            let targets = Vec::from_iter(self.successors(group));
-            // The followers take turns, because one may have stalled too.
-            let turn = self.now.0 / (self.after_timeouts(1).0 - self.now.0);
-            if let Some(&to) = targets.get(turn as usize % targets.len().max(1)) {
-                tracing::warn!(%group, %to, "state machine is stalled; transferring leadership");
-                // Cannot fail: this node leads, and the target is another voter.
-                let _ = self.raft.transfer_leader(group, to);
+            let disk = &self.disk.replicas[&group];
+            let may_delete = !disk.files.is_empty() && !disk.lacks_checkpoint;
+            if disk.task.is_some()
+                || disk.export.is_some()
+                || may_delete
+                || self.now < disk.suspect_until
+            {
+                self.disk.watch(group);
             }
         }
     }

@@ -1,10 +1,12 @@
 //! Matches an on-disk state machine with its log at the start of a node.
 
-use raft_core::{Applied, GroupId, Index, LogId, SnapshotMeta, Storage};
+use raft_core::{Applied, BootError, GroupId, Index, LogId, SnapshotMeta, Storage};
 
-use super::task::Summary;
+use super::task::{Job, Summary};
+use crate::api::error::StartError;
+use crate::api::state_machine::StateMachine;
 use crate::plant::Plant;
-use crate::shard::Shard;
+use crate::shard::{Effects, InactiveReplica, Shard};
 
 /// The state in which [`DiskRunner::open`](super::DiskRunner::open) has found a state machine.
 #[derive(Debug)]
@@ -12,7 +14,7 @@ pub struct DiskRecovery {
     /// The checkpoint, or the snapshot file to restore.
     snapshot: SnapshotMeta,
     applied: Index,
-    /// `None` without a checkpoint. The state is then not open, and must be replaced.
+    /// `None` without a valid checkpoint. The state is then not open, and must be replaced.
     summary: Option<Box<Summary>>,
     must_restore: bool,
 }
@@ -25,10 +27,6 @@ impl DiskRecovery {
 
     pub(super) fn without_checkpoint(applied: Index) -> Self {
         Self { snapshot: SnapshotMeta::default(), applied, summary: None, must_restore: false }
-    }
-
-    pub(crate) fn has_checkpoint(&self) -> bool {
-        self.summary.is_some()
     }
 
     /// Fails if the state is ahead of a log that ends at `end`.
@@ -62,8 +60,95 @@ impl DiskRecovery {
 }
 
 impl<S: Storage> Shard<S> {
+    /// Adds a replica that is inactive until a task has opened its state machine. `files` are the
+    /// indexes of its snapshot files, and `newest_file` is the last one that is readable.
+    pub(crate) fn open_on_disk(
+        &mut self,
+        group: GroupId,
+        inactive: InactiveReplica,
+        is_preferred: bool,
+        (files, newest_file): (&[Index], Option<SnapshotMeta>),
+    ) {
+        self.add_inactive(
+            group,
+            InactiveReplica { lacks: None, ..inactive },
+            self.placeholder(group),
+        );
+        self.replica(group).into_iter().for_each(|replica| replica.preferred = is_preferred);
+        let has_log = self.inactive_log(group).is_some_and(|(_, log)| log.last_index() > Index(0));
+        self.disk.opening.insert(group, newest_file);
+        let disk = self.disk.enqueue(group);
+        disk.files.extend(files);
+        disk.jobs.push_back(Job::Open { has_log });
+    }
+
+    fn placeholder(&self, group: GroupId) -> Box<dyn StateMachine> {
+        let Some(machines) = &self.snapshots.machines else {
+            unreachable!("the constructor is set before a state is opened");
+        };
+        machines(group)
+    }
+
+    /// Returns the groups whose state machines are not open yet.
+    pub(crate) fn opening_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.disk.opening.keys().copied()
+    }
+
+    /// Starts a replica from its state machine, unless it was destroyed meanwhile.
+    pub(super) fn finish_open(
+        &mut self,
+        group: GroupId,
+        opened: Result<Box<DiskRecovery>, String>,
+        io: &mut impl Effects,
+    ) {
+        let waiting = self.disk.opening.remove(&group).zip(self.inactive_log(group));
+        let Some((newest_file, (_, log))) = waiting else { return };
+        let mut state = match opened {
+            Ok(state) => state,
+            Err(cause) => return self.fail_open(group, &cause),
+        };
+        let snapshot = match state.match_log(&log, || newest_file) {
+            Ok(snapshot) => snapshot,
+            Err(cause) => {
+                self.allow_rebuild(group);
+                let remedy = "Check the data directory; if the log is lost, repair or replace it";
+                let cause = format!("its state machine is ahead of its log: {cause}");
+                return self.note_not_started(group, &cause, remedy);
+            }
+        };
+        match self.activate(group, snapshot.as_ref(), self.placeholder(group), io) {
+            Ok(()) => self.recover_on_disk(group, Some(*state), &[]),
+            Err(StartError::Group { error: BootError::SnapshotGap { first, .. }, .. }) => {
+                self.allow_snapshot_repair(group);
+                let cause = format!(
+                    "its state was rolled back or has no checkpoint, and its log begins at {first}"
+                );
+                let remedy = "The state is kept until another replica sends a snapshot. If files \
+                              were moved, stop the node and put them back";
+                self.note_not_started(group, &cause, remedy);
+            }
+            Err(error) => self.note_not_started(group, &error.to_string(), "Replace the replica"),
+        }
+    }
+
+    fn fail_open(&mut self, group: GroupId, cause: &str) {
+        let mut remedy = "If the state is lost, restart with auto_repair to rebuild it";
+        if self.repairs_automatically() {
+            // A rebuild needs a leader. Without one, any replica can send a snapshot.
+            self.allow_rebuild(group);
+            self.allow_snapshot_repair(group);
+            remedy = "It is rebuilt from its peers";
+        }
+        self.note_not_started(group, &format!("its state machine failed to open: {cause}"), remedy);
+    }
+
+    fn note_not_started(&mut self, group: GroupId, cause: &str, remedy: &str) {
+        tracing::error!(%group, cause, "replica not started; other groups are unaffected. {remedy}");
+        self.note_fault(group, cause);
+    }
+
     /// Attaches an on-disk state machine to a replica that was just added. `recovery` is `None` if
-    /// it could not be opened, and `files` are the indexes of the group's snapshot files.
+    /// it was not opened, and `files` are the indexes of the group's snapshot files.
     pub(crate) fn recover_on_disk(
         &mut self,
         group: GroupId,
@@ -78,6 +163,7 @@ impl<S: Storage> Shard<S> {
         }
         let Some(summary) = recovery.summary else {
             // The log begins at the first entry, and `match_log` has checked its end.
+            tracing::warn!(%group, "state was rolled back or has no checkpoint; replaying the log");
             return self.disk.create(group, false);
         };
         replica.machine = summary;

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, LogId, Storage, Term};
+use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
 
-use super::STALL_TIMEOUTS;
+use super::DiskMachines;
 use super::task::Job;
 use crate::api::apply_batch::Replies;
 use crate::api::reply::ReplyTo;
@@ -14,8 +14,12 @@ use crate::shard::persist::weight;
 use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
-/// Raft delivers no more entries of a group while this many bytes of them are queued.
-const QUEUE_BYTES_MAX: u64 = 2 << 20;
+/// All queues of a shard share this many times the limit of one.
+const SHARD_QUEUES: usize = 4;
+/// A queue may hold this much even if the shard's budget is used up.
+const QUEUE_BYTES_MIN: usize = 32 << 10;
+/// A group refuses requests once it lags by this many election timeouts.
+const BUSY_TIMEOUTS: u64 = 4;
 /// A group that is being applied may use the shard's limit on requests divided by this number.
 const REQUEST_SHARES: usize = 8;
 
@@ -32,33 +36,91 @@ fn take_caller<K: PartialEq>(callers: &mut VecDeque<(K, ReplyTo)>, job: K) -> Op
     callers.pop_front().map(|(_, to)| to)
 }
 
-impl<S: Storage> Shard<S> {
-    fn queue_bytes_max(&self) -> usize {
-        QUEUE_BYTES_MAX.min(self.limits.snapshot_log_bytes) as usize
+/// The entries that are queued or being applied.
+#[derive(Debug, Default)]
+pub(super) struct Unapplied {
+    bytes: usize,
+    /// The index that the state has reached. `None` once all entries are applied.
+    after: Option<Index>,
+    /// The first `old_bytes` have waited at least since then.
+    since: Tick,
+    old_bytes: usize,
+}
+
+impl Unapplied {
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
     }
 
+    pub(super) fn after(&self) -> Option<Index> {
+        self.after
+    }
+
+    /// Returns a lower bound for the age of the first entry.
+    pub(super) fn ticks(&self, now: Tick) -> u64 {
+        if self.is_empty() { 0 } else { now.0 - self.since.0 }
+    }
+
+    pub(super) fn advance_to(&mut self, index: Index) {
+        self.after = (!self.is_empty()).then_some(index);
+    }
+
+    /// Returns the size of the entries, which will never be applied.
+    pub(super) fn abandon(&mut self) -> usize {
+        std::mem::take(&mut self.bytes)
+    }
+
+    fn add(&mut self, first: Index, bytes: usize, now: Tick) {
+        if self.is_empty() {
+            (self.after, self.since, self.old_bytes) = (Some(first.prev()), now, bytes);
+        }
+        self.bytes += bytes;
+    }
+
+    fn remove(&mut self, last: Index, bytes: usize, now: Tick) {
+        self.bytes -= bytes;
+        self.old_bytes = self.old_bytes.saturating_sub(bytes);
+        if self.old_bytes == 0 {
+            (self.since, self.old_bytes) = (now, self.bytes);
+        }
+        self.advance_to(last);
+    }
+}
+
+impl DiskMachines {
+    pub(in crate::shard) fn limit_queues(&mut self, bytes: usize) {
+        self.queue_bytes_max = bytes;
+    }
+
+    /// Returns the size above which a queue is full: half of what remains of the shard's budget.
+    fn queue_limit(&self) -> usize {
+        let budget = self.queue_bytes_max.saturating_mul(SHARD_QUEUES);
+        (budget.saturating_sub(self.unapplied_bytes) / 2)
+            .max(QUEUE_BYTES_MIN)
+            .min(self.queue_bytes_max)
+    }
+
+    /// Returns how much log a follower may keep in memory behind its queue.
+    pub(in crate::shard) fn log_bytes_max(&self, group: GroupId) -> usize {
+        if self.paused.contains(&group) { self.queue_limit() } else { usize::MAX }
+    }
+}
+
+impl<S: Storage> Shard<S> {
     /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
     #[inline(never)]
     pub(in crate::shard) fn is_disk_machine_busy(&self, group: GroupId) -> bool {
-        let disk =
-            self.disk.replicas.get(&group).filter(|it| it.stalls_at.is_some() || it.is_restoring);
-        let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else { return false };
-        let mut requests =
-            disk.callers.writes.len() + disk.callers.reads.len() + replica.writes.len();
-        let mut bytes = 0;
-        if self.disk.paused.contains(&group) {
-            requests += replica.reads_asked.iter().map(|batch| batch.reads.len()).sum::<usize>();
-            bytes = self.raft.replica(group).map_or(0, |core| core.cached_log_bytes());
-        }
-        self.disk.is_unavailable(group, self.now)
-            || requests > self.limits.requests_max / REQUEST_SHARES
-            || bytes > self.limits.log_fill_bytes_max
-    }
-
-    /// Whether a group is busy, or its running task has taken an election timeout.
-    pub(in crate::shard) fn is_disk_machine_slow(&self, group: GroupId) -> bool {
-        self.disk.is_unavailable(group, self.after_timeouts(STALL_TIMEOUTS - 1))
-            || self.is_disk_machine_busy(group)
+        let disk = self.disk.replicas.get(&group).filter(|it| it.task.is_some() || it.is_ready);
+        let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else {
+            return self.disk.is_exhausted();
+        };
+        let requests = disk.callers.writes.len() + disk.callers.reads.len() + replica.writes.len();
+        let timeouts = if self.requests > self.limits.requests_max / 2 { 1 } else { BUSY_TIMEOUTS };
+        disk.is_restoring
+            || self.disk.is_exhausted()
+            || self.disk.paused.contains(&group)
+            || self.disk.lags(disk, timeouts, self.now)
+            || disk.task.is_some() && requests > self.limits.requests_max / REQUEST_SHARES
     }
 
     /// Queues committed commands.
@@ -69,16 +131,23 @@ impl<S: Storage> Shard<S> {
         entries: &[Entry],
         io: &mut impl Effects,
     ) {
-        let callers = entries.iter().filter_map(|it| Some((it.id, self.claim(group, it.id, io)?)));
-        let (callers, bytes_max) = (Vec::from_iter(callers), self.queue_bytes_max());
+        if self.replicas.get(group).is_some_and(|replica| !replica.writes.is_empty()) {
+            for &Entry { id, .. } in entries {
+                if let Some(to) = self.claim(group, id, io) {
+                    self.disk.enqueue(group).callers.writes.push_back((id, to));
+                }
+            }
+        }
+        let bytes = weight(entries);
+        self.disk.unapplied_bytes += bytes;
+        let bytes_max = self.disk.queue_limit();
         let disk = self.disk.enqueue(group);
-        disk.callers.writes.extend(callers);
         match disk.jobs.back_mut() {
             Some(Job::Apply(queued)) => queued.extend_from_slice(entries),
             _ => disk.jobs.push_back(Job::Apply(entries.to_vec())),
         }
-        disk.unapplied_bytes += weight(entries);
-        if disk.unapplied_bytes > bytes_max {
+        disk.unapplied.add(entries[0].id.index, bytes, self.now);
+        if disk.unapplied.bytes > bytes_max {
             self.disk.paused.insert(group);
             // Cannot fail: the group exists.
             let _ = self.raft.pause_apply(group, true);
@@ -101,11 +170,16 @@ impl<S: Storage> Shard<S> {
         replies: &Replies,
         io: &mut impl Effects,
     ) {
-        let bytes_max = self.queue_bytes_max();
+        let bytes = weight(entries);
+        self.disk.unapplied_bytes -= bytes;
+        let bytes_max = self.disk.queue_limit();
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        disk.unapplied_bytes -= weight(entries);
+        disk.unapplied.remove(entries[entries.len() - 1].id.index, bytes, self.now);
         let answered = if disk.callers.writes.is_empty() { &[] } else { entries };
-        if disk.unapplied_bytes <= bytes_max && self.disk.paused.remove(&group) {
+        if !self.disk.paused.is_empty()
+            && disk.unapplied.bytes <= bytes_max
+            && self.disk.paused.remove(&group)
+        {
             // Cannot fail: the group exists.
             let _ = self.raft.pause_apply(group, self.backlog.contains(group));
         }
@@ -119,14 +193,36 @@ impl<S: Storage> Shard<S> {
         &mut self,
         group: GroupId,
         serial: u64,
-        reply: Bytes,
+        reply: Result<Bytes, String>,
         io: &mut impl Effects,
     ) {
         self.metrics.reads.add(1);
-        let disk = self.disk.replicas.get_mut(&group);
-        if let Some(to) = disk.and_then(|disk| take_caller(&mut disk.callers.reads, serial)) {
-            self.reply(to, Ok(reply), io);
+        let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
+        disk.failed_reads = if reply.is_ok() { 0 } else { disk.failed_reads.saturating_add(1) };
+        if let Some(to) = take_caller(&mut disk.callers.reads, serial) {
+            let outcome = reply.map_err(|cause| self.read_error(group, &cause, &to));
+            self.reply(to, outcome, io);
         }
+    }
+
+    #[cold]
+    fn read_error(&mut self, group: GroupId, cause: &str, to: &ReplyTo) -> RequestError {
+        if self.disk.next_read_error <= self.now {
+            self.disk.next_read_error = self.after_timeouts(1);
+            tracing::error!(%group, cause, "a read of the state machine failed");
+        }
+        self.machine_error(to)
+    }
+
+    /// Tells the origins of forwarded requests to keep waiting, also if the leader changes.
+    pub(super) fn defer_disk_requests(&mut self, group: GroupId) {
+        let Callers { writes, reads } = &self.disk.replicas[&group].callers;
+        let callers = reads.iter().map(|(_, to)| to).chain(writes.iter().map(|(_, to)| to));
+        let forwarded = callers.filter_map(|to| match to {
+            ReplyTo::Forwarded(from) => Some(*from),
+            _ => None,
+        });
+        Vec::from_iter(forwarded).into_iter().for_each(|from| self.announce_deferral(from));
     }
 
     /// Fails the requests that wait for room in a full queue.

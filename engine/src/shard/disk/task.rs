@@ -3,16 +3,22 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use raft_core::{Entry, GroupId, Index, SnapshotMeta, Term};
+use raft_core::{Entry, GroupId, Index, LogId, SnapshotMeta, Term};
 
+use super::recovery::DiskRecovery;
 use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::DiskStateMachine;
 use crate::api::mailbox::Mailbox;
+use crate::api::slice::Slice;
 use crate::api::state_machine::StateMachine;
 
 /// An operation on a state machine. Reads and exports have a serial number.
 #[derive(Debug)]
 pub(super) enum Job {
+    /// Opens the state at the start of the node.
+    Open {
+        has_log: bool,
+    },
     /// Replaces any earlier state with an empty one. A new group has no replica that could
     /// supply that state again, so its job fails if there is one.
     Create {
@@ -23,27 +29,37 @@ pub(super) enum Job {
     Digest(Index),
     /// Does nothing. It follows the first entry of a term in which this replica leads.
     Barrier(Term),
-    Checkpoint(SnapshotMeta),
+    /// Does nothing. Its output shows that the earlier jobs are complete.
+    Ping(u64),
+    Checkpoint(Box<SnapshotMeta>),
     /// Pins the current state.
-    BeginExport,
+    BeginExport(u64),
     ExportChunks(u64),
     EndExport,
     /// Replaces the state with this snapshot file.
-    Restore(SnapshotMeta),
+    Restore(Box<SnapshotMeta>),
     Destroy,
 }
 
 /// The result of a [`Job`].
 #[derive(Debug)]
 pub(super) enum Output {
+    Opened(Result<Box<DiskRecovery>, String>),
+    Created,
     Applied(Vec<Entry>, Replies),
-    Read(u64, Bytes),
-    Digest(Index, Option<u64>),
+    Read(u64, Result<Bytes, String>),
+    Digest(Index, Result<Option<u64>, String>),
     Barrier(Term),
-    Checkpointed(SnapshotMeta),
+    Ping(u64),
+    Checkpointed(Box<SnapshotMeta>),
+    Pinned(u64),
     /// Empty after the last chunk.
     Chunks(u64, Vec<Vec<u8>>),
-    Restored,
+    ExportFailed(u64, String),
+    /// The report has a [`Summary::unknown`]. The next task tries again.
+    SummaryFailed(String),
+    Restored(LogId),
+    /// The state machine is closed.
     Failed(String),
 }
 
@@ -52,6 +68,9 @@ pub(super) enum Output {
 pub struct DiskTask {
     pub(super) group: GroupId,
     pub(super) jobs: VecDeque<Job>,
+    pub(super) slice: Slice,
+    /// The most entries for one call of `apply`.
+    pub(super) entries_max: usize,
 }
 
 impl DiskTask {
@@ -68,13 +87,22 @@ pub struct DiskReport {
     /// The jobs that have not run.
     pub(super) rest: DiskTask,
     pub(super) outputs: Vec<Output>,
-    /// `None` if the state is unchanged.
+    /// `None` if it is unchanged.
     pub(super) summary: Option<Box<Summary>>,
     pub(super) is_destroyed: bool,
     pub(super) has_checkpoint: bool,
 }
 
 impl DiskReport {
+    pub(crate) fn group(&self) -> GroupId {
+        self.rest.group
+    }
+
+    /// Whether the task has tried to open the state at the start of the node.
+    pub(crate) fn has_opened(&self) -> bool {
+        matches!(self.outputs.first(), Some(Output::Opened(_)))
+    }
+
     /// Returns the group if its replica was destroyed. Drop its runner then.
     #[must_use]
     pub fn destroyed(&self) -> Option<GroupId> {
@@ -99,6 +127,16 @@ impl Summary {
             timer_command: machine.and_then(M::timer_command),
             is_settled: machine.is_none_or(M::is_settled),
         })
+    }
+
+    /// Whether the summary of this state machine equals that of none.
+    pub(super) fn is_empty(machine: &impl DiskStateMachine) -> bool {
+        machine.mailbox().is_none() && machine.timer_command().is_none() && machine.is_settled()
+    }
+
+    /// Sends no mail, and allows no cut.
+    pub(super) fn unknown<M: DiskStateMachine>() -> Box<Self> {
+        Box::new(Self { is_settled: false, ..*Self::of::<M>(None) })
     }
 }
 

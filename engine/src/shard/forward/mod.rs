@@ -248,7 +248,7 @@ impl<S: Storage> Shard<S> {
         let is_congested = self.forwarding.session(from.session).is_some_and(|l| l.is_congested());
         let replica = self.replicas.get(self.resolve(from.group));
         if let Some(Replica { id, machine, stopped: false, .. }) = replica {
-            let mailbox = self.panics.guard(*id, || machine.mailbox()).flatten();
+            let mailbox = self.panics.query(*id, || machine.mailbox()).flatten();
             if !matches!((&op, mailbox), (Op::Write(c), Some(m)) if m.is_packet(c)) {
                 // The reply to a write is never dropped, so the limit applies before it.
                 if is_congested && !from.access.is_read() {
@@ -256,9 +256,10 @@ impl<S: Storage> Shard<S> {
                     return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
                 }
                 let kind = discriminant(&op);
-                let Some(restamped) = self.panics.guard(*id, || machine.restamp(op, unix_ms))
+                let Some(restamped) = self.panics.query(*id, || machine.restamp(op, unix_ms))
                 else {
-                    return self.reply_forwarded(from, Err(RequestError::Stopped));
+                    self.requests += 1;
+                    return self.reject_after_panic(*id, ReplyTo::Forwarded(from), io);
                 };
                 op = restamped;
                 assert!(discriminant(&op) == kind, "restamp must keep the kind of the request");
@@ -278,6 +279,12 @@ impl<S: Storage> Shard<S> {
         if let Some(term) = core.term_following(leader) {
             Record { group, id, body: Body::Term(term) }.encode(&mut link.output);
         }
+    }
+
+    /// Whether an origin is known to decode [`RequestError::Refused`]. No feature bit announces
+    /// that, but it is older than the one for read terms.
+    pub(super) fn decodes_refusals(&mut self, from: &Forwarded) -> bool {
+        self.forwarding.session(from.session).is_none_or(|link| link.takes_terms)
     }
 
     /// Refuses all further requests of other nodes. Called at shutdown.

@@ -11,7 +11,7 @@ use super::control::ControlMessage;
 use crate::api::admin::{AdminError, AdminOp, DRAINING};
 use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
-use crate::api::report::GroupReport;
+use crate::api::report::{FAULT_KEY, GroupReport};
 use crate::api::request::{Outcome, RequestError};
 use crate::shard::{Effects, Shard};
 
@@ -39,7 +39,9 @@ impl<S: Storage> Shard<S> {
         match op {
             AdminOp::Status => {
                 let report = self.report(here).ok_or(RequestError::UnknownGroup(group));
-                self.reply(to, report.and_then(text), io);
+                let fault = self.faults.cause(here).map(|cause| format!("{FAULT_KEY}{cause}"));
+                let line = report.map(|report| format!("{report}{}", fault.unwrap_or_default()));
+                self.reply(to, line.and_then(text), io);
             }
             AdminOp::Groups => {
                 let groups: Vec<GroupId> = self.replicas().map(|r| r.id).collect();
@@ -128,10 +130,7 @@ impl<S: Storage> Shard<S> {
         let (stopped, leader) = (replica.stopped, replica.leader);
         let inactive = || GroupReport::inactive(group, self.inactive_term(group), leader);
         let mut report = GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive);
-        if self.disk.is_restoring(group) {
-            // The old state is destroyed, and the new one is incomplete.
-            report.applied = Index(0);
-        }
+        report.applied = self.disk.applied_index(group).unwrap_or(report.applied);
         Some(report)
     }
 

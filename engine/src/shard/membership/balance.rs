@@ -222,9 +222,9 @@ impl<S: Storage> Shard<S> {
             && self.successors(group).any(|id| id == peer.node())
     }
 
-    /// Whether this shard is draining or its disk is full.
+    /// Whether this shard is draining, its disk is full, or its state machine threads are blocked.
     pub(in crate::shard) fn avoids_leading(&self) -> bool {
-        self.membership.draining || self.persistence.is_full(self.now)
+        self.membership.draining || self.persistence.is_full(self.now) || self.disk.is_exhausted()
     }
 
     /// Tells a newly connected peer this shard's load, leaderships and destroyed groups.
@@ -319,7 +319,8 @@ impl<S: Storage> Shard<S> {
     fn transfer_all(&mut self, limit: Option<Penalty>) -> u64 {
         let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
         let is_stalled = self.monitor.impairment() == Some(net::Impairment::StalledDisk);
-        let can_vote = self.membership.draining || limit.is_some() && !is_stalled;
+        let has_working_wal = !is_stalled && !self.persistence.is_full(self.now);
+        let can_vote = self.membership.draining || has_working_wal;
         let mut transferred = 0;
         for group in led {
             if transferred == DRAIN_TRANSFERS_MAX {

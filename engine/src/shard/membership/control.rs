@@ -40,7 +40,7 @@ pub enum ControlMessage {
         /// Whether it is giving up leadership.
         draining: bool,
     },
-    /// Asks the leader for a snapshot to replace one that the sender has lost.
+    /// Asks a replica for a snapshot to replace one that the sender has lost.
     Lacks {
         /// The group.
         group: GroupId,

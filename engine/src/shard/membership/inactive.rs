@@ -2,17 +2,20 @@
 //! and only redirect callers to the leader.
 //!
 //! A replica that lacks only the snapshot before its log recovers by requesting one from the
-//! leader. A snapshot holds only committed state, so together with the intact log, term and vote it
-//! restores everything that the replica acknowledged.
+//! leader or, without a leader, from any replica that campaigns. A snapshot holds only committed
+//! state, so together with the intact log, term and vote it restores everything that the replica
+//! acknowledged.
 
 use raft_core::{
-    ConfState, Entry, GroupId, HardState, Index, InstallSnapshot, LogId, Message, NodeId, Storage,
-    Term, Tick,
+    ConfState, Config, Entry, GroupId, HardState, Index, InstallSnapshot, LogId, Message, NodeId,
+    Role, SnapshotMeta, Storage, Term, Tick,
 };
 
 use super::control::ControlMessage;
+use crate::api::error::StartError;
 use crate::api::state_machine::StateMachine;
-use crate::shard::snapshot::jobs::{Arrived, SnapshotJob};
+use crate::plant::Plant;
+use crate::shard::snapshot::jobs::{Arrived, NO_TERM, SnapshotJob};
 use crate::shard::{Effects, Shard};
 
 /// Ticks between snapshot requests while no chunk arrives.
@@ -89,7 +92,6 @@ impl<S: Storage> Shard<S> {
         if let Some(replica) = self.replica(group) {
             replica.stopped = true;
         }
-        self.note_fault(group);
     }
 
     /// Returns the term of an inactive replica.
@@ -102,12 +104,9 @@ impl<S: Storage> Shard<S> {
         self.membership.inactive.get(&group).is_some_and(|inactive| inactive.lacks.is_some())
     }
 
-    /// Asks the leader to repair a stopped replica: by a rebuild, or by a snapshot unless one was
-    /// requested recently or has arrived.
-    pub(in crate::shard) fn request_snapshot(&mut self, group: GroupId, leader: NodeId) {
-        if self.request_rebuild(group, leader) {
-            return;
-        }
+    /// Asks a peer for a snapshot, if that would repair the replica, unless one was requested
+    /// recently or has arrived.
+    pub(in crate::shard) fn request_snapshot(&mut self, group: GroupId, peer: NodeId) {
         let now = self.now;
         let on_its_way = self.pending_snapshots().any(|arrived| arrived.group == group);
         let Some(inactive) = self.membership.inactive.get_mut(&group) else { return };
@@ -115,7 +114,7 @@ impl<S: Storage> Shard<S> {
             return;
         };
         inactive.ask_at = Tick(now.0 + ASK_TICKS);
-        self.membership.send(leader, ControlMessage::Lacks { group, through });
+        self.membership.send(peer, ControlMessage::Lacks { group, through });
     }
 
     /// Postpones the next snapshot request. Called when a chunk arrives.
@@ -128,22 +127,26 @@ impl<S: Storage> Shard<S> {
 
     /// Sends the latest snapshot to a member that lost its own. If it is too old, schedules a new
     /// snapshot for the member's next request.
-    pub(super) fn send_repair_snapshot(
+    pub(in crate::shard) fn send_repair_snapshot(
         &mut self,
         to: NodeId,
         group: GroupId,
         through: Index,
         io: &mut impl Effects,
     ) {
-        if !self.replica(group).is_some_and(|r| r.leading) {
-            return;
-        }
-        let Some(core) = self.raft.replica(group).filter(|core| core.conf().contains(to)) else {
+        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        let Some(core) = self.raft.replica(group).filter(|it| runs && it.conf().contains(to))
+        else {
             return;
         };
-        let (term, snapshot) = (core.term(), Box::new(core.storage().snapshot_meta()));
+        let term = match core.role() {
+            Role::Leader => core.term(),
+            _ if Plant::OnlyLeaderRepairs.is_enabled() => return,
+            _ => NO_TERM,
+        };
+        let snapshot = Box::new(core.storage().snapshot_meta());
         if self.disk.is_enabled() && self.request_export(group, through, io).is_none() {
-            return;
+            return self.await_export(group, to, through);
         }
         if snapshot.last.index < through.max(Index(1)) {
             return self.want_snapshot(group);
@@ -161,32 +164,58 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let (group, last) = (arrived.group, arrived.meta.last);
-        let Some(replica_factory) = self.membership.replica_factory.clone() else { return };
-        let Some(inactive) = self.membership.inactive.remove(&group) else { return };
-        io.keep_snapshot(group, &arrived.meta);
-        let (config, storage) = replica_factory(group, inactive.hard, inactive.origin.clone());
         self.panics.guard(group, || machine.installed());
-        self.remove_replica(group);
-        let members = inactive.origin.voters.clone();
-        if let Err(error) = self.create(group, members, config, storage, machine) {
+        self.cancel_rebuild(group);
+        self.forget_loss(group);
+        if let Err(error) = self.activate(group, Some(&arrived.meta), machine, io) {
+            // Another snapshot would fail too, so none is requested.
             tracing::error!(%group, %last, %error, "repair snapshot does not match the log");
-            io.drop_snapshot(group);
-            if let Some(machines) = self.snapshots.machines.clone() {
-                // Another snapshot would fail too, so request none.
-                self.add_inactive(
-                    group,
-                    InactiveReplica { lacks: None, ..inactive },
-                    machines(group),
-                );
-            }
-            return;
+            return self.note_fault(group, &error.to_string());
         }
-        if self.disk.is_enabled() && self.replica(group).is_some_and(|replica| !replica.stopped) {
+        tracing::info!(%group, %last, from = %arrived.from, "replica repaired with a snapshot");
+        if !self.disk.is_enabled() {
+            self.publish_installed(group, last);
+        } else if self.replica(group).is_some_and(|replica| !replica.stopped) {
             self.disk.restore(group, arrived.meta.clone());
         }
-        tracing::info!(%group, %last, "replica repaired with a snapshot from the leader");
-        self.metrics.snapshots_installed.add(1);
         io.snapshot(SnapshotJob::Installed { group, index: last.index });
+    }
+
+    /// Returns the Raft configuration and the log of an inactive replica.
+    pub(in crate::shard) fn inactive_log(&self, group: GroupId) -> Option<(Config, S)> {
+        let InactiveReplica { hard, origin, .. } = self.membership.inactive.get(&group)?;
+        Some(self.membership.replica_factory.as_ref()?(group, *hard, origin.clone()))
+    }
+
+    /// Lets an inactive replica with an intact log request a snapshot.
+    pub(in crate::shard) fn allow_snapshot_repair(&mut self, group: GroupId) {
+        let lacks = self.inactive_log(group).map(|(_, log)| log.first_index().prev());
+        self.membership.inactive.entry(group).and_modify(|inactive| inactive.lacks = lacks);
+    }
+
+    /// Starts an inactive replica. On an error it stays inactive, and requests no snapshot.
+    pub(in crate::shard) fn activate(
+        &mut self,
+        group: GroupId,
+        snapshot: Option<&SnapshotMeta>,
+        machine: Box<dyn StateMachine>,
+        io: &mut impl Effects,
+    ) -> Result<(), StartError> {
+        snapshot.into_iter().for_each(|meta| io.keep_snapshot(group, meta));
+        let (config, log) =
+            self.inactive_log(group).ok_or(StartError::Config("no replica factory"))?;
+        let is_preferred = self.replicas.get(group).is_some_and(|replica| replica.preferred);
+        let first = Vec::from_iter(is_preferred.then_some(self.node));
+        let created = self.create(group, first, config, log, machine);
+        if created.is_ok() {
+            self.membership.inactive.remove(&group);
+            // The new replica has replaced the inactive one.
+            self.metrics.groups.set(self.metrics.groups.read() - 1);
+        } else {
+            io.drop_snapshot(group);
+            self.membership.inactive.entry(group).and_modify(|inactive| inactive.lacks = None);
+        }
+        created
     }
 }
 

@@ -89,6 +89,7 @@ impl<S: Storage> Shard<S> {
             return Err((why, acks));
         }
         self.disk.create(group, matches!(record, Record::Created { .. }));
+        self.clear_fault(group);
         self.cancel_rebuild(group);
         self.record(record, acks, io);
         tracing::info!(%group, "replica created");

@@ -53,10 +53,11 @@ impl<S: Storage> Shard<S> {
         let Some(group) = self.snapshot_awaiting_chunk() else { return false };
         let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         let more = self.replicas.get_mut(group).filter(|r| !r.stopped).and_then(|replica| {
-            self.panics.guard(group, || replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece))
+            self.panics.query(group, || replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece))
         });
         let Some(more) = more else {
             self.abort_snapshot(group, io);
+            self.retry_panicked_snapshot(group);
             return false;
         };
         self.write_snapshot_chunks([piece], !more, io);
@@ -106,9 +107,10 @@ impl<S: Storage> Shard<S> {
         let last = replica.applied;
         // Bytes applied from here on count toward the next snapshot.
         replica.log_bytes = 0;
-        if self.panics.guard(group, || replica.machine.begin_snapshot()) != Some(true) {
-            replica.log_bytes = UNSUPPORTED;
-            return;
+        match self.panics.query(group, || replica.machine.begin_snapshot()) {
+            Some(true) => {}
+            Some(false) => return replica.log_bytes = UNSUPPORTED,
+            None => return self.retry_panicked_snapshot(group),
         }
         let core = self.raft.replica(group);
         let Some(conf) = core.and_then(|core| core.conf_at(last.index)).cloned() else {
@@ -116,6 +118,14 @@ impl<S: Storage> Shard<S> {
             return;
         };
         self.begin_snapshot_file(group, SnapshotMeta { last, conf }, io);
+    }
+
+    fn retry_panicked_snapshot(&mut self, group: GroupId) {
+        if let Some(replica) = self.replica(group).filter(|replica| !replica.stopped) {
+            // The next attempt waits for a whole interval of log, because it may well panic again.
+            replica.log_bytes = 0;
+            self.check_intact(group);
+        }
     }
 
     pub(in crate::shard) fn begin_snapshot_file(
@@ -169,7 +179,7 @@ impl<S: Storage> Shard<S> {
         self.metrics.snapshots_taken.add(1);
         self.view.events().publish(Event::SnapshotTaken { group, last: meta.last });
         if self.disk.is_enabled() {
-            return self.finish_export(group, bytes);
+            return self.finish_export(group, bytes, io);
         }
         self.schedule_next_snapshot(group, bytes);
         self.compact_to_snapshot(group, meta, io);

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use raft_core::{GroupId, Index, InstallSnapshot, Message, SnapshotMeta, Storage};
+use raft_core::{GroupId, Index, InstallSnapshot, LogId, Message, SnapshotMeta, Storage};
 
-use super::jobs::{Arrived, OPERATOR, SnapshotEvent, SnapshotJob};
+use super::jobs::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::error::RestoreError;
 use crate::api::state_machine::StateMachine;
+use crate::shard::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
@@ -47,7 +48,7 @@ impl<S: Storage> Shard<S> {
                 let begun = io.clock();
                 let mut restore = |piece: &[u8]| {
                     let restored =
-                        self.panics.guard(group, || staging.machine.restore_piece(piece));
+                        self.panics.query(group, || staging.machine.restore_piece(piece));
                     restored.unwrap_or(Err(RestoreError("the state machine panicked")))
                 };
                 match piece {
@@ -62,6 +63,7 @@ impl<S: Storage> Shard<S> {
                                 "failed to restore a received snapshot; deleting it and keeping \
                                  the current state"
                             );
+                            self.faults.note_failed_restore(group, error.to_string());
                             io.snapshot(SnapshotJob::Reject { group, index });
                             self.unstage(io);
                         }
@@ -97,7 +99,10 @@ impl<S: Storage> Shard<S> {
             };
             let (group, index) = (arrived.group, arrived.meta.last.index);
             let needs_snapshot = self.needs_snapshot(group);
-            let Some(replica) = self.replica(group).filter(|r| !r.stopped || needs_snapshot) else {
+            // Raft would take the sender for the leader.
+            let is_wanted =
+                |r: &&mut Replica| needs_snapshot || !r.stopped && arrived.term != NO_TERM;
+            let Some(replica) = self.replica(group).filter(is_wanted) else {
                 continue;
             };
             if index <= replica.applied.index {
@@ -167,6 +172,13 @@ impl<S: Storage> Shard<S> {
         self.snapshots.staging.as_ref().is_some_and(|staging| staging.complete)
     }
 
+    /// Announces that the state machine has the state of a snapshot.
+    pub(in crate::shard) fn publish_installed(&self, group: GroupId, last: LogId) {
+        self.metrics.snapshots_installed.add(1);
+        self.view.events().publish(Event::SnapshotInstalled { group, last });
+        tracing::info!(%group, %last, "snapshot installed");
+    }
+
     /// Replaces a group's state with the snapshot that the core accepted. Returns false if it is
     /// not staged; the replica must then stop.
     pub(in crate::shard) fn install_snapshot(
@@ -197,9 +209,10 @@ impl<S: Storage> Shard<S> {
         replica.snapshot = meta.last.index;
         replica.log_bytes = 0;
         self.note_replayed(group, meta.last, 0);
-        self.metrics.snapshots_installed.add(1);
-        self.view.events().publish(Event::SnapshotInstalled { group, last: meta.last });
-        tracing::info!(%group, last = %meta.last, "snapshot installed");
+        self.clear_fault(group);
+        if !self.disk.is_enabled() {
+            self.publish_installed(group, meta.last);
+        }
         self.snapshots.retired.extend(old);
         self.snapshots.replacements.remove(&group);
         self.abort_snapshot(group, io);

@@ -8,6 +8,8 @@ use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 
 /// The node ID that marks a read as an operator's export.
 pub(crate) const OPERATOR: NodeId = NodeId(0);
+/// The term of a repair snapshot whose sender does not lead. No leader has this term.
+pub(crate) const NO_TERM: Term = Term(0);
 
 /// An operation on snapshot files. Jobs must run in order.
 #[derive(Debug)]

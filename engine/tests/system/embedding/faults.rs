@@ -2,13 +2,21 @@
 
 use std::sync::mpsc;
 
-use engine::{ApplyBatch, Event, Outcome, Pending, ReplicaFault, RequestError, StateMachine};
+use engine::{
+    AdminError, Admission, ApplyBatch, EvaluationBatch, Event, Op, Outcome, Pending, ReplicaFault,
+    RequestError, StateMachine,
+};
 
 use super::*;
 
+pub(crate) const FAILED: RequestError = RequestError::Refused(AdminError::NotMade);
+
 /// Counts commands. A request that names one of its methods makes that panic.
 #[derive(Default)]
-pub(crate) struct Fragile(u8);
+pub(crate) struct Fragile(u8, IsChanged);
+
+/// Whether a read has changed the state temporarily.
+type IsChanged = bool;
 
 impl StateMachine for Fragile {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
@@ -20,13 +28,33 @@ impl StateMachine for Fragile {
     }
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
-        assert_ne!(query, b"read");
+        self.1 = query == b"read with a change";
+        assert!(!query.starts_with(b"read"));
         reply.push(self.0);
     }
 
     fn command_version(&self, command: &[u8]) -> u8 {
         assert_ne!(command, b"command_version");
         0
+    }
+
+    fn is_intact(&self) -> bool {
+        !self.1
+    }
+
+    fn admit(&self, op: &Op, _: u64) -> Admission {
+        assert_ne!(*op, Op::Write("admit".into()));
+        let admission = Admission::default();
+        if *op == Op::Write("evaluate".into()) { admission.evaluate() } else { admission }
+    }
+
+    fn evaluate(&mut self, batch: &mut EvaluationBatch<'_>) {
+        assert_ne!(batch.next_write().unwrap(), "evaluate");
+    }
+
+    fn restamp(&self, op: Op, _: u64) -> Op {
+        assert_ne!(op, Op::Write("restamp".into()));
+        op
     }
 
     fn begin_snapshot(&mut self) -> bool {
@@ -51,6 +79,11 @@ pub(crate) fn wait_until_stopped(client: &Client, node: u64, group: GroupId) {
         let health = client.health(TIMEOUT).groups.into_iter().find(|it| it.group == group);
         health.is_some_and(|it| it.voter_faults.get(&NodeId(node)) == Some(&ReplicaFault::Stopped))
     });
+}
+
+/// Returns the cause of the fault of a node's replica of `GROUP`.
+pub(super) fn fault(cluster: &Cluster, node: u64) -> Option<String> {
+    cluster.client(node).admin_step(GROUP, AdminStep::fault()).wait().unwrap()
 }
 
 /// Makes `node` the leader and submits a request there. Repeats both if an election intervenes.
@@ -94,19 +127,32 @@ fn a_panic_in_apply_stops_only_its_group_also_after_a_restart() {
 }
 
 #[test]
-fn a_panic_in_another_method_stops_only_its_replica() {
+fn a_panic_in_a_method_that_changes_nothing_fails_only_its_request() {
     let cluster = Cluster::new(in_memory);
-    let (local, groups) = (cluster.engine(2).client(), [1, 2, 3, 4].map(GroupId));
-    let stopped = Err(RequestError::Stopped);
-    assert_eq!(on_leader(&cluster, 2, groups[0], |it| local.read(it, "read")), stopped);
-    assert_eq!(on_leader(&cluster, 2, groups[1], |it| local.read_stale(it, "read")), stopped);
-    assert_eq!(on_leader(&cluster, 2, groups[2], |it| local.write(it, "command_version")), stopped);
-    cluster.make_leader(2, groups[3]);
-    local.admin_step(groups[3], AdminStep::snapshot(engine::Index(1))).wait().unwrap();
-    for group in groups {
-        wait_until_stopped(&local, 2, group);
-        assert_eq!(cluster.client(2).write(group, "").wait().unwrap()[..], [1]);
+    for node in 1..=3 {
+        let client = cluster.client(node);
+        assert_eq!(client.read(GROUP, "read").wait(), Err(FAILED));
+        assert_eq!(client.read_stale(GROUP, "read").wait(), Err(FAILED));
+        for method in ["command_version", "admit", "evaluate"] {
+            let pipeline = [client.write(GROUP, method), client.write(GROUP, "")];
+            assert_eq!(pipeline.map(|it| it.wait().map(drop)), [Err(FAILED), Ok(())], "{method}");
+        }
+        client.admin_step(GROUP, AdminStep::snapshot(engine::Index(1))).wait().unwrap();
     }
+    let client = cluster.client(1);
+    assert_eq!(on_leader(&cluster, 2, GROUP, |it| client.write(it, "restamp")), Err(FAILED));
+    assert_eq!(client.write(GROUP, "").wait().unwrap()[..], [10]);
+    assert_eq!([1, 2, 3].map(|node| fault(&cluster, node)), [None, None, None]);
+}
+
+#[test]
+fn a_panic_during_a_temporary_change_stops_one_replica() {
+    let cluster = Cluster::new(in_memory);
+    let local = cluster.engine(2).client();
+    let read = |group| cluster.client(1).read(group, "read with a change");
+    assert_eq!(on_leader(&cluster, 2, GROUP, read), Err(FAILED));
+    wait_until_stopped(&local, 2, GROUP);
+    assert_eq!(cluster.client(2).write(GROUP, "").wait().unwrap()[..], [1]);
     // Freeing the old state machine panics too.
     local.cluster_admin(TIMEOUT).change_replicas(GROUP, Some(NodeId(2)), None).unwrap();
     wait_for("the new replica", || local.read_stale(GROUP, "").wait().is_ok_and(|it| it[0] == 1));

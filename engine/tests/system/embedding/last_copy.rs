@@ -1,115 +1,15 @@
 //! Starts nodes that have lost a part of their data. The rest must survive, and no read is wrong.
 
 use std::fs;
-use std::sync::{Arc, Mutex};
 
-use engine::{ApplyBatch, DiskStateMachine, DiskStore, Index, MachineResult, SnapshotChunks};
+use engine::{DiskStore, Index};
 
+use super::database::{Database, count, count_to, start, start_with, with_repair};
 use super::faults::wait_until_stopped;
 use super::*;
 
 const CHECKPOINT: &str = "state/0000000000000001/CHECKPOINT";
 const SNAPSHOTS: &str = "core-000/snapshots";
-/// A group with this count fails to open.
-const UNREADABLE: u64 = 999;
-
-/// One node's database outside its data directory: the applied index and count of each group.
-#[derive(Clone, Default)]
-struct Database(Arc<Mutex<BTreeMap<GroupId, (Index, u64)>>>);
-
-/// Counts the commands. Its applied index is zero after a restore.
-struct Counter(Database, GroupId);
-
-impl Database {
-    fn get(&self, group: GroupId) -> (Index, u64) {
-        self.0.lock().unwrap().get(&group).copied().unwrap_or_default()
-    }
-
-    fn set(&self, group: GroupId, row: (Index, u64)) {
-        self.0.lock().unwrap().insert(group, row);
-    }
-}
-
-impl DiskStore for Database {
-    type Machine = Counter;
-
-    fn open(&self, group: GroupId, _: &Path) -> MachineResult<Counter> {
-        if self.get(group).1 == UNREADABLE {
-            return Err("the database is locked".into());
-        }
-        Ok(Counter(self.clone(), group))
-    }
-
-    fn destroy(&self, group: GroupId) -> MachineResult {
-        self.0.lock().unwrap().remove(&group);
-        Ok(())
-    }
-}
-
-impl DiskStateMachine for Counter {
-    fn applied_index(&self) -> Index {
-        self.0.get(self.1).0
-    }
-
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        while let Some((id, ..)) = batch.next_entry() {
-            self.0.set(self.1, (id.index, self.0.get(self.1).1 + 1));
-        }
-        Ok(())
-    }
-
-    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) -> MachineResult {
-        reply.extend(self.0.get(self.1).1.to_le_bytes());
-        Ok(())
-    }
-
-    fn sync(&mut self) -> MachineResult {
-        Ok(())
-    }
-
-    fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
-        Ok(Box::new(std::iter::once(Ok(self.0.get(self.1).1.to_le_bytes().to_vec()))))
-    }
-
-    fn restore(&mut self, chunk: &[u8]) -> MachineResult {
-        self.0.set(self.1, (Index(0), u64::from_le_bytes(chunk.try_into()?)));
-        Ok(())
-    }
-}
-
-/// Starts `GROUP` on some nodes. The databases are indexed by node.
-fn start(nodes: u64) -> (Cluster, [Database; 4]) {
-    start_with_repair(nodes, false)
-}
-
-fn start_with_repair(nodes: u64, auto_repair: bool) -> (Cluster, [Database; 4]) {
-    let (databases, dir) = (<[Database; 4]>::default(), temp_dir());
-    let shared = databases.clone();
-    let build = move |config: EngineConfig| {
-        let database = shared[config.node.0 as usize].clone();
-        let config = EngineConfig { snapshot_log_bytes: 1 << 20, ..small(config) };
-        let builder = Engine::builder(config).disk_state_machine(database);
-        builder.balance_leaders(false).auto_repair(auto_repair)
-    };
-    let cluster =
-        Cluster { nodes: TestCluster::new(dir.path(), nodes, 1, build).unwrap(), _dir: dir };
-    assert!((1..=nodes).all(|node| cluster.engine(node).wait_for_leaders(TIMEOUT)));
-    (cluster, databases)
-}
-
-/// Returns the result of a linearizable read.
-fn count(client: &Client) -> u64 {
-    let reply = wait_for("the read", || client.read(GROUP, "").wait());
-    u64::from_le_bytes(reply[..].try_into().unwrap())
-}
-
-/// 100 of these writes compact the log.
-fn count_to(client: &Client, total: u64) {
-    while count(client) < total {
-        // The next read shows whether it was applied.
-        let _ = client.write(GROUP, vec![0; 40_000]).wait();
-    }
-}
 
 /// Runs `check` while a file or directory is missing.
 fn without(path: &Path, check: impl FnOnce()) {
@@ -130,7 +30,7 @@ fn assert_starts_without_replica(cluster: &mut Cluster, node: u64) {
 
 /// Returns a cluster whose node 3 has restored the count 100, and applied no command since.
 fn start_with_restored_node() -> (Cluster, Database) {
-    let (mut cluster, [.., database]) = start(3);
+    let (mut cluster, [.., database, _]) = start(3);
     cluster.stop(3);
     count_to(&cluster.client(1), 100);
     cluster.start(3);
@@ -175,12 +75,13 @@ fn only_a_log_that_covers_a_state_replaces_it() {
     assert_eq!(database.get(GROUP).1, 900);
 
     fs::remove_dir_all(cluster.data(1).join("state")).unwrap();
-    database.set(GROUP, (Index(1000), UNREADABLE));
+    database.on("open", |_| Err("the database is locked".into()));
     for _ in 0..2 {
         assert_starts_without_replica(&mut cluster, 1);
-        assert_eq!(database.get(GROUP).1, UNREADABLE);
+        assert_eq!(database.get(GROUP).1, 900);
     }
 
+    database.heal();
     database.set(GROUP, row);
     cluster.start(1);
     assert_eq!(count(&cluster.client(1)), 3);
@@ -188,7 +89,7 @@ fn only_a_log_that_covers_a_state_replaces_it() {
 
 #[test]
 fn a_state_that_lacks_its_checkpoint_and_is_ahead_of_its_log_is_repaired() {
-    let (mut cluster, [.., database]) = start_with_repair(3, true);
+    let (mut cluster, [.., database, _]) = start_with(3, 1, with_repair);
     count_to(&cluster.client(1), 3);
     wait_for("the follower", || database.get(GROUP).1 == 3);
     cluster.stop(3);

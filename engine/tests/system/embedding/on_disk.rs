@@ -297,15 +297,21 @@ fn a_learner_gets_no_vote_until_it_has_restored_its_snapshot() {
 
 #[test]
 fn a_leader_is_ready_only_once_its_database_has_the_earlier_entries() {
-    let (cluster, probes) = start();
+    let (mut cluster, probes) = start();
     cluster.make_leader(1, GROUP);
-    probes[2].blocks.store(true, Relaxed);
+    cluster.stop(3);
+    let block = |blocks| probes[2..].iter().for_each(|it| it.blocks.store(blocks, Relaxed));
+    block(true);
     increment(&cluster.client(1), GROUP).wait().unwrap();
     let mut events = cluster.engine(2).event_stream();
+    // Only node 2 has the entry, so it wins the election although it lags.
+    cluster.nodes.kill(NodeId(1));
+    cluster.start(3);
     std::thread::scope(|scope| {
         scope.spawn(|| {
+            wait_for("the election", || cluster.leads(2, GROUP));
+            block(false);
             cluster.make_leader(2, GROUP);
-            probes[2].blocks.store(false, Relaxed);
         });
         wait_for_event(&mut events, |it| matches!(it, NodeEvent::LeaderReady { group: GROUP, .. }));
         assert_eq!(probes[2].entries.load(Relaxed), 1);

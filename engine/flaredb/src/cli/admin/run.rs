@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use engine::placement::{self, Executor, Unfinished};
-use engine::{AdminStep, ConfStep, GroupId, Term};
+use engine::{AdminStep, ConfStep, GroupId, NodeId, Term};
 
 use super::conductor::Conductor;
 use super::goals::Goals;
@@ -80,6 +80,11 @@ impl Executor for Printing<'_> {
             Err(error) => println!("group {group}: {} failed, retrying: {error}", describe(step)),
         }
         reply.map(|text| decode(&AdminStep::join(), text).ok()).map_err(|error| error.to_string())
+    }
+
+    fn replica_fault(&mut self, group: GroupId, node: NodeId) -> Option<String> {
+        let status = self.cluster.ask(node, &["STATUS", &group.to_string()]).ok()?;
+        decode(&AdminStep::fault(), status).ok()?
     }
 
     fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {

@@ -327,6 +327,10 @@ impl StateMachine for Kv {
         }
     }
 
+    fn is_intact(&self) -> bool {
+        !self.partitions.iter().any(Partition::is_speculating)
+    }
+
     fn evaluate(&mut self, batch: &mut engine::EvaluationBatch<'_>) {
         self.evaluate_scripts(batch);
     }

@@ -126,6 +126,8 @@ pub(super) struct Partition {
     pub(super) expired: u64,
     /// It has held a collection, so every node of the cluster supports them.
     pub(super) had_collections: bool,
+    /// It has changes that must be rolled back or kept.
+    is_speculating: bool,
     pub(super) garbage: Garbage,
     pub(super) snapshot_writer: Option<SnapshotWriter>,
     pub(super) restoring: RestoreState,
@@ -153,6 +155,7 @@ impl Partition {
             preparation: None,
             expired: 0,
             had_collections: false,
+            is_speculating: false,
             garbage: Garbage::default(),
             snapshot_writer: None,
             restoring: RestoreState::default(),

@@ -29,6 +29,7 @@ impl Partition {
     /// Starts journaling. Until the rollback, only keys of owned slots may be written, and neither
     /// sessions nor the partition as a whole.
     pub(in crate::kv) fn begin_speculation(&mut self) -> Savepoint {
+        self.is_speculating = true;
         self.table.begin_journal();
         self.fields.table.begin_journal();
         self.watches.begin_journal();
@@ -58,6 +59,11 @@ impl Partition {
         self.table.end_journal();
         self.fields.table.end_journal();
         self.watches.end_journal();
+        self.is_speculating = false;
+    }
+
+    pub(in crate::kv) fn is_speculating(&self) -> bool {
+        self.is_speculating
     }
 
     /// Restores the state of `savepoint`.
@@ -85,5 +91,6 @@ impl Partition {
         self.had_collections = savepoint.had_collections;
         self.discard_events(savepoint.event_position);
         self.descriptor.tracker = savepoint.tracker;
+        self.is_speculating = false;
     }
 }

@@ -93,12 +93,10 @@ impl<S: Storage> Shard<S> {
             || self.membership.repair.rebuilds.corrupt.contains(&group)
     }
 
-    /// Reports that a replica is being destroyed. An alert on a lost one ends with it.
+    /// Reports that a replica is being destroyed or repaired. An alert on it ends.
     pub(in crate::shard) fn forget_loss(&mut self, group: GroupId) {
-        if self.is_lost(group) {
-            self.membership.repair.rebuilds.corrupt.remove(&group);
-            self.metrics.groups_faulted.set(self.metrics.groups_faulted.read().saturating_sub(1));
-        }
+        self.membership.repair.rebuilds.corrupt.remove(&group);
+        self.clear_fault(group);
     }
 
     /// Whether an attempt to rebuild the replica is in progress.

@@ -184,7 +184,7 @@ impl<S: Storage> Shard<S> {
             // Fails only for an inactive replica, which has no core.
             let _ = self.raft.stop(group);
             if !was_stopped {
-                self.note_fault(group);
+                self.note_fault(group, "the data directory was rolled back");
                 self.stop_replica(group, io);
             }
             // A log that conflicts with its group's is kept for the operator.

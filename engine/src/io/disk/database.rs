@@ -1,0 +1,50 @@
+//! A node's [`DiskStore`], and the syncs that its groups share.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use super::lock;
+use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
+use crate::shard::disk::catch_failure;
+
+/// The number of the change that stands for all that an earlier run has left unsynced.
+pub(super) const FIRST_CHANGE: u64 = 1;
+
+pub(super) struct Database<S> {
+    store: S,
+    is_shared: bool,
+    last_change: AtomicU64,
+    /// The last durable change. A failed sync may have lost the changes of any group, so all later
+    /// ones fail too.
+    synced: Mutex<Result<u64, String>>,
+}
+
+impl<S: DiskStore> Database<S> {
+    pub(super) fn new(store: S) -> Self {
+        let is_shared = store.shares_database();
+        Self { store, is_shared, last_change: FIRST_CHANGE.into(), synced: Mutex::new(Ok(0)) }
+    }
+
+    pub(super) fn store(&self) -> &S {
+        &self.store
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    /// Numbers a change that is complete.
+    pub(super) fn note_change(&self) -> u64 {
+        self.last_change.fetch_add(1, SeqCst) + 1
+    }
+
+    /// Makes a change of a shared database durable, through any of its state machines.
+    pub(super) fn sync(&self, change: u64, machine: &mut S::Machine) -> MachineResult {
+        let mut synced = lock(&self.synced);
+        if synced.clone()? < change {
+            let covered = self.last_change.load(SeqCst);
+            *synced = catch_failure(|| machine.sync()).map(|()| covered);
+        }
+        Ok(synced.clone().map(drop)?)
+    }
+}

@@ -1,0 +1,215 @@
+//! Runs the jobs of a task.
+
+use raft_core::{Entry, SnapshotMeta};
+
+use super::{DiskRunner, NOT_OPEN, catch_failure};
+use crate::api::apply_batch::{ApplyBatch, Replies};
+use crate::api::disk_machine::{DiskStateMachine, MachineResult};
+use crate::api::slice::Slice;
+use crate::plant::Plant;
+use crate::shard::disk::files::ReplicaFiles;
+use crate::shard::disk::task::{DiskReport, DiskTask, Job, Output, Summary};
+
+/// A task ends once its replies exceed this many bytes.
+const REPLY_BYTES: usize = 4 << 20;
+/// One job reads about this many bytes of a snapshot.
+const EXPORT_BYTES: usize = 512 << 10;
+
+impl<F: ReplicaFiles> DiskRunner<F> {
+    /// Runs some or all jobs of a task.
+    pub fn run(&mut self, task: DiskTask) -> DiskReport {
+        let mut report = self.stage(task);
+        if let Some((files, machine)) = self.staged() {
+            let committed = catch_failure(|| files.commit_applied(machine));
+            self.finish_commit(&mut report, committed);
+        }
+        report
+    }
+
+    /// Like [`DiskRunner::run`], but leaves the commit to a shared database to the caller.
+    pub(crate) fn stage(&mut self, task: DiskTask) -> DiskReport {
+        let mut report = DiskReport {
+            outputs: Vec::with_capacity(task.jobs.len().min(task.entries_max)),
+            rest: task,
+            summary: None,
+            is_destroyed: false,
+            has_checkpoint: false,
+        };
+        match self.attempt(|runner| runner.run_jobs(&mut report)) {
+            Ok(()) if self.uncommitted.is_some() => {}
+            Ok(()) => self.summarize(&mut report),
+            Err(cause) => report.outputs.push(Output::Failed(cause)),
+        }
+        report.has_checkpoint = self.has_checkpoint;
+        report
+    }
+
+    /// Returns the state machine if it waits for a commit. Call [`DiskRunner::finish_commit`] then.
+    pub(crate) fn staged(&mut self) -> Option<(&mut F, &mut F::Machine)> {
+        self.uncommitted?;
+        Some((&mut self.files, self.machine.as_mut()?))
+    }
+
+    pub(crate) fn finish_commit(&mut self, report: &mut DiskReport, committed: Result<(), String>) {
+        match self.attempt(|runner| committed.map(|()| runner.check_committed())?) {
+            Ok(()) => self.summarize(report),
+            Err(cause) => {
+                let replies = report.outputs.pop();
+                assert!(matches!(replies, Some(Output::Applied(..))), "a commit ends its task");
+                report.outputs.push(Output::Failed(cause));
+            }
+        }
+    }
+
+    fn check_committed(&mut self) -> MachineResult {
+        let applied = self.opened()?.applied_index();
+        match self.uncommitted.take().filter(|last| *last != applied) {
+            Some(last) => {
+                Err(format!("`applied_index` returns {applied} after entry {last}").into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn summarize(&mut self, report: &mut DiskReport) {
+        let Some(machine) = self.machine.as_ref().filter(|_| self.is_summary_stale) else { return };
+        let was_empty = std::mem::take(&mut self.is_summary_empty);
+        let summary = catch_failure(|| {
+            let is_empty = Summary::is_empty(machine);
+            Ok((is_empty, (!is_empty || !was_empty).then(|| Summary::of(Some(machine)))))
+        });
+        self.is_summary_stale = summary.is_err();
+        (self.is_summary_empty, report.summary) = summary.unwrap_or_else(|cause| {
+            report.outputs.push(Output::SummaryFailed(cause));
+            (false, Some(Summary::unknown::<F::Machine>()))
+        });
+    }
+
+    fn run_jobs(&mut self, report: &mut DiskReport) -> MachineResult {
+        let (task, mut bytes) = (&mut report.rest, 0);
+        while let Some(job) = task.jobs.pop_front() {
+            match job {
+                Job::Apply(mut entries) => {
+                    let mut replies = Replies::default();
+                    self.apply(&mut entries, &mut replies, task)?;
+                    bytes += replies.bytes();
+                    report.outputs.push(Output::Applied(entries, replies));
+                }
+                Job::Read(serial, query) => {
+                    let mut reply = Vec::new();
+                    let read = self.query(|runner| runner.opened()?.read(&query, &mut reply))?;
+                    bytes += reply.len();
+                    report.outputs.push(Output::Read(serial, read.map(|()| reply.into())));
+                }
+                job => {
+                    report.is_destroyed = matches!(job, Job::Destroy);
+                    report.outputs.extend(self.run_other(job, task.slice)?);
+                    break;
+                }
+            }
+            // Replies do not wait for a slow job.
+            if !matches!(task.jobs.front(), Some(Job::Apply(_) | Job::Read(..))) {
+                break;
+            }
+            task.slice.charge();
+            if bytes > REPLY_BYTES || task.slice.is_spent() || self.uncommitted.is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls a method that changes nothing. Its failure is the inner error.
+    fn query<T>(
+        &mut self,
+        call: impl FnOnce(&mut Self) -> MachineResult<T>,
+    ) -> MachineResult<Result<T, String>> {
+        self.opened()?;
+        match catch_failure(|| call(self)) {
+            Err(cause) if Plant::QueryFailureStops.is_enabled() => Err(cause.into()),
+            result => Ok(result),
+        }
+    }
+
+    /// Runs a job that has a task to itself.
+    #[cold]
+    fn run_other(&mut self, job: Job, slice: Slice) -> MachineResult<Option<Output>> {
+        self.is_summary_stale |= matches!(job, Job::Create { .. } | Job::Restore(_));
+        Ok(Some(match job {
+            Job::Apply(_) | Job::Read(..) => unreachable!("the caller runs these"),
+            Job::Open { has_log } => Output::Opened(self.open(has_log).map(Box::new)),
+            Job::Create { is_new_group } => {
+                if is_new_group {
+                    self.check_empty()?;
+                    self.is_summary_stale = true;
+                }
+                self.replace(&SnapshotMeta::default()).map(|()| Output::Created)?
+            }
+            Job::Digest(index) => Output::Digest(index, self.query(|it| it.opened()?.digest())?),
+            Job::Barrier(term) => Output::Barrier(term),
+            Job::Ping(serial) => Output::Ping(serial),
+            Job::Checkpoint(meta) => self.checkpoint(&meta).map(|()| Output::Checkpointed(meta))?,
+            Job::Restore(meta) => self.replace(&meta).map(|()| Output::Restored(meta.last))?,
+            Job::BeginExport(serial) => match self.query(Self::pin)? {
+                Ok(()) => Output::Pinned(serial),
+                Err(cause) => Output::ExportFailed(serial, cause),
+            },
+            Job::ExportChunks(serial) => match self.query(|runner| runner.chunks(slice))? {
+                Ok(chunks) => Output::Chunks(serial, chunks),
+                Err(cause) => Output::ExportFailed(serial, cause),
+            },
+            Job::EndExport => {
+                // Nothing depends on the result of the iterator's destructor.
+                let _ = catch_failure(|| Ok(self.export.take().map(drop)));
+                return Ok(None);
+            }
+            Job::Destroy => return self.destroy().map(|()| None),
+        }))
+    }
+
+    /// Applies a prefix of `entries`, and moves the others back into the task, which then ends.
+    fn apply(
+        &mut self,
+        entries: &mut Vec<Entry>,
+        replies: &mut Replies,
+        task: &mut DiskTask,
+    ) -> MachineResult {
+        let machine = self.machine.as_mut().ok_or(NOT_OPEN)?;
+        let offered = &entries[..entries.len().min(task.entries_max)];
+        let slice = if offered.len() > 1 { task.slice } else { Slice::Unlimited };
+        let mut batch = ApplyBatch::without_steps(slice, offered, replies);
+        machine.apply(&mut batch)?;
+        let taken = batch.taken();
+        (self.uncommitted, self.is_summary_stale) = (Some(offered[taken - 1].id.index), true);
+        if !self.files.shares_database() || self.pending_checkpoint.is_some() {
+            self.files.commit_applied(machine)?;
+            self.check_committed()?;
+        }
+        if let Some(meta) = self.pending_checkpoint.clone() {
+            self.checkpoint(&meta)?;
+        }
+        if taken < entries.len() {
+            task.jobs.push_front(Job::Apply(entries.split_off(taken)));
+            task.slice = Slice::Spent;
+        }
+        Ok(())
+    }
+
+    fn pin(&mut self) -> MachineResult {
+        self.export = None;
+        self.export = Some(Box::new(self.opened()?.snapshot()?.fuse()));
+        Ok(())
+    }
+
+    fn chunks(&mut self, mut slice: Slice) -> MachineResult<Vec<Vec<u8>>> {
+        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        for chunk in self.export.as_mut().ok_or("its snapshot has ended")? {
+            chunks.push(chunk.inspect(|chunk| bytes += chunk.len())?);
+            slice.charge();
+            if bytes >= EXPORT_BYTES || slice.is_spent() {
+                break;
+            }
+        }
+        Ok(chunks)
+    }
+}

@@ -1,0 +1,240 @@
+//! Keeps leadership away from on-disk state machines that are slow, blocked or failing.
+//!
+//! A replica *lags* once a call or a queued entry has waited for an election timeout. It has
+//! *stalled* once a single task has run for ten. The pool is *exhausted* while all its threads are
+//! blocked.
+
+use raft_core::{GroupId, Message, NodeId, Storage, Tick, TimeoutNow};
+
+use super::task::Job;
+use super::{DiskMachines, DiskReplica};
+use crate::plant::Plant;
+use crate::shard::{Effects, Shard, earliest};
+
+/// This many tasks of a shard run at a time. The others start in their order.
+pub(crate) const THREADS_MAX: usize = 64;
+
+// These times are in election timeouts.
+/// A task stalls after this time, and a leader that lags for as long offers its group.
+const STALL_TIMEOUTS: u64 = 10;
+/// The same for a task that reads a snapshot, which would block the next leader as well.
+const EXPORT_STALL_TIMEOUTS: u64 = 30;
+/// A full pool is exhausted if no task has ended for this time.
+const EXHAUSTION_TIMEOUTS: u64 = 3;
+/// A replica avoids leading for this time after a failure.
+const SUSPECT_TIMEOUTS: u64 = 30;
+
+/// This many failed reads in a row point to the database, rather than to the queries.
+const FAILED_READS_MAX: u8 = 8;
+/// A leadership transfer waits for the target's queue for this fraction of an election timeout.
+const TRANSFER_WAIT_PARTS: u64 = 4;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunningTask {
+    /// The number of tasks that were started before it.
+    number: u64,
+    /// Moves forward while the task waits for a thread.
+    since: Tick,
+    is_export: bool,
+}
+
+impl RunningTask {
+    pub(super) fn ticks(self, now: Tick) -> u64 {
+        now.0 - self.since.0
+    }
+}
+
+/// What the shard infers about its thread pool.
+#[derive(Debug, Default)]
+pub(super) struct PoolProgress {
+    started: u64,
+    finished: u64,
+    /// When a task last got or released a thread.
+    moved_at: Tick,
+    is_exhausted: bool,
+}
+
+impl PoolProgress {
+    #[inline]
+    pub(super) fn start(&mut self, first: &Job, now: Tick) -> RunningTask {
+        let number = self.started;
+        self.started += 1;
+        if self.has_thread(number) {
+            self.moved_at = now;
+        }
+        let is_export = matches!(first, Job::BeginExport(_) | Job::ExportChunks(_));
+        RunningTask { number, since: now, is_export }
+    }
+
+    #[inline]
+    pub(super) fn finish(&mut self, now: Tick) {
+        (self.finished, self.moved_at, self.is_exhausted) = (self.finished + 1, now, false);
+    }
+
+    fn has_thread(&self, task: u64) -> bool {
+        task < self.finished + THREADS_MAX as u64
+    }
+
+    fn is_full(&self) -> bool {
+        !self.has_thread(self.started)
+    }
+}
+
+/// A leadership transfer to this node that waits for a [`Job::Ping`].
+#[derive(Debug)]
+pub(super) struct HeldTransfer {
+    from: NodeId,
+    request: TimeoutNow,
+    serial: u64,
+    until: Tick,
+}
+
+impl DiskMachines {
+    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
+        if !self.is_enabled {
+            return None;
+        }
+        let check = (!self.watched.is_empty() || self.pool.is_full()).then_some(self.next_check);
+        earliest([check, self.held_transfers.values().map(|held| held.until).min()])
+    }
+
+    #[inline]
+    pub(in crate::shard) fn is_exhausted(&self) -> bool {
+        self.pool.is_exhausted
+    }
+
+    /// Whether a state machine is being restored or has stalled, or no thread is left for it.
+    pub(in crate::shard) fn is_unavailable(&self, group: GroupId, now: Tick) -> bool {
+        self.is_exhausted()
+            || self
+                .replicas
+                .get(&group)
+                .is_some_and(|it| it.is_restoring || self.has_stalled(it, now))
+    }
+
+    /// Whether a state machine is unavailable, lags, or has failed recently.
+    pub(in crate::shard) fn is_unfit(&self, group: GroupId, now: Tick) -> bool {
+        self.is_unavailable(group, now)
+            || self
+                .replicas
+                .get(&group)
+                .is_some_and(|it| self.lags(it, 1, now) || now < it.suspect_until)
+    }
+
+    /// Whether a call or a queued entry has waited for this many election timeouts.
+    #[inline]
+    pub(super) fn lags(&self, replica: &DiskReplica, timeouts: u64, now: Tick) -> bool {
+        let ticks = replica.task.map_or(0, |task| task.ticks(now));
+        ticks.max(replica.unapplied.ticks(now)) >= timeouts * self.timeout_ticks
+    }
+
+    pub(super) fn has_stalled(&self, replica: &DiskReplica, now: Tick) -> bool {
+        replica
+            .task
+            .is_some_and(|it| it.ticks(now) >= replica.stall_timeouts() * self.timeout_ticks)
+    }
+}
+
+impl DiskReplica {
+    /// Doubles with each export that was given up, so that one finishes however slow it is.
+    fn stall_timeouts(&self) -> u64 {
+        match self.task.is_some_and(|task| task.is_export) {
+            true => EXPORT_STALL_TIMEOUTS << self.stalled_exports,
+            false => STALL_TIMEOUTS,
+        }
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    pub(super) fn check_pool(&mut self) {
+        let DiskMachines { pool, timeout_ticks, .. } = &mut self.disk;
+        let is_blocked = self.now.0 >= pool.moved_at.0 + EXHAUSTION_TIMEOUTS * *timeout_ticks;
+        if is_blocked && pool.is_full() && !std::mem::replace(&mut pool.is_exhausted, true) {
+            tracing::warn!("all state machine threads are blocked; transferring leadership");
+        }
+    }
+
+    /// Records a failure that does not stop the replica, but may not occur on the others.
+    pub(super) fn suspect_machine(&mut self, group: GroupId, cause: &str) {
+        let until = self.after_timeouts(SUSPECT_TIMEOUTS);
+        if std::mem::replace(&mut self.disk.watch(group).suspect_until, until) <= self.now {
+            tracing::error!(%group, cause, "state machine failed; its replica avoids leading");
+        }
+    }
+
+    /// Moves leadership away from a state machine that cannot serve requests.
+    pub(super) fn check_stall(&mut self, group: GroupId, io: &mut impl Effects) {
+        let DiskMachines { replicas, pool, .. } = &mut self.disk;
+        let Some(disk) = replicas.get_mut(&group) else { return };
+        if let Some(task) = disk.task.as_mut().filter(|it| !pool.has_thread(it.number)) {
+            task.since = task.since.max(pool.moved_at);
+        }
+        if disk.failed_reads >= FAILED_READS_MAX {
+            disk.failed_reads = 0;
+            self.suspect_machine(group, "all recent reads failed");
+        } else if disk.lacks_summary && disk.task.is_none() {
+            self.disk.ping(group);
+        }
+        let disk = &self.disk.replicas[&group];
+        // An export adds its own time to the lag.
+        let is_slow = disk.export.is_none() && self.disk.lags(disk, STALL_TIMEOUTS, self.now);
+        let has_stalled = self.disk.has_stalled(disk, self.now);
+        let must_move =
+            has_stalled || is_slow || disk.is_restoring || self.now < disk.suspect_until;
+        if has_stalled {
+            self.fail_disk_requests(group, io);
+            self.fail_unqueued_requests(group, io);
+        } else if self.disk.lags(disk, 1, self.now) {
+            self.defer_disk_requests(group);
+        }
+        if must_move && !self.is_transferring(group) && !Plant::UnfitLeaderStays.is_enabled() {
+            let targets = Vec::from_iter(self.successors(group));
+            // The followers take turns, because one may decline.
+            let turn = self.now.0 / self.disk.timeout_ticks;
+            if let Some(&to) = targets.get(turn as usize % targets.len().max(1)) {
+                tracing::warn!(%group, %to, "state machine is slow or failing; offering leadership");
+                // Cannot fail: this node leads, and the target is another voter.
+                let _ = self.raft.transfer_leader(group, to);
+            }
+        }
+    }
+
+    /// Delays a leadership transfer until the queued jobs are complete, because their number does
+    /// not tell how long they take. Returns false if there are none.
+    pub(in crate::shard) fn hold_transfer(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        request: TimeoutNow,
+    ) -> bool {
+        let Some(disk) = self.disk.replicas.get(&group) else { return false };
+        if disk.task.is_none() && disk.jobs.is_empty() {
+            return false;
+        }
+        if !self.disk.held_transfers.contains_key(&group) {
+            let until = Tick(self.now.0 + self.disk.timeout_ticks.div_ceil(TRANSFER_WAIT_PARTS));
+            let serial = self.disk.ping(group);
+            self.disk.held_transfers.insert(group, HeldTransfer { from, request, serial, until });
+        }
+        true
+    }
+
+    pub(super) fn release_transfer(&mut self, group: GroupId, serial: u64) {
+        let held = self.disk.held_transfers.get(&group).filter(|held| held.serial == serial);
+        if let Some(&HeldTransfer { from, request, .. }) = held {
+            self.disk.held_transfers.remove(&group);
+            // For Raft, the network has delayed the message.
+            let _ = self.raft.step(group, from, Message::TimeoutNow(request));
+        }
+    }
+
+    pub(super) fn expire_held_transfers(&mut self) {
+        self.disk.held_transfers.retain(|group, held| {
+            if held.until <= self.now {
+                // Cannot fail: the group exists.
+                let _ = self.raft.decline_transfer(*group, held.from, held.request);
+            }
+            self.now < held.until
+        });
+    }
+}
