@@ -66,8 +66,12 @@ impl Node {
         let mut runners = is_on_disk.then(|| Runners::new(&self.shelf, Rc::clone(&make)));
         if is_on_disk {
             shard.use_disk_machines();
+            // Lets the queues fill up in some runs.
+            shard.limit_disk_queues(plan.snapshot_log_bytes.clamp(2000, 1 << 20) as usize);
             make = Rc::new(|_| disk_placeholder::<DiskMachine>());
         }
+        shard.set_founder(founder(&log, &newest), &config);
+        shard.set_machines(Rc::clone(&make));
         let catalogue = self.remember(&log, &config, plant)?;
         shard.remember(&catalogue);
         for origin in catalogue.origins() {
@@ -77,6 +81,14 @@ impl Node {
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
             let storage = self.storage(&log, origin, &newest, plant);
             let loss = Loss::choose(now, group).filter(|_| !plan.faults.is_empty());
+            terms.insert(group, log.terms(group));
+            let spec = GroupSpec { id: group, replicas: begun_with(origin, &config) };
+            if is_on_disk && loss.is_none() {
+                let files = self.shelf.borrow().readable(group);
+                let opening = shard.open_on_disk(&spec, &storage, if begun { &files } else { &[] });
+                opening.map_err(|error| self.cannot_start(&error))?;
+                continue;
+            }
             let opened = runners.as_mut().map(|runners| runners.recover(group, &storage, loss));
             let (state, meta) = opened.transpose().map_err(|it| self.cannot_start(&it))?.unzip();
             let restored = match meta {
@@ -90,8 +102,6 @@ impl Node {
                 }
                 newest.borrow_mut().insert(group, meta);
             }
-            terms.insert(group, log.terms(group));
-            let spec = GroupSpec { id: group, replicas: begun_with(origin, &config) };
             let created = shard.create(&spec, &config, storage, machine);
             created.map_err(|error| self.cannot_start(&error))?;
             if let Some(state) = state {
@@ -101,8 +111,6 @@ impl Node {
             }
         }
         self.bury_leftovers(&log, &catalogue)?;
-        shard.set_founder(founder(&log, &newest), &config);
-        shard.set_machines(make);
         let clock = self.clock(now);
         let lanes = Lanes::new(self.hello(plan), plan.nodes, clock);
         shard.campaign_where_preferred(|node| node == self.id());

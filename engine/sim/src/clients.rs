@@ -180,6 +180,9 @@ impl Cluster {
             self.answered += 1;
             self.count_completed(client);
             self.served.insert(group, started);
+            if let Some(faults) = &mut self.machine_faults {
+                faults.note_served(group, action.is_read(), self.now);
+            }
             // It may have taken effect when it was sent before.
             floor_ms = if in_doubt { floor_ms } else { floor_ms.max(stamp_ms) };
             ceiling_ms = self.clocks.ceiling(group).max(stamp_ms);

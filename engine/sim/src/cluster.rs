@@ -12,6 +12,7 @@ use crate::cores::Cores;
 use crate::degraded::Degraded;
 use crate::faults::{Fault, Plan, Step};
 use crate::lives::Lives;
+use crate::machine_faults::MachineFaults;
 use crate::messaging::Messaging;
 use crate::model::Operation;
 use crate::network::Network;
@@ -75,6 +76,7 @@ pub(crate) struct Cluster {
     pub(crate) repair: Repair,
     pub(crate) stalls: Option<Stalls>,
     pub(crate) degraded: Option<Degraded>,
+    pub(crate) machine_faults: Option<MachineFaults>,
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
     pub(crate) quiet: bool,
@@ -89,6 +91,7 @@ impl Cluster {
         let options = scenario.options;
         let mut rng = Rng::new(seed);
         let mut plan = Plan::draw(&mut rng, options);
+        let machine_faults = MachineFaults::new(scenario, &mut plan, &mut rng);
         if scenario.has_transactions() {
             plan.use_transactions(&mut rng);
             if scenario.has_scripts() {
@@ -169,6 +172,7 @@ impl Cluster {
             repair,
             stalls,
             degraded,
+            machine_faults,
             healed: None,
             quiet: false,
             served: BTreeMap::new(),
@@ -203,6 +207,7 @@ impl Cluster {
         self.start_repair();
         self.start_stalls();
         self.start_degraded();
+        self.start_machine_faults();
         self.start_messaging();
         self.start_reshard();
         while let Some((at, event)) = self.queue.pop() {
@@ -317,7 +322,8 @@ impl Cluster {
             let Some(replica) = host.shard.raft().replica(group) else { continue };
             broken.extend(self.oracle.lives(node, group, replica.term()).err());
             let stopped = host.shard.has_stopped(group) && !host.shard.has_failed();
-            let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost);
+            let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost)
+                || self.machine_faults.as_ref().is_some_and(|it| it.is_faulty(node));
             if stopped && (self.nodes[place].suspect || lost || self.repair.may_stop(node, group)) {
                 // Nothing but its word is wanted of it: that it said nothing wrong before.
                 continue;

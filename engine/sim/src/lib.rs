@@ -40,6 +40,7 @@ mod judge;
 mod lanes;
 mod lives;
 mod machine;
+mod machine_faults;
 mod messaging;
 mod mishaps;
 mod model;
@@ -102,6 +103,7 @@ pub const INVARIANTS: &[(&str, &[&str])] = &[
     ("With --repair", repair::INVARIANTS),
     ("With --stalls", stalls::INVARIANTS),
     ("With --degraded", degraded::INVARIANTS),
+    ("With --machine-faults", machine_faults::INVARIANTS),
 ];
 
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.

@@ -122,6 +122,9 @@ struct One {
     /// Keep the state machines on disk; no effect on the resharding workload.
     #[arg(long)]
     on_disk: bool,
+    /// Delay, fail and roll back on-disk state machines, in place of the usual faults.
+    #[arg(long)]
+    machine_faults: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -139,6 +142,7 @@ impl One {
         scenario.stalls = self.stalls;
         scenario.degraded = self.degraded;
         scenario.on_disk = self.on_disk;
+        scenario.machine_faults = self.machine_faults;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)
@@ -214,6 +218,9 @@ struct Many {
     /// Keep the state machines on disk; no effect on the resharding workload.
     #[arg(long)]
     on_disk: bool,
+    /// Delay, fail and roll back on-disk state machines, in place of the usual faults.
+    #[arg(long)]
+    machine_faults: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

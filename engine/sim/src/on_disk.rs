@@ -16,6 +16,7 @@ use raft_core::{SnapshotMeta, Storage};
 
 use crate::cluster::Cluster;
 use crate::machine::MachineFactory;
+use crate::machine_faults::{Injected, Injector, Method};
 use crate::node::Input;
 use crate::queue::Event;
 use crate::rng::Rng;
@@ -39,11 +40,25 @@ pub enum DiskPlant {
     DestroyWithoutReplacement,
     /// A restored on-disk state gets a checkpoint while its applied index is zero.
     CheckpointWithoutIndex,
+    /// A failed read or snapshot stops an on-disk replica.
+    QueryFailureStops,
+    /// A leader keeps its group although its on-disk state machine has stalled or fails.
+    UnfitLeaderStays,
+    /// Only a leader sends a repair snapshot.
+    OnlyLeaderRepairs,
+    /// An on-disk state that has lost synced entries is used.
+    RolledBackStateUsed,
 }
 
 impl DiskPlant {
     /// The seed budget: a seed in `0..SEEDS` must detect each bug.
     pub const SEEDS: u64 = 100;
+
+    /// Whether it shows only with [`Scenario::machine_faults`](crate::Scenario::machine_faults).
+    #[must_use]
+    pub fn needs_machine_faults(self) -> bool {
+        self >= Self::QueryFailureStops
+    }
 
     pub(crate) fn in_engine(self) -> engine::plant::Plant {
         match self {
@@ -52,6 +67,10 @@ impl DiskPlant {
             Self::AppliedIndexIgnored => engine::plant::Plant::AppliedIndexIgnored,
             Self::DestroyWithoutReplacement => engine::plant::Plant::DestroyWithoutReplacement,
             Self::CheckpointWithoutIndex => engine::plant::Plant::CheckpointWithoutIndex,
+            Self::QueryFailureStops => engine::plant::Plant::QueryFailureStops,
+            Self::UnfitLeaderStays => engine::plant::Plant::UnfitLeaderStays,
+            Self::OnlyLeaderRepairs => engine::plant::Plant::OnlyLeaderRepairs,
+            Self::RolledBackStateUsed => engine::plant::Plant::RolledBackStateUsed,
         }
     }
 }
@@ -62,6 +81,16 @@ pub(crate) struct DurableState {
     checkpoint: Option<Vec<u8>>,
     applied: Index,
     chunks: Vec<Vec<u8>>,
+}
+
+impl DurableState {
+    /// An empty database with a later checkpoint counts as lost, so that case is left out.
+    pub(crate) fn roll_back(&mut self, backup: Self, keeps_checkpoint: bool) {
+        let current = std::mem::replace(self, backup);
+        if keeps_checkpoint && self.applied > Index(0) {
+            self.checkpoint = current.checkpoint;
+        }
+    }
 }
 
 /// The part of a replica that is missing at a start.
@@ -96,9 +125,14 @@ pub(crate) struct Files {
     crash_at: Rc<Cell<u64>>,
     /// Whether the current task has restored a snapshot.
     has_restored: Rc<Cell<bool>>,
+    injector: Rc<RefCell<Option<Injector>>>,
 }
 
 impl Files {
+    fn inject(&self, method: Method) -> Injected {
+        self.injector.borrow_mut().as_mut().map(|it| it.choose(method)).unwrap_or_default()
+    }
+
     fn write(&self, change: impl FnOnce(&mut DurableState)) -> MachineResult {
         self.crash_at.set(self.crash_at.get().saturating_sub(1));
         if self.crash_at.get() == 0 {
@@ -113,6 +147,7 @@ impl ReplicaFiles for Files {
     type Machine = DiskMachine;
 
     fn open(&mut self) -> MachineResult<DiskMachine> {
+        self.inject(Method::Open).result()?;
         self.write(|_| ())?;
         let (shelf, mut state) = (self.shelf.borrow(), (self.machines)(self.group));
         let DurableState { applied, chunks, .. } = &shelf.states[&self.group];
@@ -122,6 +157,7 @@ impl ReplicaFiles for Files {
 
     fn destroy(&mut self, _calls_hook: bool) -> MachineResult {
         self.write(|state| state.checkpoint = None)?;
+        self.inject(Method::Destroy).result()?;
         self.write(|_| ())?;
         self.shelf.borrow_mut().states.remove(&self.group);
         Ok(())
@@ -140,6 +176,15 @@ impl ReplicaFiles for Files {
         let file = shelf.find(self.group, index).ok_or("the snapshot file is missing")?;
         self.has_restored.set(true);
         file.pieces.iter().try_for_each(|chunk| machine.restore(chunk))
+    }
+
+    fn shares_database(&self) -> bool {
+        self.group.0 % 2 == 0
+    }
+
+    fn commit_applied(&mut self, machine: &mut DiskMachine) -> MachineResult {
+        self.inject(Method::Commit).result()?;
+        if machine.applied.0 % FLUSH_EVERY == 0 { machine.sync() } else { Ok(()) }
     }
 }
 
@@ -164,6 +209,7 @@ impl DiskMachine {
 
 impl DiskStateMachine for DiskMachine {
     fn applied_index(&self) -> Index {
+        self.files.inject(Method::AppliedIndex).panic_on_failure();
         self.applied
     }
 
@@ -177,28 +223,41 @@ impl DiskStateMachine for DiskMachine {
             self.state.apply(&mut ApplyBatch::new(&entries, &mut replies));
             reply.extend_from_slice(replies.reply(0));
         }
-        if self.applied.0 % FLUSH_EVERY == 0 { self.sync() } else { Ok(()) }
+        self.files.inject(Method::Apply).result()
     }
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult {
         self.state.read(query, reply);
-        Ok(())
+        self.files.inject(Method::Read).result()
     }
 
     fn sync(&mut self) -> MachineResult {
+        self.files.inject(Method::Sync).result()?;
         let chunks = self.chunks();
         self.files.write(|state| (state.applied, state.chunks) = (self.applied, chunks))
     }
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
-        Ok(Box::new(self.chunks().into_iter().map(Ok)))
+        self.files.inject(Method::Snapshot).result()?;
+        let next = self.files.inject(Method::NextChunk);
+        Ok(Box::new(self.chunks().into_iter().map(move |chunk| next.result().map(|()| chunk))))
     }
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {
-        Ok(self.state.restore_piece(chunk)?)
+        self.state.restore_piece(chunk)?;
+        self.files.inject(Method::Restore).result()
+    }
+
+    fn finish_restore(&mut self) -> MachineResult {
+        self.files.inject(Method::FinishRestore).result()
+    }
+
+    fn digest(&mut self) -> MachineResult<Option<u64>> {
+        self.files.inject(Method::Digest).result().map(|()| Some(self.state.digest()))
     }
 
     fn mailbox(&self) -> Option<&Mailbox> {
+        self.files.inject(Method::Summary).panic_on_failure();
         self.state.mailbox()
     }
 }
@@ -213,8 +272,14 @@ pub(crate) struct Runners {
 impl Runners {
     pub(crate) fn new(shelf: &Rc<RefCell<Shelf>>, machines: MachineFactory) -> Self {
         let (shelf, crash_at) = (Rc::clone(shelf), Rc::new(Cell::new(u64::MAX)));
-        let files =
-            Files { group: GroupId(0), shelf, machines, crash_at, has_restored: Rc::default() };
+        let files = Files {
+            group: GroupId(0),
+            shelf,
+            machines,
+            crash_at,
+            has_restored: Rc::default(),
+            injector: Rc::default(),
+        };
         Self { files, runners: BTreeMap::new(), tasks: BTreeMap::new() }
     }
 
@@ -264,7 +329,9 @@ impl Cluster {
         host.shard.start_disk_tasks(|task| {
             let group = task.group();
             let mut at = self.now + self.rng.between(10, 2000) * 1000 * node.disk_slowness;
-            if self.healed.is_none() && self.rng.one_in(100) {
+            if let Some(faults) = &self.machine_faults {
+                at = faults.delay(node.node, at, &mut self.rng);
+            } else if self.healed.is_none() && self.rng.one_in(100) {
                 let pause_ms = if self.rng.one_in(30) { 12_000 } else { self.rng.below(500) };
                 at = (at + pause_ms * NANOS_PER_MS).min(self.plan.faults_for).max(at);
             }
@@ -283,6 +350,11 @@ impl Cluster {
         let has_faults = self.healed.is_none() && !self.plan.faults.is_empty();
         let crashes = has_faults && self.rng.one_in(if write > 2 { 4 } else { 60 });
         runners.files.crash_at.set(if crashes { write } else { u64::MAX });
+        let faults = self.machine_faults.as_ref();
+        runners
+            .files
+            .injector
+            .replace(faults.and_then(|it| it.injector(node.node, self.now, &mut self.rng)));
         let report = runners.of(group).run(task);
         self.trace.note(self.now, &[41, place as u64, group.0], || {
             format!("node {} ends a task: {report:?}", self.plan.name(place))

@@ -37,6 +37,8 @@ pub(crate) enum Event {
     Segment { node: usize, life: u64 },
     /// A node has done the first of its work on snapshots.
     Work { node: usize, life: u64 },
+    /// A second of the state machine faults has passed.
+    MachineFaults,
     /// An on-disk state machine runs its task.
     DiskTask { node: usize, life: u64, group: GroupId },
     /// A client's request reaches a node.

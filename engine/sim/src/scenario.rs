@@ -63,6 +63,8 @@ pub struct Scenario {
     pub follower_reads: bool,
     /// Keep the state machines on disk. Has no effect on the resharding workload.
     pub on_disk: bool,
+    /// Replace the usual faults with those of on-disk state machines. Implies `on_disk`.
+    pub machine_faults: bool,
     /// The bug to plant in on-disk state machines, if any. Implies `on_disk`.
     pub disk_plant: Option<crate::DiskPlant>,
     /// Run health checks and relays. Without another workload, the run has one lasting fault.
@@ -181,7 +183,11 @@ impl Scenario {
     }
 
     pub(crate) fn is_on_disk(self) -> bool {
-        self.on_disk || self.disk_plant.is_some()
+        self.on_disk || self.machine_faults || self.disk_plant.is_some()
+    }
+
+    pub(crate) fn has_machine_faults(self) -> bool {
+        self.machine_faults || self.disk_plant.is_some_and(crate::DiskPlant::needs_machine_faults)
     }
 
     pub(crate) fn has_scripts(self) -> bool {

@@ -123,6 +123,12 @@ impl Shelf {
         self.states.retain(|group, _| keeps(group));
     }
 
+    /// Returns the readable snapshots of a group, newest last.
+    pub(crate) fn readable(&self, group: GroupId) -> Vec<SnapshotMeta> {
+        let all = self.kept.get(&group).into_iter().flatten();
+        all.filter(|kept| kept.is_sound()).map(|kept| kept.meta.clone()).collect()
+    }
+
     /// Lists the group and last entry of every snapshot.
     pub(crate) fn list(&self) -> impl Iterator<Item = (GroupId, LogId)> {
         self.kept.iter().flat_map(|(group, all)| all.iter().map(|kept| (*group, kept.meta.last)))

@@ -246,7 +246,7 @@ impl Cluster {
         while let Some(bulk) = host.lanes.next_bulk(peer) {
             match bulk {
                 // Of a group without a replica here nothing is taken.
-                Bulk::Piece(piece) if host.shard.raft().replica(piece.group).is_none() => {}
+                Bulk::Piece(piece) if host.shard.machine(piece.group).is_none() => {}
                 Bulk::Piece(piece) => {
                     host.jobs.push(SnapshotJob::Keep { from: peer.node(), piece })
                 }

@@ -66,6 +66,7 @@ impl Cluster {
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
             Event::Stall(event) => self.stall_event(event),
+            Event::MachineFaults => self.advance_machine_faults(),
             Event::LastingFault => self.begin_lasting_fault(),
             Event::ProbeRound => self.probe_round(),
             Event::Mend(ending) => self.mend(ending),

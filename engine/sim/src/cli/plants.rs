@@ -56,6 +56,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     sound.degraded = matches!(plant, Bug::Degraded(_));
     sound.stalls = matches!(plant, Bug::Stall(_));
     sound.on_disk = matches!(plant, Bug::Disk(_));
+    sound.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());
     sound.follower_reads = matches!(plant, Bug::Messaging(it) if it.in_follower_reads().is_some());
     sound.scripts = matches!(plant, Bug::Script(_));
     if plant == Bug::Repair(RepairPlant::RebuildNotPublished) {

@@ -59,6 +59,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
     how += if scenario.short_turns { " --short-turns" } else { "" };
     how += if scenario.follower_reads { " --follower-reads" } else { "" };
     how += if scenario.on_disk { " --on-disk" } else { "" };
+    how += if scenario.machine_faults { " --machine-faults" } else { "" };
     how += if scenario.stalls { " --stalls" } else { "" };
     how += if scenario.degraded { " --degraded" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };

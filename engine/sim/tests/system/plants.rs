@@ -244,6 +244,10 @@ fn on_disk_bugs_are_found() {
         (DiskPlant::AppliedIndexIgnored, "Sound Nodes Serve"),
         (DiskPlant::DestroyWithoutReplacement, "Sound Nodes Start"),
         (DiskPlant::CheckpointWithoutIndex, "Equal States"),
+        (DiskPlant::QueryFailureStops, "Sound Nodes Serve"),
+        (DiskPlant::UnfitLeaderStays, "Healthy Majority Serves"),
+        (DiskPlant::OnlyLeaderRepairs, "Healthy Majority Serves"),
+        (DiskPlant::RolledBackStateUsed, "Equal States"),
     ] {
         let mut scenario = Scenario::default();
         scenario.disk_plant = Some(plant);
