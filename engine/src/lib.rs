@@ -132,6 +132,10 @@ pub use wal::scrub::ScrubConfig;
 #[doc = include_str!("../docs/GUIDE.md")]
 struct Guide;
 
+#[cfg(doctest)]
+#[doc = include_str!("../docs/ON-DISK.md")]
+struct OnDisk;
+
 // Names of earlier releases.
 #[doc(no_inline)]
 pub use self::{
