@@ -39,10 +39,10 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// `read` must not affect later `apply` calls.
 ///
 /// # Panics
-/// A panic in a method that changes nothing, such as `read`, `admit`, `evaluate`, `digest` or
-/// those for snapshots, fails only that operation. A request gets
-/// [`AdminError::NotMade`](crate::AdminError::NotMade) and is not retried. If such a method changes
-/// the state temporarily, implement [`StateMachine::is_intact`].
+/// A panic in a method that changes nothing, such as `read`, `admit`, `digest` or those for
+/// snapshots, fails only that operation. A request gets
+/// [`AdminError::NotMade`](crate::AdminError::NotMade) and is not retried. For `evaluate`, and for
+/// reads that change the state temporarily, see [`StateMachine::is_intact`].
 ///
 /// A panic in `apply`, `proposed`, `installed` or `free_garbage` stops this replica, with
 /// [`Event::Faulted`](crate::Event::Faulted), until its node restarts. The same command may stop
@@ -126,10 +126,11 @@ pub trait StateMachine: 'static {
     /// shard like a slow entry.
     fn digest(&self) -> u64;
 
-    /// Called after a [panic](StateMachine#panics) in a read, an evaluation or a snapshot. Return
-    /// `false` if that may have left a temporary change behind; the replica then stops.
-    fn is_intact(&self) -> bool {
-        true
+    /// Called after a [panic](StateMachine#panics) in a method that changes nothing. Returns whether
+    /// no temporary change was left behind; if one was, the replica stops. With `None`, the
+    /// default, it stops only after `evaluate`, which commonly makes such changes.
+    fn is_intact(&self) -> Option<bool> {
+        None
     }
 
     /// Returns the embedded [`Mailbox`], if this state machine exchanges messages with other

@@ -210,6 +210,10 @@ impl Host {
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
         }
+        // One release has added both.
+        if !self.peers.supports(node, net::FEATURE_VERSIONS) {
+            self.shard.disable_refusals(peer);
+        }
         let reports = self.peers.supports(node, net::health::FEATURE_HEALTH);
         let is_relayed = self.peers.is_relayed(peer);
         self.shard.monitor_mut().connected((node, peer.shard()), reports, is_relayed);

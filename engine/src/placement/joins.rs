@@ -12,8 +12,8 @@ use super::plan::Seen;
 /// A transfer is quick if it is seen in progress at most this many times.
 const QUICK_ROUNDS: u32 = 10;
 const EXTRA_WIDTH_MAX: usize = 31;
-/// A change gives up once it has created the same replica more often.
-const ATTEMPTS_MAX: u32 = 4;
+/// A change gives up once a replica that it has created this often stops again.
+const ATTEMPTS_MAX: u32 = 3;
 
 #[derive(Debug, Default)]
 struct Join {
@@ -33,13 +33,12 @@ impl Joins {
         self.pending.entry((group, node)).or_default().attempts += 1;
     }
 
-    /// Returns the replicas that have stopped, and whether each has used up its attempts.
-    pub(super) fn stopped(&self, seen: &BTreeMap<GroupId, Seen>) -> Vec<(GroupId, NodeId, bool)> {
-        let stopped = self.pending.iter().filter_map(|(&(group, node), join)| {
+    /// Returns a replica that has stopped in its last attempt.
+    pub(super) fn failed(&self, seen: &BTreeMap<GroupId, Seen>) -> Option<(GroupId, NodeId)> {
+        self.pending.iter().find_map(|(&(group, node), join)| {
             let report = seen.get(&group)?.reports.get(&node)?;
-            report.stopped.then_some((group, node, join.attempts > ATTEMPTS_MAX))
-        });
-        stopped.collect()
+            (report.stopped && join.attempts >= ATTEMPTS_MAX).then_some((group, node))
+        })
     }
 
     /// Returns how many more transfers may run beside each other. Each quick transfer adds one, and

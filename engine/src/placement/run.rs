@@ -56,7 +56,8 @@ pub struct Unfinished {
 /// Blocks until every group in `goals` has its target placement. Returns the number of groups.
 ///
 /// # Errors
-/// If a new replica fails, the remaining groups are blocked, or none makes progress for `timeout`.
+/// If a new replica keeps failing, the remaining groups are blocked, or none makes progress for
+/// `timeout`.
 pub fn reach(
     cluster: &mut impl Executor,
     goals: Goals,
@@ -68,17 +69,10 @@ pub fn reach(
     loop {
         let seen = cluster.observe();
         let observed_at = Instant::now();
-        for (group, node, is_last_attempt) in joins.stopped(&seen) {
-            let unknown =
-                || format!("the replica on node {node} keeps stopping; see its log output");
-            if let Some(cause) = fault(cluster, group, node).or(is_last_attempt.then(unknown)) {
-                return Err(Unfinished {
-                    group,
-                    cause,
-                    remaining: conductor.left(),
-                    is_blocked: true,
-                });
-            }
+        if let Some((group, node)) = joins.failed(&seen) {
+            let unknown = || format!("the replica on node {node} keeps stopping; see its log");
+            let cause = fault(cluster, group, node).unwrap_or_else(unknown);
+            return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked: true });
         }
         conductor.set_extra_width(joins.update_width(&seen));
         let round = conductor.round(&seen);

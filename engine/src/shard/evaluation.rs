@@ -146,9 +146,11 @@ impl<S: Storage> Shard<S> {
     ) {
         self.parked_bytes -= parked.iter().map(|it| it.op.bytes()).sum::<usize>();
         let writes = (0..parked.len()).filter(|place| matches!(parked[*place].op, Op::Write(_)));
-        match writes.take(taken.max(1)).last() {
-            Some(place) => self.reject_after_panic(group, parked.remove(place).reply_to, io),
-            None => self.check_intact(group),
+        let failed = writes.take(taken.max(1)).last().filter(|_| !self.panics.contains(group));
+        self.check_intact(group, false);
+        if let Some(to) = failed.map(|place| parked.remove(place).reply_to) {
+            let error = self.machine_error(&to);
+            self.reply(to, Err(error), io);
         }
         parked.into_iter().for_each(|request| self.resubmit(group, request, None, io));
     }

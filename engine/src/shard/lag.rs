@@ -37,13 +37,25 @@ impl<S: Storage> Shard<S> {
             replica.map_or(0, |(core, r)| core.commit().0.saturating_sub(r.applied.index.0));
         unapplied > 0 && self.replays.contains(group)
             || unapplied > self.limits.lag_entries_max && self.is_overloaded()
-            || self.disk.is_unfit(group, self.now)
+            || self.disk.is_behind(group, self.now)
     }
 
     /// Call it when this node has won an election.
     pub(super) fn watch_new_leader(&mut self, group: GroupId, term: Term) {
         if self.is_lagging(group) {
             self.lagging_leaders.offers.insert((self.next_offer(), group, term, 0));
+        }
+    }
+
+    /// Call it after an offer, which voids the lease even if it is declined.
+    pub(super) fn schedule_lease_renewal(&mut self, group: GroupId) {
+        let Some(core) = self.raft.replica(group).filter(|it| it.config().lease_ticks > 0) else {
+            return;
+        };
+        let (term, at) = (core.term(), self.after_timeouts(LEASE_OFFER_TIMEOUTS));
+        let offers = &mut self.lagging_leaders.offers;
+        if !offers.iter().any(|offer| (offer.1, offer.2) == (group, term)) {
+            offers.insert((at, group, term, 1));
         }
     }
 
@@ -67,7 +79,7 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replicas.get(group).filter(|r| r.leading) else { return };
         // An offer voids the lease for the rest of the term, so the group needs a new term.
         let has_lost_lease = earlier > 0 && core.config().lease_ticks > 0;
-        let has_caught_up = replica.applied.term == term && !self.disk.is_unfit(group, self.now);
+        let has_caught_up = replica.applied.term == term && !self.disk.is_behind(group, self.now);
         if has_caught_up && !has_lost_lease {
             return;
         }

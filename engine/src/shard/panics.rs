@@ -96,9 +96,11 @@ impl<S: Storage> Shard<S> {
 
     /// Call it after a failed [`Panics::query`] that could change the state temporarily.
     #[cold]
-    pub(super) fn check_intact(&self, group: GroupId) {
+    pub(super) fn check_intact(&self, group: GroupId, default: bool) {
         let Some(replica) = self.replicas.get(group) else { return };
-        if self.panics.guard(group, || replica.machine.is_intact()) == Some(false) {
+        if self.panics.guard(group, || replica.machine.is_intact().unwrap_or(default))
+            == Some(false)
+        {
             self.panics.add(group, "a panic interrupted a temporary change".to_owned());
         }
     }
@@ -112,7 +114,7 @@ impl<S: Storage> Shard<S> {
         to: &ReplyTo,
     ) -> Option<RequestError> {
         (!self.panics.contains(group)).then(|| {
-            self.check_intact(group);
+            self.check_intact(group, true);
             self.machine_error(to)
         })
     }

@@ -48,7 +48,11 @@ impl EarlierLocks {
         Ok(Self(locks))
     }
 
-    pub(super) fn contains(&self, group: GroupId) -> bool {
+    pub(super) fn lists(&self, group: GroupId) -> bool {
+        self.0.iter().any(|(_, groups)| groups.contains(&group))
+    }
+
+    pub(super) fn is_held(&self, group: GroupId) -> bool {
         self.0.iter().any(|(file, groups)| groups.contains(&group) && is_locked(file))
     }
 }
@@ -68,9 +72,9 @@ mod tests {
         let path = dir.path().read_dir().unwrap().next().unwrap().unwrap().path();
         assert_eq!(fs::read(&path).unwrap(), b"7\n12\n");
         let locks = EarlierLocks::read(dir.path()).unwrap();
-        assert_eq!([7, 8, 12].map(|id| locks.contains(GroupId(id))), [true, false, true]);
+        assert_eq!([7, 8, 12].map(|id| locks.is_held(GroupId(id))), [true, false, true]);
         flock(&lock, FlockOperation::Unlock).unwrap();
-        assert!(!locks.contains(GroupId(7)));
+        assert!(!locks.is_held(GroupId(7)));
         EarlierLocks::read(dir.path()).unwrap();
         assert!(!path.exists());
     }

@@ -14,15 +14,22 @@ pub(super) struct Database<S> {
     store: S,
     is_shared: bool,
     last_change: AtomicU64,
-    /// The last durable change. A failed sync may have lost the changes of any group, so all later
-    /// ones fail too.
-    synced: Mutex<Result<u64, String>>,
+    last_durable: AtomicU64,
+    /// Locked during a sync. A failed one may have lost the changes of any group, so all later ones
+    /// fail too.
+    last_sync: Mutex<Result<(), String>>,
 }
 
 impl<S: DiskStore> Database<S> {
     pub(super) fn new(store: S) -> Self {
         let is_shared = store.shares_database();
-        Self { store, is_shared, last_change: FIRST_CHANGE.into(), synced: Mutex::new(Ok(0)) }
+        Self {
+            store,
+            is_shared,
+            last_change: FIRST_CHANGE.into(),
+            last_durable: 0.into(),
+            last_sync: Mutex::new(Ok(())),
+        }
     }
 
     pub(super) fn store(&self) -> &S {
@@ -40,11 +47,16 @@ impl<S: DiskStore> Database<S> {
 
     /// Makes a change of a shared database durable, through any of its state machines.
     pub(super) fn sync(&self, change: u64, machine: &mut S::Machine) -> MachineResult {
-        let mut synced = lock(&self.synced);
-        if synced.clone()? < change {
-            let covered = self.last_change.load(SeqCst);
-            *synced = catch_failure(|| machine.sync()).map(|()| covered);
+        let is_durable = || change <= self.last_durable.load(SeqCst);
+        if is_durable() {
+            return Ok(());
         }
-        Ok(synced.clone().map(drop)?)
+        let mut last_sync = lock(&self.last_sync);
+        if last_sync.is_ok() && !is_durable() {
+            let covered = self.last_change.load(SeqCst);
+            let synced = catch_failure(|| machine.sync());
+            *last_sync = synced.map(|()| self.last_durable.store(covered, SeqCst));
+        }
+        Ok(last_sync.clone()?)
     }
 }

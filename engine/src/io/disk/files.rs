@@ -71,13 +71,14 @@ pub(super) struct Files<S> {
     shared: Arc<StateDir>,
     group: GroupId,
     dir: PathBuf,
-    /// The group's last change of a shared database. `None` during a restore.
+    /// The group's last change of a shared database. `None` if it has no number yet.
     last_change: Cell<Option<u64>>,
 }
 
 impl<S: DiskStore> Files<S> {
     pub(super) fn new(database: Arc<Database<S>>, shared: Arc<StateDir>, group: GroupId) -> Self {
-        let last_change = Cell::new(Some(FIRST_CHANGE));
+        // An abandoned call may write after the first sync of this run.
+        let last_change = Cell::new((!shared.earlier_locks.lists(group)).then_some(FIRST_CHANGE));
         Self { dir: shared.of_group(group), database, shared, group, last_change }
     }
 
@@ -97,7 +98,7 @@ impl<S: DiskStore> Files<S> {
 
     /// Waits until no earlier run uses the state. Fails if this run has ended.
     fn acquire(&self) -> MachineResult {
-        while self.shared.earlier_locks.contains(self.group) {
+        while self.shared.earlier_locks.is_held(self.group) {
             if self.shared.is_closing.load(Ordering::Relaxed) {
                 return Err(SHUTTING_DOWN.into());
             }

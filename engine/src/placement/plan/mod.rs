@@ -235,7 +235,10 @@ impl Seen {
             let up = self.reachable.contains(&peer.node) && !self.draining.contains(&peer.node);
             votes && peer.active && close && up && fit(peer.node)
         });
-        ready.max_by_key(|peer| peer.matched).map(|peer| peer.node)
+        // A replica that is far behind in applying would decline.
+        let has_applied =
+            |node| self.reports.get(&node).is_none_or(|it| it.applied.0 + LAG_MAX >= it.commit.0);
+        ready.max_by_key(|peer| (has_applied(peer.node), peer.matched)).map(|peer| peer.node)
     }
 }
 

@@ -24,8 +24,6 @@ const IDLE_TIMEOUTS: u64 = 10;
 const LOG_FACTOR: u64 = 16;
 /// Followers get no further export while a shard writes or sends this many. Each takes disk space.
 const TRANSFERS_MAX: usize = 2;
-/// The time allowed for a chunk doubles at most this many times.
-const STALLED_EXPORTS_MAX: u8 = 8;
 
 #[derive(Debug)]
 pub(super) struct Export {
@@ -328,8 +326,6 @@ impl<S: Storage> Shard<S> {
             && !self.disk.exports_due.is_empty()
             && self.disk.has_stalled(&self.disk.replicas[&group], self.now);
         if blocks_others || self.persistence.is_full(self.now) {
-            let stalled = &mut self.disk.watch(group).stalled_exports;
-            *stalled = (*stalled + u8::from(blocks_others)).min(STALLED_EXPORTS_MAX);
             self.fail_export(group, index, io);
         } else if is_writing
             || self.is_sending_snapshot(group)

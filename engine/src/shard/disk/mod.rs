@@ -26,7 +26,7 @@ use self::requests::{Callers, Unapplied};
 pub use self::runner::DiskRunner;
 pub(crate) use self::runner::catch_failure;
 pub(crate) use self::stalls::THREADS_MAX;
-use self::stalls::{HeldTransfer, PoolProgress, RunningTask};
+use self::stalls::{HeldTransfer, Offers, PoolProgress, RunningTask};
 pub use self::task::{DiskReport, DiskTask, disk_placeholder};
 use self::task::{Job, Output};
 use super::config::ShardLimits;
@@ -59,10 +59,11 @@ struct DiskReplica {
     lacks_summary: bool,
     /// The reads that have failed since the last one succeeded.
     failed_reads: u8,
-    /// The exports that were given up because they stalled.
+    /// The tasks of exports that have stalled.
     stalled_exports: u8,
     /// After failures that did not stop it, the replica avoids leading until then.
     suspect_until: Tick,
+    offers: Option<Box<Offers>>,
     export: Option<Box<Export>>,
     /// After a failed export, none begins until then.
     export_retry_at: Tick,
@@ -266,7 +267,7 @@ impl<S: Storage> Shard<S> {
             self.finish_job(group, outputs.remove(0), io);
         }
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        let ticks = disk.task.take().map_or(0, |task| task.ticks(self.now));
+        let was_slow = disk.finish_task(self.now, self.disk.timeout_ticks);
         disk.lacks_checkpoint = !has_checkpoint;
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.stopped) else {
             if let Some(Output::Failed(cause)) = outputs.last() {
@@ -278,7 +279,7 @@ impl<S: Storage> Shard<S> {
             }
             return;
         };
-        if ticks >= self.disk.timeout_ticks {
+        if was_slow {
             disk.batch_doublings = disk.batch_doublings.saturating_sub(1);
         } else if matches!(outputs.last(), Some(Output::Applied(it, _)) if it.len() == entries_max)
         {

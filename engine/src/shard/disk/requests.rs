@@ -1,6 +1,6 @@
 //! Queues entries and reads for on-disk state machines, and delivers their replies.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
@@ -214,15 +214,21 @@ impl<S: Storage> Shard<S> {
         self.machine_error(to)
     }
 
-    /// Tells the origins of forwarded requests to keep waiting, also if the leader changes.
+    /// Tells the origins of forwarded writes to keep waiting, also if the leader changes.
     pub(super) fn defer_disk_requests(&mut self, group: GroupId) {
         let Callers { writes, reads } = &self.disk.replicas[&group].callers;
-        let callers = reads.iter().map(|(_, to)| to).chain(writes.iter().map(|(_, to)| to));
-        let forwarded = callers.filter_map(|to| match to {
+        let forwarded = |to: &ReplyTo| match to {
             ReplyTo::Forwarded(from) => Some(*from),
             _ => None,
-        });
-        Vec::from_iter(forwarded).into_iter().for_each(|from| self.announce_deferral(from));
+        };
+        let writes = writes.iter().filter_map(|(_, to)| forwarded(to));
+        let last_writes = BTreeMap::from_iter(writes.clone().map(|from| (from.session, from.id)));
+        // An origin repeats the other reads if they are lost. These could then see a later write.
+        let reads = reads.iter().filter_map(|(_, to)| forwarded(to));
+        let reads = reads.filter(|from| last_writes.get(&from.session) > Some(&from.id));
+        for from in Vec::from_iter(reads.chain(writes)) {
+            self.announce_deferral(from);
+        }
     }
 
     /// Fails the requests that wait for room in a full queue.

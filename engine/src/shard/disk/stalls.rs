@@ -4,7 +4,7 @@
 //! *stalled* once a single task has run for ten. The pool is *exhausted* while all its threads are
 //! blocked.
 
-use raft_core::{GroupId, Message, NodeId, Storage, Tick, TimeoutNow};
+use raft_core::{GroupId, Message, NodeId, Storage, Term, Tick, TimeoutNow};
 
 use super::task::Job;
 use super::{DiskMachines, DiskReplica};
@@ -23,6 +23,9 @@ const EXPORT_STALL_TIMEOUTS: u64 = 30;
 const EXHAUSTION_TIMEOUTS: u64 = 3;
 /// A replica avoids leading for this time after a failure.
 const SUSPECT_TIMEOUTS: u64 = 30;
+/// A replica that does not lag accepts a leader's offers once they have gone on for this time. A
+/// repair or a removal needs the transfer, and all replicas may have the same trouble.
+const INSISTENCE_TIMEOUTS: u64 = 5;
 
 /// This many failed reads in a row point to the database, rather than to the queries.
 const FAILED_READS_MAX: u8 = 8;
@@ -39,7 +42,7 @@ pub(super) struct RunningTask {
 }
 
 impl RunningTask {
-    pub(super) fn ticks(self, now: Tick) -> u64 {
+    fn ticks(self, now: Tick) -> u64 {
         now.0 - self.since.0
     }
 }
@@ -89,6 +92,14 @@ pub(super) struct HeldTransfer {
     until: Tick,
 }
 
+/// A series of leadership transfers to this node.
+#[derive(Debug)]
+pub(super) struct Offers {
+    term: Term,
+    first: Tick,
+    last: Tick,
+}
+
 impl DiskMachines {
     pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
         if !self.is_enabled {
@@ -112,13 +123,16 @@ impl DiskMachines {
                 .is_some_and(|it| it.is_restoring || self.has_stalled(it, now))
     }
 
-    /// Whether a state machine is unavailable, lags, or has failed recently.
-    pub(in crate::shard) fn is_unfit(&self, group: GroupId, now: Tick) -> bool {
+    /// Whether a state machine is unavailable or lags.
+    pub(in crate::shard) fn is_behind(&self, group: GroupId, now: Tick) -> bool {
         self.is_unavailable(group, now)
-            || self
-                .replicas
-                .get(&group)
-                .is_some_and(|it| self.lags(it, 1, now) || now < it.suspect_until)
+            || self.replicas.get(&group).is_some_and(|it| self.lags(it, 1, now))
+    }
+
+    /// Whether a state machine is behind, or has failed recently.
+    pub(in crate::shard) fn is_unfit(&self, group: GroupId, now: Tick) -> bool {
+        self.is_behind(group, now)
+            || self.replicas.get(&group).is_some_and(|it| now < it.suspect_until)
     }
 
     /// Whether a call or a queued entry has waited for this many election timeouts.
@@ -136,7 +150,18 @@ impl DiskMachines {
 }
 
 impl DiskReplica {
-    /// Doubles with each export that was given up, so that one finishes however slow it is.
+    /// Returns whether the task has taken an election timeout.
+    #[inline]
+    pub(super) fn finish_task(&mut self, now: Tick, timeout_ticks: u64) -> bool {
+        let Some(task) = self.task else { return false };
+        if task.is_export && task.ticks(now) >= self.stall_timeouts() * timeout_ticks {
+            self.stalled_exports += 1;
+        }
+        self.task = None;
+        task.ticks(now) >= timeout_ticks
+    }
+
+    /// Doubles with each export that has stalled, so that one finishes however slow it is.
     fn stall_timeouts(&self) -> u64 {
         match self.task.is_some_and(|task| task.is_export) {
             true => EXPORT_STALL_TIMEOUTS << self.stalled_exports,
@@ -195,19 +220,33 @@ impl<S: Storage> Shard<S> {
                 tracing::warn!(%group, %to, "state machine is slow or failing; offering leadership");
                 // Cannot fail: this node leads, and the target is another voter.
                 let _ = self.raft.transfer_leader(group, to);
+                self.schedule_lease_renewal(group);
             }
         }
     }
 
     /// Delays a leadership transfer until the queued jobs are complete, because their number does
-    /// not tell how long they take. Returns false if there are none.
+    /// not tell how long they take, or declines it after a failure. Returns false to accept it now.
     pub(in crate::shard) fn hold_transfer(
         &mut self,
         group: GroupId,
         from: NodeId,
         request: TimeoutNow,
     ) -> bool {
-        let Some(disk) = self.disk.replicas.get(&group) else { return false };
+        let (now, span) = (self.now, INSISTENCE_TIMEOUTS * self.disk.timeout_ticks);
+        let Some(disk) = self.disk.replicas.get_mut(&group) else { return false };
+        let earlier =
+            disk.offers.take().filter(|it| it.term == request.term && now.0 <= it.last.0 + span);
+        let first = earlier.map_or(now, |offers| offers.first);
+        disk.offers = Some(Box::new(Offers { term: request.term, first, last: now }));
+        if now.0 >= first.0 + span {
+            return false;
+        }
+        if now < disk.suspect_until {
+            // Cannot fail: the group exists.
+            let _ = self.raft.decline_transfer(group, from, request);
+            return true;
+        }
         if disk.task.is_none() && disk.jobs.is_empty() {
             return false;
         }

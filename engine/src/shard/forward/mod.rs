@@ -51,6 +51,8 @@ struct Link {
     backlog_until: Tick,
     /// The peer accepts [`Body::Term`].
     takes_terms: bool,
+    /// The peer decodes [`RequestError::Refused`].
+    takes_refusals: bool,
     /// The replica and the request ID of the last such record that has confirmed a leader here.
     confirmed: Option<(GroupId, u64)>,
 }
@@ -122,10 +124,18 @@ impl<S: Storage> Shard<S> {
             unread_bytes: 0,
             backlog_until: Tick(0),
             takes_terms: false,
+            takes_refusals: true,
             confirmed: None,
         };
         let (Ok(place) | Err(place)) = self.forwarding.place_of(node);
         self.forwarding.links.insert(place, (node, supported.then_some(link)));
+    }
+
+    /// The peer of a new connection is too old to decode [`RequestError::Refused`].
+    pub(crate) fn disable_refusals(&mut self, peer: PeerShard) {
+        if let Some(link) = self.forwarding.link(peer) {
+            link.takes_refusals = false;
+        }
     }
 
     /// The peer of a new connection accepts this node's term with each read.
@@ -281,10 +291,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Whether an origin is known to decode [`RequestError::Refused`]. No feature bit announces
-    /// that, but it is older than the one for read terms.
     pub(super) fn decodes_refusals(&mut self, from: &Forwarded) -> bool {
-        self.forwarding.session(from.session).is_none_or(|link| link.takes_terms)
+        self.forwarding.session(from.session).is_none_or(|link| link.takes_refusals)
     }
 
     /// Refuses all further requests of other nodes. Called at shutdown.

@@ -131,6 +131,8 @@ impl<S: Storage> Shard<S> {
         let inactive = || GroupReport::inactive(group, self.inactive_term(group), leader);
         let mut report = GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive);
         report.applied = self.disk.applied_index(group).unwrap_or(report.applied);
+        // A placement change would replace a stopped replica.
+        report.stopped &= !self.disk.is_opening(group);
         Some(report)
     }
 

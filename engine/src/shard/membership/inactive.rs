@@ -165,18 +165,19 @@ impl<S: Storage> Shard<S> {
     ) {
         let (group, last) = (arrived.group, arrived.meta.last);
         self.panics.guard(group, || machine.installed());
-        self.cancel_rebuild(group);
-        self.forget_loss(group);
         if let Err(error) = self.activate(group, Some(&arrived.meta), machine, io) {
             // Another snapshot would fail too, so none is requested.
             tracing::error!(%group, %last, %error, "repair snapshot does not match the log");
             return self.note_fault(group, &error.to_string());
         }
         tracing::info!(%group, %last, from = %arrived.from, "replica repaired with a snapshot");
-        if !self.disk.is_enabled() {
-            self.publish_installed(group, last);
-        } else if self.replica(group).is_some_and(|replica| !replica.stopped) {
-            self.disk.restore(group, arrived.meta.clone());
+        if self.replica(group).is_some_and(|replica| !replica.stopped) {
+            self.cancel_rebuild(group);
+            self.forget_loss(group);
+            match self.disk.is_enabled() {
+                true => self.disk.restore(group, arrived.meta.clone()),
+                false => self.publish_installed(group, last),
+            }
         }
         io.snapshot(SnapshotJob::Installed { group, index: last.index });
     }

@@ -124,7 +124,7 @@ impl<S: Storage> Shard<S> {
         if let Some(replica) = self.replica(group).filter(|replica| !replica.stopped) {
             // The next attempt waits for a whole interval of log, because it may well panic again.
             replica.log_bytes = 0;
-            self.check_intact(group);
+            self.check_intact(group, true);
         }
     }
 

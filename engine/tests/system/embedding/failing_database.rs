@@ -39,6 +39,9 @@ fn a_leader_whose_reads_or_snapshots_fail_is_replaced_and_keeps_running() {
         wait_for_counts(&databases[1..=3], 101);
         count_to(&cluster.client(2), 102);
         wait_for_counts(&databases[1..=3], 102);
+        // It still accepts a transfer that is repeated.
+        databases[1].heal();
+        cluster.make_leader(1, GROUP);
     }
 }
 
@@ -50,11 +53,9 @@ fn a_replacement_whose_restore_fails_ends_with_the_cause() {
     cluster.start(4);
     let (new, events) = (cluster.spec(4), cluster.engine(4).events());
     let admin = cluster.client(1).cluster_admin(Duration::from_secs(10));
-    for _ in 0..2 {
-        let error = admin.replace_node(NodeId(3), &new).unwrap_err();
-        assert!(matches!(&error, ClusterAdminError::Unfinished(it) if it.is_blocked), "{error}");
-        assert!(error.to_string().contains("node 4: its state machine failed: no space left"));
-    }
+    let error = admin.replace_node(NodeId(3), &new).unwrap_err();
+    assert!(matches!(&error, ClusterAdminError::Unfinished(it) if it.is_blocked), "{error}");
+    assert!(error.to_string().contains("node 4: its state machine failed: no space left"));
     let is_installed = |event| matches!(event, Event::SnapshotInstalled { .. });
     assert!(!std::iter::from_fn(|| events.take()).any(is_installed));
 

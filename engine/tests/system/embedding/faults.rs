@@ -38,8 +38,8 @@ impl StateMachine for Fragile {
         0
     }
 
-    fn is_intact(&self) -> bool {
-        !self.1
+    fn is_intact(&self) -> Option<bool> {
+        Some(!self.1)
     }
 
     fn admit(&self, op: &Op, _: u64) -> Admission {

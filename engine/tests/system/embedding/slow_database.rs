@@ -1,4 +1,4 @@
-//! Slow and blocked on-disk state machines. The election timeout is one second.
+//! Slow and blocked on-disk state machines. A call stalls after 8 s.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -22,7 +22,7 @@ fn a_follower_catches_up_from_a_slow_snapshot() {
     let (mut cluster, databases) = start(3);
     cluster.stop(3);
     count_to(&cluster.client(1), 100);
-    databases.iter().for_each(|database| database.delay("snapshot", 12_000));
+    databases.iter().for_each(|database| database.delay("snapshot", 10_000));
     cluster.start(3);
     let mut total = 100;
     wait_for("the follower", || {
@@ -89,6 +89,7 @@ fn a_blocked_call_delays_neither_the_start_nor_the_shutdown() {
     cluster.start(1);
     wait_for("the other group", || cluster.client(1).write(NEIGHBOUR, "").wait());
     assert_eq!(cluster.client(1).read_stale(GROUP, "").wait(), Err(RequestError::Replaying));
+    assert!(!cluster.client(1).admin_step(GROUP, AdminStep::status()).wait().unwrap().stopped);
     drop(gate);
     count_to(&cluster.client(1), 1);
 

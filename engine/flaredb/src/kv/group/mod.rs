@@ -327,8 +327,8 @@ impl StateMachine for Kv {
         }
     }
 
-    fn is_intact(&self) -> bool {
-        !self.partitions.iter().any(Partition::is_speculating)
+    fn is_intact(&self) -> Option<bool> {
+        Some(!self.partitions.iter().any(Partition::is_speculating))
     }
 
     fn evaluate(&mut self, batch: &mut engine::EvaluationBatch<'_>) {
