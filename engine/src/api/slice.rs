@@ -13,8 +13,9 @@ pub(crate) enum SliceLength {
 }
 
 /// What remains of a slice.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Slice {
+    #[default]
     Unlimited,
     Until(fn() -> u64, u64),
     /// These nanoseconds begin after the first entry or read.

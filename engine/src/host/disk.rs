@@ -65,7 +65,9 @@ impl Host {
         let mut opened = Vec::new();
         let has_reports = self.with_shard(|shard, io| {
             disk.take_reports(&mut |report| {
-                opened.extend(report.has_opened().then(|| report.group()));
+                if report.has_opened() {
+                    opened.push(report.group());
+                }
                 shard.finish_disk_task(report, io);
             })
         });

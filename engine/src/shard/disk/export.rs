@@ -188,7 +188,8 @@ impl<S: Storage> Shard<S> {
         ready: &mut MultiReady,
         io: &mut impl Effects,
     ) {
-        for batch in &mut ready.messages {
+        let is_snapshot = |(_, message): &(_, _)| matches!(message, Message::InstallSnapshot(_));
+        for batch in ready.messages.iter_mut().filter(|it| it.messages.iter().any(is_snapshot)) {
             batch.messages.retain(|(group, message)| {
                 let Message::InstallSnapshot(install) = message else { return true };
                 let index = install.snapshot.last.index;

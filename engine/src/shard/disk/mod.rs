@@ -28,15 +28,13 @@ pub(crate) use self::runner::catch_failure;
 pub(crate) use self::stalls::THREADS_MAX;
 use self::stalls::{HeldTransfer, Offers, PoolProgress, RunningTask};
 pub use self::task::{DiskReport, DiskTask, disk_placeholder};
-use self::task::{Job, Output};
+use self::task::{Job, Output, Spares};
 use super::config::ShardLimits;
 use super::{Effects, Shard};
 
 /// The first and lowest limit on the entries in one call of `apply`. A state machine may take all
 /// entries before it works on them, so a time slice alone does not bound the call.
 const BATCH_ENTRIES_MIN: usize = 256;
-/// An idle replica keeps the memory for this many jobs.
-const JOBS_KEPT: usize = 4;
 
 /// The shard's side of one on-disk state machine. It exists until the state is destroyed.
 #[derive(Debug, Default)]
@@ -92,6 +90,7 @@ pub(super) struct DiskMachines {
     /// Failed reads are not logged until then.
     next_read_error: Tick,
     pool: PoolProgress,
+    spares: Spares,
     held_transfers: BTreeMap<GroupId, HeldTransfer>,
     /// The groups whose exports wait to be written.
     exports_due: VecDeque<GroupId>,
@@ -235,7 +234,7 @@ impl<S: Storage> Shard<S> {
     /// Passes the tasks that are due to `start`. Call it after each turn.
     pub(crate) fn start_disk_tasks(&mut self, mut start: impl FnMut(DiskTask)) {
         let slice = self.limits.slice.on_disk();
-        let DiskMachines { ready, replicas, watched, pool, .. } = &mut self.disk;
+        let DiskMachines { ready, replicas, watched, pool, spares, .. } = &mut self.disk;
         ready.retain(|&group| {
             let Some(replica) = replicas.get_mut(&group) else { return false };
             // Until the log is reset, a restart needs the old state.
@@ -250,9 +249,11 @@ impl<S: Storage> Shard<S> {
                 assert!(replica.task.is_none(), "a group has one task at a time");
                 replica.task = Some(pool.start(first, self.now));
                 insert_once(watched, group, &mut replica.is_watched);
-                let entries_max = BATCH_ENTRIES_MIN << replica.batch_doublings;
-                let jobs = std::mem::take(&mut replica.jobs);
-                start(DiskTask { group, jobs, slice, entries_max });
+                let mut task = spares.task();
+                (task.group, task.slice) = (group, slice);
+                task.entries_max = BATCH_ENTRIES_MIN << replica.batch_doublings;
+                std::mem::swap(&mut task.jobs, &mut replica.jobs);
+                start(DiskTask(task));
             }
             replica.is_ready
         });
@@ -260,53 +261,52 @@ impl<S: Storage> Shard<S> {
 
     /// Processes the result of a task.
     pub(crate) fn finish_disk_task(&mut self, report: DiskReport, io: &mut impl Effects) {
-        let DiskReport { rest, mut outputs, summary, is_destroyed, has_checkpoint } = report;
-        let DiskTask { group, mut jobs, entries_max, .. } = rest;
+        let (group, has_opened, DiskReport(mut task)) =
+            (report.group(), report.has_opened(), report);
         self.disk.pool.finish(self.now);
-        if let Some(Output::Opened(_)) = outputs.first() {
-            self.finish_job(group, outputs.remove(0), io);
+        if let Some(opened) = has_opened.then(|| task.outputs.pop_front()).flatten() {
+            self.finish_job(group, opened, io);
         }
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         let was_slow = disk.finish_task(self.now, self.disk.timeout_ticks);
-        disk.lacks_checkpoint = !has_checkpoint;
+        disk.lacks_checkpoint = !task.has_checkpoint;
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.stopped) else {
-            if let Some(Output::Failed(cause)) = outputs.last() {
+            if let Some(Output::Failed(cause)) = task.outputs.back() {
                 tracing::warn!(%group, cause, "the state machine of a stopped replica failed");
             }
-            match is_destroyed {
+            match task.is_destroyed {
                 true => _ = self.disk.replicas.remove(&group),
-                false => self.disk.resume_stopped(group, jobs),
+                false => self.disk.resume_stopped(group, task.jobs),
             }
             return;
         };
         if was_slow {
             disk.batch_doublings = disk.batch_doublings.saturating_sub(1);
-        } else if matches!(outputs.last(), Some(Output::Applied(it, _)) if it.len() == entries_max)
-        {
-            disk.batch_doublings += 1;
+        } else if let Some(Output::Applied(batch)) = task.outputs.back() {
+            disk.batch_doublings += u8::from(batch.entries.len() == task.entries_max);
         }
-        if !jobs.is_empty() {
-            jobs.append(&mut disk.jobs);
-            disk.jobs = jobs;
-        } else if disk.jobs.is_empty() && jobs.capacity() <= JOBS_KEPT {
-            disk.jobs = jobs;
+        if !task.jobs.is_empty() {
+            task.jobs.append(&mut disk.jobs);
+            std::mem::swap(&mut task.jobs, &mut disk.jobs);
         }
         if !disk.jobs.is_empty() {
             insert_once(&mut self.disk.ready, group, &mut disk.is_ready);
         }
-        if let Some(summary) = summary {
+        if let Some(summary) = task.summary.take() {
             (replica.machine, disk.lacks_summary) = (summary, false);
             self.schedule_own_commands(group);
         }
-        for output in outputs {
+        while let Some(output) = task.outputs.pop_front() {
             match output {
-                Output::Applied(ref entries, ref replies) => {
-                    self.finish_entries(group, entries, replies, io)
+                Output::Applied(batch) => {
+                    self.finish_entries(group, &batch.entries, &batch.replies, io);
+                    self.disk.spares.keep_batch(batch);
                 }
                 Output::Read(serial, reply) => self.finish_read(group, serial, reply, io),
                 output => self.finish_job(group, output, io),
             }
         }
+        self.disk.spares.keep_task(task);
     }
 
     #[cold]

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
 
-use super::DiskMachines;
 use super::task::Job;
+use super::{DiskMachines, insert_once};
 use crate::api::apply_batch::Replies;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
@@ -141,10 +141,17 @@ impl<S: Storage> Shard<S> {
         let bytes = weight(entries);
         self.disk.unapplied_bytes += bytes;
         let bytes_max = self.disk.queue_limit();
-        let disk = self.disk.enqueue(group);
-        match disk.jobs.back_mut() {
-            Some(Job::Apply(queued)) => queued.extend_from_slice(entries),
-            _ => disk.jobs.push_back(Job::Apply(entries.to_vec())),
+        let DiskMachines { replicas, ready, spares, .. } = &mut self.disk;
+        let Some(disk) = replicas.get_mut(&group) else { unreachable!("a replica has a state") };
+        if disk.task.is_none() {
+            insert_once(ready, group, &mut disk.is_ready);
+        }
+        if let Some(Job::Apply(batch)) = disk.jobs.back_mut() {
+            batch.entries.extend_from_slice(entries);
+        } else {
+            let mut batch = spares.batch();
+            batch.entries.extend_from_slice(entries);
+            disk.jobs.push_back(Job::Apply(batch));
         }
         disk.unapplied.add(entries[0].id.index, bytes, self.now);
         if disk.unapplied.bytes > bytes_max {
@@ -184,6 +191,9 @@ impl<S: Storage> Shard<S> {
             let _ = self.raft.pause_apply(group, self.backlog.contains(group));
         }
         self.metrics.entries_applied.add(entries.len() as u64);
+        if answered.is_empty() && !replies.has_deferrals() {
+            return;
+        }
         self.deliver_replies(group, answered, replies, io, |shard, id, _| {
             take_caller(&mut shard.disk.replicas.get_mut(&group)?.callers.writes, id)
         });

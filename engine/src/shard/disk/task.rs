@@ -12,6 +12,18 @@ use crate::api::mailbox::Mailbox;
 use crate::api::slice::Slice;
 use crate::api::state_machine::StateMachine;
 
+/// A shard keeps this many tasks and batches for reuse, if their buffers are this small.
+const SPARES_MAX: usize = 1024;
+const SPARE_ITEMS_MAX: usize = 8;
+const SPARE_REPLY_BYTES_MAX: usize = 1024;
+
+/// Entries to apply, and then their replies.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) entries: Vec<Entry>,
+    pub(super) replies: Replies,
+}
+
 /// An operation on a state machine. Reads and exports have a serial number.
 #[derive(Debug)]
 pub(super) enum Job {
@@ -24,7 +36,7 @@ pub(super) enum Job {
     Create {
         is_new_group: bool,
     },
-    Apply(Vec<Entry>),
+    Apply(Box<Batch>),
     Read(u64, Bytes),
     Digest(Index),
     /// Does nothing. It follows the first entry of a term in which this replica leads.
@@ -46,7 +58,7 @@ pub(super) enum Job {
 pub(super) enum Output {
     Opened(Result<Box<DiskRecovery>, String>),
     Created,
-    Applied(Vec<Entry>, Replies),
+    Applied(Box<Batch>),
     Read(u64, Result<Bytes, String>),
     Digest(Index, Result<Option<u64>, String>),
     Barrier(Term),
@@ -63,50 +75,92 @@ pub(super) enum Output {
     Failed(String),
 }
 
-/// Work for the [`DiskRunner`](super::DiskRunner) of a group, which has one task at a time.
-#[derive(Debug)]
-pub struct DiskTask {
+/// A task and its results, in one allocation that travels to the runner and back.
+#[derive(Debug, Default)]
+pub(super) struct Task {
     pub(super) group: GroupId,
+    /// The jobs that have not run.
     pub(super) jobs: VecDeque<Job>,
     pub(super) slice: Slice,
     /// The most entries for one call of `apply`.
     pub(super) entries_max: usize,
-}
-
-impl DiskTask {
-    /// Returns the group.
-    #[must_use]
-    pub fn group(&self) -> GroupId {
-        self.group
-    }
-}
-
-/// The result of a [`DiskTask`].
-#[derive(Debug)]
-pub struct DiskReport {
-    /// The jobs that have not run.
-    pub(super) rest: DiskTask,
-    pub(super) outputs: Vec<Output>,
+    pub(super) outputs: VecDeque<Output>,
     /// `None` if it is unchanged.
     pub(super) summary: Option<Box<Summary>>,
     pub(super) is_destroyed: bool,
     pub(super) has_checkpoint: bool,
 }
 
+/// Empty tasks and batches. With many groups, nearly every entry needs one of each.
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "the allocations are what is reused")]
+pub(super) struct Spares {
+    tasks: Vec<Box<Task>>,
+    batches: Vec<Box<Batch>>,
+}
+
+impl Spares {
+    #[inline]
+    pub(super) fn task(&mut self) -> Box<Task> {
+        self.tasks.pop().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn batch(&mut self) -> Box<Batch> {
+        self.batches.pop().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn keep_task(&mut self, task: Box<Task>) {
+        debug_assert!(task.jobs.is_empty() && task.outputs.is_empty() && !task.is_destroyed);
+        let items = task.jobs.capacity().max(task.outputs.capacity());
+        if items <= SPARE_ITEMS_MAX && self.tasks.len() < SPARES_MAX {
+            self.tasks.push(task);
+        }
+    }
+
+    #[inline]
+    pub(super) fn keep_batch(&mut self, mut batch: Box<Batch>) {
+        let is_small = batch.entries.capacity() <= SPARE_ITEMS_MAX
+            && batch.replies.bytes() <= SPARE_REPLY_BYTES_MAX
+            && !batch.replies.has_deferrals();
+        if is_small && self.batches.len() < SPARES_MAX {
+            batch.entries.clear();
+            self.batches.push(batch);
+        }
+    }
+}
+
+/// Work for the [`DiskRunner`](super::DiskRunner) of a group, which has one task at a time.
+#[derive(Debug)]
+pub struct DiskTask(pub(super) Box<Task>);
+
+impl DiskTask {
+    /// Returns the group.
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        self.0.group
+    }
+}
+
+/// The result of a [`DiskTask`].
+#[derive(Debug)]
+pub struct DiskReport(pub(super) Box<Task>);
+
 impl DiskReport {
     pub(crate) fn group(&self) -> GroupId {
-        self.rest.group
+        self.0.group
     }
 
     /// Whether the task has tried to open the state at the start of the node.
     pub(crate) fn has_opened(&self) -> bool {
-        matches!(self.outputs.first(), Some(Output::Opened(_)))
+        matches!(self.0.outputs.front(), Some(Output::Opened(_)))
     }
 
     /// Returns the group if its replica was destroyed. Drop its runner then.
     #[must_use]
     pub fn destroyed(&self) -> Option<GroupId> {
-        self.is_destroyed.then_some(self.rest.group)
+        self.0.is_destroyed.then_some(self.0.group)
     }
 }
 

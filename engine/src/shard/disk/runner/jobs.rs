@@ -1,14 +1,14 @@
 //! Runs the jobs of a task.
 
-use raft_core::{Entry, SnapshotMeta};
+use raft_core::SnapshotMeta;
 
 use super::{DiskRunner, NOT_OPEN, catch_failure};
-use crate::api::apply_batch::{ApplyBatch, Replies};
+use crate::api::apply_batch::ApplyBatch;
 use crate::api::disk_machine::{DiskStateMachine, MachineResult};
 use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
-use crate::shard::disk::task::{DiskReport, DiskTask, Job, Output, Summary};
+use crate::shard::disk::task::{Batch, DiskReport, DiskTask, Job, Output, Summary, Task};
 
 /// A task ends once its replies exceed this many bytes.
 const REPLY_BYTES: usize = 4 << 20;
@@ -27,21 +27,14 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     /// Like [`DiskRunner::run`], but leaves the commit to a shared database to the caller.
-    pub(crate) fn stage(&mut self, task: DiskTask) -> DiskReport {
-        let mut report = DiskReport {
-            outputs: Vec::with_capacity(task.jobs.len().min(task.entries_max)),
-            rest: task,
-            summary: None,
-            is_destroyed: false,
-            has_checkpoint: false,
-        };
-        match self.attempt(|runner| runner.run_jobs(&mut report)) {
+    pub(crate) fn stage(&mut self, DiskTask(mut task): DiskTask) -> DiskReport {
+        match self.attempt(|runner| runner.run_jobs(&mut task)) {
             Ok(()) if self.uncommitted.is_some() => {}
-            Ok(()) => self.summarize(&mut report),
-            Err(cause) => report.outputs.push(Output::Failed(cause)),
+            Ok(()) => self.summarize(&mut task),
+            Err(cause) => task.outputs.push_back(Output::Failed(cause)),
         }
-        report.has_checkpoint = self.has_checkpoint;
-        report
+        task.has_checkpoint = self.has_checkpoint;
+        DiskReport(task)
     }
 
     /// Returns the state machine if it waits for a commit. Call [`DiskRunner::finish_commit`] then.
@@ -50,13 +43,17 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         Some((&mut self.files, self.machine.as_mut()?))
     }
 
-    pub(crate) fn finish_commit(&mut self, report: &mut DiskReport, committed: Result<(), String>) {
+    pub(crate) fn finish_commit(
+        &mut self,
+        DiskReport(task): &mut DiskReport,
+        committed: Result<(), String>,
+    ) {
         match self.attempt(|runner| committed.map(|()| runner.check_committed())?) {
-            Ok(()) => self.summarize(report),
+            Ok(()) => self.summarize(task),
             Err(cause) => {
-                let replies = report.outputs.pop();
+                let replies = task.outputs.pop_back();
                 assert!(matches!(replies, Some(Output::Applied(..))), "a commit ends its task");
-                report.outputs.push(Output::Failed(cause));
+                task.outputs.push_back(Output::Failed(cause));
             }
         }
     }
@@ -71,7 +68,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         }
     }
 
-    fn summarize(&mut self, report: &mut DiskReport) {
+    fn summarize(&mut self, task: &mut Task) {
         let Some(machine) = self.machine.as_ref().filter(|_| self.is_summary_stale) else { return };
         let was_empty = std::mem::take(&mut self.is_summary_empty);
         let summary = catch_failure(|| {
@@ -79,31 +76,30 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             Ok((is_empty, (!is_empty || !was_empty).then(|| Summary::of(Some(machine)))))
         });
         self.is_summary_stale = summary.is_err();
-        (self.is_summary_empty, report.summary) = summary.unwrap_or_else(|cause| {
-            report.outputs.push(Output::SummaryFailed(cause));
+        (self.is_summary_empty, task.summary) = summary.unwrap_or_else(|cause| {
+            task.outputs.push_back(Output::SummaryFailed(cause));
             (false, Some(Summary::unknown::<F::Machine>()))
         });
     }
 
-    fn run_jobs(&mut self, report: &mut DiskReport) -> MachineResult {
-        let (task, mut bytes) = (&mut report.rest, 0);
+    fn run_jobs(&mut self, task: &mut Task) -> MachineResult {
+        let mut bytes = 0;
         while let Some(job) = task.jobs.pop_front() {
             match job {
-                Job::Apply(mut entries) => {
-                    let mut replies = Replies::default();
-                    self.apply(&mut entries, &mut replies, task)?;
-                    bytes += replies.bytes();
-                    report.outputs.push(Output::Applied(entries, replies));
+                Job::Apply(mut batch) => {
+                    self.apply(&mut batch, task)?;
+                    bytes += batch.replies.bytes();
+                    task.outputs.push_back(Output::Applied(batch));
                 }
                 Job::Read(serial, query) => {
                     let mut reply = Vec::new();
                     let read = self.query(|runner| runner.opened()?.read(&query, &mut reply))?;
                     bytes += reply.len();
-                    report.outputs.push(Output::Read(serial, read.map(|()| reply.into())));
+                    task.outputs.push_back(Output::Read(serial, read.map(|()| reply.into())));
                 }
                 job => {
-                    report.is_destroyed = matches!(job, Job::Destroy);
-                    report.outputs.extend(self.run_other(job, task.slice)?);
+                    task.is_destroyed = matches!(job, Job::Destroy);
+                    task.outputs.extend(self.run_other(job, task.slice)?);
                     break;
                 }
             }
@@ -168,12 +164,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     /// Applies a prefix of `entries`, and moves the others back into the task, which then ends.
-    fn apply(
-        &mut self,
-        entries: &mut Vec<Entry>,
-        replies: &mut Replies,
-        task: &mut DiskTask,
-    ) -> MachineResult {
+    fn apply(&mut self, Batch { entries, replies }: &mut Batch, task: &mut Task) -> MachineResult {
         let machine = self.machine.as_mut().ok_or(NOT_OPEN)?;
         let offered = &entries[..entries.len().min(task.entries_max)];
         let slice = if offered.len() > 1 { task.slice } else { Slice::Unlimited };
@@ -189,7 +180,8 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             self.checkpoint(&meta)?;
         }
         if taken < entries.len() {
-            task.jobs.push_front(Job::Apply(entries.split_off(taken)));
+            let rest = Batch { entries: entries.split_off(taken), ..Batch::default() };
+            task.jobs.push_front(Job::Apply(Box::new(rest)));
             task.slice = Slice::Spent;
         }
         Ok(())
