@@ -90,9 +90,7 @@ impl Bulk {
     /// # Panics
     /// If a chunk or control message exceeds its size limit, or a chunk's configuration is invalid.
     pub fn seal_into(&self, out: &mut Vec<u8>) {
-        let start = out.len();
-        out.resize(start + FRAME_HEADER_BYTES, 0);
-        match self {
+        put_frame(out, |out| match self {
             Self::Piece(piece) => {
                 assert!(
                     piece.data.len() <= PIECE_BYTES_MAX,
@@ -124,8 +122,7 @@ impl Bulk {
                     [tag::ANSWER, answer.group.0, last.term.0, last.index.0, next];
                 put(out, &words);
             }
-        }
-        frame::seal(&mut out[start..], FrameKind::Bulk, 1);
+        });
     }
 
     /// Like [`Bulk::seal_into`] for the control message of `tag` and `rest`, without allocating it.
@@ -133,10 +130,7 @@ impl Bulk {
     /// # Panics
     /// If the message exceeds [`NOTE_BYTES_MAX`].
     pub fn seal_tagged_note(tag: u8, rest: &[u8], out: &mut Vec<u8>) {
-        let start = out.len();
-        out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
-        put_note(out, &[tag], rest);
-        frame::seal(&mut out[start..], FrameKind::Bulk, 1);
+        put_frame(out, |out| put_note(out, &[tag], rest));
     }
 
     /// Decodes the body of a bulk frame. Chunk data shares the memory of `body`.
@@ -183,6 +177,14 @@ impl Bulk {
             _ => Err(RecordError::UnknownKind { kind }),
         }
     }
+}
+
+#[inline(always)]
+fn put_frame(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
+    put_body(out);
+    frame::seal(&mut out[start..], FrameKind::Bulk, 1);
 }
 
 #[inline]
