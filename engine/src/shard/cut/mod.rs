@@ -14,6 +14,7 @@ use raft_core::{GroupId, Index, LogId, Role, Storage, Tick};
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
 use super::replica::Replica;
+use super::timers::earliest;
 use super::{Effects, Shard};
 use crate::api::cut::{LeaderReport, ReplicaReport};
 use crate::api::reply::ReplyTo;
@@ -71,8 +72,8 @@ impl Cuts {
         if self.pauses.is_empty() && self.pins.is_empty() {
             return self.coordinator.next_deadline();
         }
-        let pauses = self.pauses.values().map(|pause| pause.until);
-        pauses.chain(self.pins.values().copied()).chain(self.coordinator.next_deadline()).min()
+        let pauses = self.pauses.values().map(|pause| pause.until).min();
+        earliest([pauses, self.pins.values().copied().min(), self.coordinator.next_deadline()])
     }
 }
 
