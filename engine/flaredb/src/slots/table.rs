@@ -81,6 +81,8 @@ pub struct SlotTable {
     version: AtomicU32,
     /// Also serializes the changes to `routes`.
     assignments: Mutex<Arc<Vec<Assignment>>>,
+    /// The last version whose digest was computed, and that digest.
+    digest: Mutex<Option<(u32, [u8; 8])>>,
 }
 
 impl SlotTable {
@@ -94,6 +96,7 @@ impl SlotTable {
             routes: OnceLock::new(),
             version: AtomicU32::new(0),
             assignments: Mutex::new(Arc::new(assignments.collect())),
+            digest: Mutex::default(),
         }
     }
 
@@ -176,6 +179,20 @@ impl SlotTable {
     /// The number of completed changes. Routes read later include all of them.
     pub(crate) fn version(&self) -> u32 {
         self.version.load(Ordering::Acquire)
+    }
+
+    /// Returns the CRC-64/XZ of the assignments in the `postcard` format, in little-endian order.
+    pub(crate) fn digest(&self) -> [u8; 8] {
+        static CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
+        // The version is read before the assignments, so a concurrent change invalidates the cache.
+        let (mut cached, version) = (lock(&self.digest), self.version());
+        cached.take_if(|(of, _)| *of != version);
+        let compute = || {
+            let bytes = postcard::to_extend(&*self.assignments(), Vec::new());
+            let bytes = bytes.unwrap_or_else(|_| unreachable!("postcard encodes every assignment"));
+            (version, CRC.checksum(&bytes).to_le_bytes())
+        };
+        cached.get_or_insert_with(compute).1
     }
 
     /// Divides `slots` by owner. The slots in transit to a group are listed apart, with `true`.

@@ -146,7 +146,7 @@ impl Inspect {
     /// Encodes [`Inspect::SlotTable`], followed by the digest of `known`. A node with an equal
     /// table replies with no assignments. An earlier version ignores the digest.
     pub(crate) fn slot_table_unless(known: &SlotTable) -> Bytes {
-        [&Self::SlotTable.encode()[..], &digest(known)].concat().into()
+        [&Self::SlotTable.encode()[..], &known.digest()].concat().into()
     }
 
     /// Merges a reply to [`Inspect::SlotTable`] into `table`. Returns whether it was one.
@@ -154,13 +154,6 @@ impl Inspect {
         let Some(Answer::Bulk(json)) = Answer::decode(reply) else { return false };
         serde_json::from_slice::<Vec<Assignment>>(json).map(|all| table.merge(&all)).is_ok()
     }
-}
-
-fn digest(table: &SlotTable) -> [u8; 8] {
-    static CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
-    let mut bytes = Vec::new();
-    put_value(&mut bytes, &*table.assignments());
-    CRC.checksum(&bytes).to_le_bytes()
 }
 
 /// What the replicas of a node publish about ownership.
@@ -281,7 +274,7 @@ impl Kv {
         let json = match query {
             Inspect::Ownership => serde_json::to_vec(&self.ownership()),
             Inspect::SlotTable => match &self.node {
-                Some(node) if !known.is_empty() && known == digest(&node.table) => Ok("[]".into()),
+                Some(node) if !known.is_empty() && known == node.table.digest() => Ok("[]".into()),
                 Some(node) => serde_json::to_vec(&*node.table.assignments()),
                 None => serde_json::to_vec(&self.assignments()),
             },
