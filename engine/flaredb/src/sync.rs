@@ -10,9 +10,20 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 pub(crate) struct Striped<T>([Stripe<T>; 64]);
 
+/// A value that shares no cache line with its neighbours.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Stripe<T>(Mutex<T>);
+pub(crate) struct CacheAligned<T>(pub(crate) T);
+
+impl<T> std::ops::Deref for CacheAligned<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+type Stripe<T> = CacheAligned<Mutex<T>>;
 
 impl<T: Default> Default for Striped<T> {
     fn default() -> Self {

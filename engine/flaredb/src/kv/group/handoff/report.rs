@@ -17,7 +17,7 @@ use crate::kv::group::distributed::TransactionTotals;
 use crate::kv::partition::databases::DatabaseTotals;
 use crate::kv::partition::tracker::tracked;
 use crate::slots::{Assignment, SlotMap, SlotRange, SlotSet, SlotTable, slot_of};
-use crate::sync::{Striped, lock};
+use crate::sync::{CacheAligned, Striped, lock};
 
 /// Keys that one page of [`Inspect::SlotBytes`] examines.
 const PAGE_KEYS: usize = 4096;
@@ -159,7 +159,7 @@ impl Inspect {
 /// What the replicas of a node publish about ownership.
 #[derive(Debug)]
 pub(crate) struct NodeOwnership {
-    table: SlotTable,
+    table: CacheAligned<SlotTable>,
     /// The replicas that are busy with a handoff or retired, by group number.
     active: Mutex<BTreeMap<u64, Weak<Ownership>>>,
     transactions: TransactionTotals,
@@ -178,7 +178,7 @@ pub(crate) struct NodeOwnership {
 impl NodeOwnership {
     pub(crate) fn new(initial: SlotMap) -> Self {
         Self {
-            table: SlotTable::new(initial),
+            table: CacheAligned(SlotTable::new(initial)),
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
             has_collections: AtomicBool::new(false),
