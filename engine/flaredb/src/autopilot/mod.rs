@@ -160,6 +160,15 @@ impl Autopilot {
         }
     }
 
+    /// For the simulator: returns whether `op` is a heartbeat of `node` that carries a report.
+    #[cfg(feature = "planted-bugs")]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_report(node: engine::NodeId, op: &Op) -> bool {
+        let empty = Register::heartbeat(node, &[]);
+        matches!(op, Op::Read(query) if query.len() > empty.len() && query.starts_with(&empty))
+    }
+
     fn due_at(&self, now_ms: u64) -> u64 {
         let interval = match self.record.1.is_active() {
             false => OFF_INTERVAL_MS,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::bare::RequestOptions;
 use engine::{AdminOp, GroupId, Index, NodeId, Op, Outcome};
-use flaredb::autopilot::Record;
+use flaredb::autopilot::{Autopilot, Record};
 
 use super::host::Caller;
 use super::{Count, ReshardEvent, STARTUP};
@@ -40,9 +40,6 @@ const SECOND: Nanos = 1000 * NANOS_PER_MS;
 const GRACE: Nanos = 5 * SECOND;
 /// The autopilot has settled when its record is unchanged for this long.
 const QUIET: Nanos = 5 * SECOND;
-/// The operation of a heartbeat, and its size without a report.
-const HEARTBEAT: u8 = 27;
-const EMPTY_HEARTBEAT_BYTES: usize = 11;
 
 /// What the run waits for after healing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,8 +127,7 @@ impl Cluster {
                 Op::Read(_) => format!("node {} autopilot {ticket}: read group {group}", node + 1),
                 op => format!("node {} autopilot {ticket}: group {group} {op:?}", node + 1),
             });
-            let is_report = |it: &[u8]| it.len() > EMPTY_HEARTBEAT_BYTES && it[1] == HEARTBEAT;
-            let has_report = matches!(&op, Op::Read(query) if is_report(query));
+            let has_report = Autopilot::is_report(NodeId(node as u64 + 1), &op);
             let reported_at = has_report.then_some(self.now);
             // A write or a step may take effect long after it was planned.
             let is_read = matches!(&op, Op::Read(_)) || op == Op::Admin(AdminOp::Groups.into());
