@@ -76,6 +76,8 @@ pub enum Plant {
     VoteDiffersFromCommit,
     /// An early lock that arrives after its transaction has ended is never released.
     LateLockKept,
+    /// A slot table keeps its cached digest after a change.
+    StaleTableDigest,
 }
 
 /// A deliberate bug in the autopilot.
@@ -92,6 +94,8 @@ pub enum AutopilotPlant {
     EndlessRebalancing,
     /// A node counts as dead as soon as it is absent.
     GraceIgnored,
+    /// The decoder of a compact report swaps the outgoing voters and the learners.
+    MemberListsSwapped,
 }
 
 /// A deliberate bug that the simulator's collection workload must detect.

@@ -4,6 +4,7 @@ use engine::{AdminStep, ConfState, GroupId, GroupReport, Index, NodeId, PeerRepo
 use serde::{Deserialize, Serialize};
 
 use super::message::Report;
+use crate::plant::AutopilotPlant;
 
 /// The command version that every node needs before compact reports are sent.
 const COMPACT_VERSION: u8 = 14;
@@ -51,7 +52,10 @@ impl Row {
         }
     }
 
-    fn expand(self) -> GroupReport {
+    fn expand(mut self) -> GroupReport {
+        if AutopilotPlant::MemberListsSwapped.is_enabled() {
+            self.members.swap(1, 2);
+        }
         let index = |back| Index(self.last.wrapping_sub(back));
         let [leads, established, stopped, auto_leave] = [1, 2, 4, 8].map(|it| self.flags & it != 0);
         let [voters, voters_outgoing, learners, learners_next] =

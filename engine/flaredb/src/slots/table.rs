@@ -10,6 +10,7 @@ use engine::{GROUP_NUMBER_MAX, GroupId};
 use serde::{Deserialize, Serialize};
 
 use super::{SLOTS, SlotMap, SlotRange, SlotSet};
+use crate::plant::Plant;
 use crate::sync::lock;
 
 /// A range of slots and the group that owns it.
@@ -186,7 +187,7 @@ impl SlotTable {
         static CRC: crc::Crc<u64> = crc::Crc::<u64>::new(&crc::CRC_64_XZ);
         // The version is read before the assignments, so a concurrent change invalidates the cache.
         let (mut cached, version) = (lock(&self.digest), self.version());
-        cached.take_if(|(of, _)| *of != version);
+        cached.take_if(|(of, _)| *of != version && !Plant::StaleTableDigest.is_enabled());
         let compute = || {
             let bytes = postcard::to_extend(&*self.assignments(), Vec::new());
             let bytes = bytes.unwrap_or_else(|_| unreachable!("postcard encodes every assignment"));

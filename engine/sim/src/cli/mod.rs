@@ -52,7 +52,8 @@ impl Bug {
 
     fn needs_transactions(self) -> bool {
         match self {
-            // The bugs in transactions follow those in handoffs.
+            Self::Reshard(ReshardPlant::StaleTableDigest) => false,
+            // The bugs in transactions follow the other bugs in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) | Self::Script(_) => true,
             Self::Base(_)

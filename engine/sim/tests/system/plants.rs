@@ -106,6 +106,7 @@ fn handoff_bugs_are_found() {
         (ReshardPlant::LeftoversRevive, "Equal Contents"),
         (ReshardPlant::ReroutedWriteOvertaken, "Pipeline Order"),
         (ReshardPlant::NewGroupOwnsAllSlots, "One Owner"),
+        (ReshardPlant::StaleTableDigest, "Tables Agree"),
     ] {
         let mut scenario = Scenario::default();
         scenario.reshard_plant = Some(plant);
@@ -218,6 +219,11 @@ fn unsafe_changes_are_found() {
 #[test]
 fn endless_rebalancing_is_found() {
     assert_found_in_autopilot(AutopilotPlant::EndlessRebalancing, "Autopilot Settles");
+}
+
+#[test]
+fn a_misread_compact_report_is_found() {
+    assert_found_in_autopilot(AutopilotPlant::MemberListsSwapped, "Dead Node Replaced");
 }
 
 #[test]
