@@ -47,6 +47,8 @@ pub enum DegradedPlant {
     NoRelays,
     /// Lost segments are not counted.
     LossNotMeasured,
+    /// The bitmap of relay targets in a health report is off by one.
+    RelayBitmapShifted,
 }
 
 impl DegradedPlant {
@@ -147,7 +149,13 @@ impl Cluster {
         let reports = with_shard(host, host.view.node(), self.plant, effect, |shard, io| {
             shard.check_health(now, |id| segments.get(&id).copied(), io)
         });
-        reports.into_iter().for_each(|(id, report)| host.lanes.push_report(id, report));
+        for (id, mut report) in reports {
+            let is_planted = plant == Some(DegradedPlant::RelayBitmapShifted);
+            if let Some(bitmap) = report.last_chunk_mut().filter(|_| is_planted) {
+                *bitmap = (u64::from_le_bytes(*bitmap) >> 1).to_le_bytes();
+            }
+            host.lanes.push_report(id, report);
+        }
         if plant != Some(DegradedPlant::NoRelays) {
             let closed = host.lanes.check_paths(host.shard.monitor(), clock, &mut self.wire());
             closed.into_iter().for_each(|peer| host.lane_down(peer));

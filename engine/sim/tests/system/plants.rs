@@ -310,6 +310,7 @@ fn bugs_under_lasting_faults_are_found() {
         (DegradedPlant::FlappingBalancer, "Stable Leaders"),
         (DegradedPlant::NoRelays, "Reachable Leaders Serve"),
         (DegradedPlant::LossNotMeasured, "Impaired Nodes Do Not Lead"),
+        (DegradedPlant::RelayBitmapShifted, "Reachable Leaders Serve"),
     ] {
         let mut scenario = Scenario::default();
         scenario.degraded_plant = Some(plant);
