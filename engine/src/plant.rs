@@ -65,6 +65,8 @@ pub enum Plant {
     LateLockKept,
     /// The balancer gives leaders to a shard with a higher penalty, which returns them.
     FlappingBalancer,
+    /// A change of the node table is never sent to a peer whose queue was full.
+    RefusedNodeChangeLost,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -3,6 +3,8 @@
 //! A run without another workload has one lasting fault, and is judged while the fault is there.
 //! The other runs add the health checks and relays to their usual faults.
 
+mod node_table;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -25,6 +27,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
      close to a quorum.",
     "Impaired Nodes Do Not Lead: By then, a node with a slow disk or packet loss leads no group.",
     "Stable Leaders: Leaders then stay in place. Equally slow disks move none at all.",
+    "Node Tables Agree: Healthy nodes with a working link have equal node tables 2 s after a \
+     change. At the end, all nodes do.",
 ];
 
 const SECOND: Nanos = 1000 * NANOS_PER_MS;
@@ -49,11 +53,21 @@ pub enum DegradedPlant {
     LossNotMeasured,
     /// The bitmap of relay targets in a health report is off by one.
     RelayBitmapShifted,
+    /// A change of the node table is never sent to a peer whose queue was full.
+    RefusedNodeChangeLost,
 }
 
 impl DegradedPlant {
     /// The seed budget: a seed in `0..SEEDS` must detect each bug.
     pub const SEEDS: u64 = 100;
+
+    pub(crate) fn in_engine(self) -> Option<engine::plant::Plant> {
+        match self {
+            Self::FlappingBalancer => Some(engine::plant::Plant::FlappingBalancer),
+            Self::RefusedNodeChangeLost => Some(engine::plant::Plant::RefusedNodeChangeLost),
+            Self::NoRelays | Self::LossNotMeasured | Self::RelayBitmapShifted => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +77,15 @@ enum LastingFault {
     HungDisk(usize),
     PacketLoss(usize),
     AllDisksSlow,
+}
+
+impl LastingFault {
+    fn impaired_node(self) -> Option<usize> {
+        match self {
+            Self::CutLinks | Self::AllDisksSlow => None,
+            Self::SlowDisk(node) | Self::HungDisk(node) | Self::PacketLoss(node) => Some(node),
+        }
+    }
 }
 
 /// A write that one node sends to one group.
@@ -185,6 +208,7 @@ impl Cluster {
         if fault == LastingFault::AllDisksSlow {
             self.groups().into_iter().for_each(|group| self.check_stable(group, 0));
         }
+        self.change_node_table();
     }
 
     /// Returns when the disk of a shard completes its writes, if it hangs now.
@@ -210,12 +234,9 @@ impl Cluster {
             // Slower clients might send some group no request after the fault ends.
             self.plan.think_ms = 40;
         }
-        let impaired = match fault {
-            LastingFault::CutLinks | LastingFault::AllDisksSlow => None,
-            LastingFault::SlowDisk(node)
-            | LastingFault::HungDisk(node)
-            | LastingFault::PacketLoss(node) => Some(node),
-        };
+        self.hold(self.check_node_tables());
+        self.change_node_table();
+        let impaired = fault.impaired_node();
         for group in self.groups() {
             let is_uniform = fault == LastingFault::AllDisksSlow;
             self.check_stable(group, if is_uniform { 0 } else { LATE_ELECTIONS_MAX });

@@ -27,6 +27,7 @@ impl Cluster {
         }
         broken.extend(self.disagreements());
         broken.extend(self.unwanted());
+        broken.extend(self.check_node_tables().err());
         broken.extend(match self.plan.reshard {
             Some(_) => self.judge_reshard().err(),
             None => self.undelivered_mail().err(),

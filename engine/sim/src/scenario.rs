@@ -218,8 +218,8 @@ impl Scenario {
         if let Some(plant) = self.stall_plant.and_then(crate::StallPlant::in_engine) {
             engine::plant::set(Some(plant));
         }
-        if self.degraded_plant == Some(crate::DegradedPlant::FlappingBalancer) {
-            engine::plant::set(Some(engine::plant::Plant::FlappingBalancer));
+        if let Some(plant) = self.degraded_plant.and_then(crate::DegradedPlant::in_engine) {
+            engine::plant::set(Some(plant));
         }
         if let Some(plant) = self.disk_plant {
             engine::plant::set(Some(plant.in_engine()));

@@ -69,6 +69,7 @@ impl Cluster {
             let replies = host.lanes.repeated_replies();
             replies.for_each(|(peer, reply)| host.shard.step_peer_shard(peer, reply));
         }
+        self.broadcast_node_changes(&mut host, own);
         host.flush_repair();
         let stopped = host.shard.has_failed();
         self.nodes[place].host = Some(host);
@@ -216,6 +217,9 @@ impl Cluster {
             host.shard.monitor().connected((peer.node(), peer.shard()), reports, is_relayed);
             let lanes = &host.lanes;
             host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
+            if peer.shard() == 0 {
+                host.shard.send_node_updates(peer.node());
+            }
             host.shard.greet_peer_shard(peer);
             host.shard.open_repair(peer.node(), true);
         }

@@ -72,14 +72,9 @@ impl Host {
             self.work.resend_nodes |= full;
         }
         // Send before closing connections, so that a removed node learns of its removal.
-        let updates = self.shard.take_node_changes();
-        for peer in self.peers.up() {
-            for update in &updates {
-                if !self.peers.push_note(peer, |shard| update.is_for(shard), || update.encode()) {
-                    self.shard.send_node_updates(peer);
-                }
-            }
-        }
+        self.shard.broadcast_node_changes(self.peers.up(), |peer, update| {
+            self.peers.push_note(peer, |shard| update.is_for(shard), || update.encode())
+        });
         self.peers.flush(self.work.now, &mut self.sockets, &self.metrics);
         self.take_nodes(&nodes);
     }

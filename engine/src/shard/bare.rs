@@ -4,6 +4,8 @@
 //! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
 mod disk;
+#[cfg(feature = "planted-bugs")]
+mod node_table;
 mod peer_shards;
 mod repair;
 mod stalls;

@@ -311,6 +311,7 @@ fn bugs_under_lasting_faults_are_found() {
         (DegradedPlant::NoRelays, "Reachable Leaders Serve"),
         (DegradedPlant::LossNotMeasured, "Impaired Nodes Do Not Lead"),
         (DegradedPlant::RelayBitmapShifted, "Reachable Leaders Serve"),
+        (DegradedPlant::RefusedNodeChangeLost, "Node Tables Agree"),
     ] {
         let mut scenario = Scenario::default();
         scenario.degraded_plant = Some(plant);

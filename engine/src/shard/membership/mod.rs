@@ -38,6 +38,7 @@ use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 use crate::api::view::NodeSpec;
+use crate::plant::Plant;
 
 /// Maximum node records in one control message.
 const RECORDS_PER_MESSAGE: usize = 512;
@@ -155,6 +156,23 @@ impl<S: Storage> Shard<S> {
     /// Takes the node records that have changed since the last call, as control messages.
     pub(crate) fn take_node_changes(&mut self) -> Vec<ControlMessage> {
         node_messages(&std::mem::take(&mut self.membership.node_changes))
+    }
+
+    /// Offers the changed node records to `send` for each peer. If it returns false, the whole
+    /// table is queued for that peer.
+    pub(crate) fn broadcast_node_changes(
+        &mut self,
+        peers: impl IntoIterator<Item = NodeId>,
+        mut send: impl FnMut(NodeId, &ControlMessage) -> bool,
+    ) {
+        let updates = self.take_node_changes();
+        for peer in peers {
+            for update in &updates {
+                if !send(peer, update) && !Plant::RefusedNodeChangeLost.is_enabled() {
+                    self.send_node_updates(peer);
+                }
+            }
+        }
     }
 
     /// Queues all node records that differ from the configuration for `peer`.
