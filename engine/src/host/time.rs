@@ -32,6 +32,7 @@ impl Host {
             self.run_timers(Instant::now());
         }
         self.work.recent_turns = RECENT_TURNS_MAX.min(self.work.recent_turns + 1);
+        // A handshake that is refused may already have replaced other connections.
         self.report_lost_peers();
     }
 
