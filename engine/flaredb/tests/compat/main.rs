@@ -7,5 +7,6 @@ mod commands;
 mod common;
 mod data;
 mod interface;
+mod reference;
 #[path = "../support/mod.rs"]
 mod support;
