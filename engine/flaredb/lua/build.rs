@@ -1,4 +1,4 @@
-//! Compiles Lua 5.1.5 from the `lua-src` crate, with two patches. See decision 0122.
+//! Compiles Lua 5.1.5 from the `lua-src` crate, with two patches. See decision 0118.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

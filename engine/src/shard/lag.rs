@@ -1,7 +1,7 @@
 //! Keeps leadership away from a *lagging* replica: one with many committed entries left to apply.
 //!
 //! Such a replica declines transfers. It still campaigns, because its log may be the only one that
-//! can win, and then offers leadership to its followers in turn. See decision 0144.
+//! can win, and then offers leadership to its followers in turn. See decision 0034.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Moves leadership away from a replica that is replaying its log or shutting down. See decision
-//! 0144.
+//! 0034.
 
 use std::cmp::Reverse;
 

@@ -2,7 +2,7 @@
 //! commands leave through [`Host`], and replies are RESP bytes.
 //!
 //! Each thread has one interpreter, created on first use. A script can neither leave state in it
-//! nor exceed its [`Limits`]. See `engine/docs/COMMANDS.md` and decisions 0118 and 0122.
+//! nor exceed its [`Limits`]. See `engine/docs/COMMANDS.md` and decision 0118.
 //!
 //! The crate is internal to `flaredb`, and its API may change in any version.
 //!

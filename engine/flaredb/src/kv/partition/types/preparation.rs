@@ -1,4 +1,4 @@
-//! Computes a large removal in steps, before its entry is applied. See decision 0143.
+//! Computes a large removal in steps, before its entry is applied. See decision 0142.
 //!
 //! The result is only a cache. A replica that applies the entry without it reaches the same state.
 
