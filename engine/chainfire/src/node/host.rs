@@ -44,7 +44,7 @@ use super::snapshots::{
     SNAPSHOT_POLL_INTERVAL, SnapshotEvent, SnapshotFile, SnapshotJob, SnapshotSchedule, Snapshots,
 };
 use super::state_files::{StateFiles, Wait};
-use super::state_machine::StateMachine;
+use super::state_machine::{StateMachine, query};
 use super::status::{NodeStatus, StatusPublisher};
 use super::transport::{Inbound, Transport, own_hello};
 use busy::Stalls;
@@ -452,11 +452,12 @@ impl<M: StateMachine> Host<M> {
         let machine = self.replica.machine();
         for id in all {
             let mut names = Vec::from_iter(self.host_names.get(&id).cloned());
-            names.extend(machine.host_names(id));
+            names.extend(query("host_names", || machine.host_names(id)).unwrap_or_default());
             names.dedup();
             self.io.transport.set_peer_names(id, names);
             // Either address may be stale, so both are tried.
-            let known = [self.config.members.get(&id).copied(), machine.address(id)];
+            let stored = query("address", || machine.address(id)).flatten();
+            let known = [self.config.members.get(&id).copied(), stored];
             known
                 .into_iter()
                 .flatten()

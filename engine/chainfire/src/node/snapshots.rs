@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use wal::snapshot::{FileError, FileReader};
 
 use super::export::{SnapshotExport, write_snapshot};
-use super::state_machine::{RestoreError, StateMachine};
+use super::state_machine::{RestoreError, StateMachine, query};
 
 /// Bytes written between syncs, which bounds the disk backlog that a snapshot causes.
 const FLUSH_BYTES: usize = 4 << 20;
@@ -211,13 +211,13 @@ impl SnapshotJob {
     /// Produces chunks until the queue is full or the snapshot is complete.
     pub(crate) fn advance(&mut self, machine: &mut impl StateMachine) {
         let mut more = true;
-        while let Some(permit) = self.chunks.as_ref().and_then(|chunks| chunks.try_reserve().ok()) {
-            let chunk;
-            (chunk, more) = next_chunk(machine);
-            self.bytes += chunk.len() as u64;
-            permit.send(Some(chunk));
-            if !more {
-                break;
+        while let Some(chunks) = self.chunks.as_ref().filter(|it| more && it.capacity() > 0) {
+            let next = query("snapshot_piece", || next_chunk(machine));
+            let Some((chunk, has_more)) = next else { return self.abort() };
+            (self.bytes, more) = (self.bytes + chunk.len() as u64, has_more);
+            // There is room and no other sender, so this fails only if the writer has ended.
+            if chunks.try_send(Some(chunk)).is_err() {
+                return self.abort();
             }
         }
         if let Some(chunks) = self.chunks.take_if(|_| !more) {

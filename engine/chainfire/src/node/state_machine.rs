@@ -1,6 +1,7 @@
 //! The trait that an application implements to be replicated.
 
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use raft_core::{LogId, NodeId};
@@ -8,7 +9,8 @@ use raft_core::{LogId, NodeId};
 /// A replicated state machine. Every member has one instance.
 ///
 /// Only [`apply`](Self::apply) is required. Implement the snapshot methods too, to let the log be
-/// compacted. Methods block the node's thread, so keep them short.
+/// compacted. Methods block the node's thread, so keep them short. A panic while a snapshot is
+/// taken or an address is looked up fails only that operation.
 ///
 /// # Determinism
 /// `apply` receives the same commands in the same order on every member, and must produce the same
@@ -89,3 +91,9 @@ pub trait StateMachine: Send + 'static {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot restore the snapshot: {0}")]
 pub struct RestoreError(pub &'static str);
+
+/// Calls a method that changes nothing. Returns `None` if it panics.
+pub(super) fn query<T>(method: &str, call: impl FnOnce() -> T) -> Option<T> {
+    let log = |_: &_| tracing::error!(method, "the state machine panicked; the node continues");
+    catch_unwind(AssertUnwindSafe(call)).inspect_err(log).ok()
+}

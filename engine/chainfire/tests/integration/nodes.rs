@@ -188,6 +188,42 @@ async fn a_panic_ends_the_call_that_looks_and_the_node_that_applies() {
     assert_eq!(node.propose("x").await, Err(WriteError::Stopped));
 }
 
+/// Counts its snapshots, of which the first two panic.
+struct FailingSnapshots(u8);
+
+impl StateMachine for FailingSnapshots {
+    type Reply = ();
+
+    fn apply(&mut self, _: LogId, _: &Bytes) {}
+
+    fn host_names(&self, _: NodeId) -> Vec<String> {
+        panic!("no names");
+    }
+
+    fn begin_snapshot(&mut self) -> bool {
+        self.0 += 1;
+        assert_ne!(self.0, 1);
+        true
+    }
+
+    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
+        assert_ne!(self.0, 2);
+        piece.push(0);
+        false
+    }
+}
+
+#[tokio::test]
+async fn a_panic_in_a_snapshot_or_a_lookup_does_not_stop_the_node() {
+    let (dir, members) = (temp_dir(), members(1));
+    let node = RaftNode::start(config(1, &members, dir.path()), || FailingSnapshots(0));
+    let node = node.await.unwrap();
+    for succeeds in [false, false, true] {
+        node.propose("x").await.unwrap();
+        assert_eq!(node.snapshot().await.is_some(), succeeds);
+    }
+}
+
 /// Its snapshots go on until they may end.
 struct Slow(Arc<Semaphore>, Arc<AtomicBool>);
 
