@@ -120,6 +120,7 @@ fn begun_by(step: &Step, seen: &Seen) -> Vec<(NodeId, NodeId)> {
 mod tests {
     use super::*;
     use crate::placement::goals::Goal;
+    use crate::placement::joins::Joins;
     use raft_core::{ConfState, Index};
 
     use crate::api::report::{GroupReport, PeerReport};
@@ -173,6 +174,22 @@ mod tests {
         let round = conductor.round(&seen);
         let begun: Vec<u64> = round.steps.iter().map(|(group, _)| group.0).collect();
         assert_eq!((begun, round.waiting.len()), (vec![2, 3], 4));
+    }
+
+    #[test]
+    fn quick_transfers_allow_more_at_once_and_a_slow_one_ends_that() {
+        let mut seen = BTreeMap::from_iter((1..=6).map(|id| group(id, 1, None)));
+        seen.extend([group(9, 2, Some(5))]);
+        let (mut joins, mut conductor) = (Joins::default(), wanted(6, &[1, 2, 3, 4]));
+        // The first two have become voters.
+        for (id, node) in [(1, 3), (2, 3), (9, 5)] {
+            joins.note_created(GroupId(id), NodeId(node));
+        }
+        let begun = Vec::from_iter((0..11).map(|_| {
+            conductor.set_extra_width(joins.update_width(&seen));
+            conductor.round(&seen).steps.len()
+        }));
+        assert_eq!(begun[9..], [3, 1]);
     }
 
     #[test]

@@ -26,6 +26,15 @@ fn on_disk_state_machines_break_no_invariant() {
 }
 
 #[test]
+fn a_healthy_majority_serves_through_state_machine_faults() {
+    let mut scenario = Scenario::default();
+    scenario.machine_faults = true;
+    for seed in 5..9 {
+        assert_eq!(scenario.run(seed).report.failure, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn stalls_and_short_slices_break_no_invariant() {
     let leases = Scenario::from(Options { leases: true, ..Options::default() });
     let (messaging, combined) = (leases.with_messaging(true), Scenario::default().combined());

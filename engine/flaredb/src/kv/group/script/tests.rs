@@ -237,6 +237,17 @@ fn a_rollback_counts_the_keys_of_released_slots_again() {
 }
 
 #[test]
+fn a_panic_during_an_evaluation_leaves_the_state_not_intact() {
+    let mut kv = kv();
+    evaluate(&mut kv, &[request(&call("", &[set(b"{t}", b"v", Life::Forever, NOW)]))], NOW);
+    assert_eq!(kv.is_intact(), Some(true));
+    let invalid = ScriptCall { keys: vec![b"{t}"], args: vec![b""], ..ScriptCall::default() };
+    let run = || evaluate(&mut kv, &[request(&invalid.encode())], NOW);
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).is_err());
+    assert_eq!(kv.is_intact(), Some(false));
+}
+
+#[test]
 fn a_session_caches_a_result_but_not_a_conflict() {
     let call = call("", &[Write::Add { key: b"{t}", delta: 1 }.encode(NOW)]);
     let once = request(&Write::Once { session: 9, write: 1, first: 1, entry: &call }.encode(NOW));
