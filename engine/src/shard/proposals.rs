@@ -83,7 +83,7 @@ impl<S: Storage> Shard<S> {
         if let Some(error) = self.order_violation(group, &to) {
             return self.reject(group, to, error, io);
         }
-        if self.disk.is_enabled() && self.is_disk_machine_busy(group) {
+        if self.disk.is_enabled() && self.refuses_disk_request(group, &op) {
             return self.refuse(group, to, BUSY_RETRY, io);
         }
         let unix_ms = self.unix_ms;

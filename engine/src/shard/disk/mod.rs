@@ -82,6 +82,10 @@ pub(super) struct DiskMachines {
     /// The size of the entries in all queues, and the limit of one queue.
     unapplied_bytes: usize,
     queue_bytes_max: usize,
+    /// The logs of the leaders have exceeded the shard's budget at the last count.
+    has_full_logs: bool,
+    /// The size of the writes since that count.
+    uncounted_bytes: usize,
     /// The groups for which Raft delivers no entries, because their queues are full.
     paused: BTreeSet<GroupId>,
     /// The groups that may have a task, an export, a snapshot file or a recent failure.
@@ -367,6 +371,9 @@ impl<S: Storage> Shard<S> {
             return;
         }
         self.disk.next_check = self.after_timeouts(1);
+        if self.disk.has_full_logs {
+            self.count_leader_logs();
+        }
         self.check_pool();
         for group in std::mem::take(&mut self.disk.watched) {
             let Some(disk) = self.disk.replicas.get_mut(&group) else { continue };

@@ -9,7 +9,7 @@ use super::task::Job;
 use super::{DiskMachines, insert_once};
 use crate::api::apply_batch::Replies;
 use crate::api::reply::ReplyTo;
-use crate::api::request::RequestError;
+use crate::api::request::{Op, RequestError};
 use crate::shard::persist::weight;
 use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
@@ -92,10 +92,13 @@ impl DiskMachines {
         self.queue_bytes_max = bytes;
     }
 
+    fn shard_budget(&self) -> usize {
+        self.queue_bytes_max.saturating_mul(SHARD_QUEUES)
+    }
+
     /// Returns the size above which a queue is full: half of what remains of the shard's budget.
     fn queue_limit(&self) -> usize {
-        let budget = self.queue_bytes_max.saturating_mul(SHARD_QUEUES);
-        (budget.saturating_sub(self.unapplied_bytes) / 2)
+        (self.shard_budget().saturating_sub(self.unapplied_bytes) / 2)
             .max(QUEUE_BYTES_MIN)
             .min(self.queue_bytes_max)
     }
@@ -107,6 +110,33 @@ impl DiskMachines {
 }
 
 impl<S: Storage> Shard<S> {
+    /// Whether a leader must refuse a request. While the state machines of its followers are blocked,
+    /// its entries stay uncommitted, so those have a budget too.
+    #[inline(never)]
+    pub(in crate::shard) fn refuses_disk_request(&mut self, group: GroupId, op: &Op) -> bool {
+        if let Op::Write(command) = op {
+            self.disk.uncounted_bytes += command.len();
+            if self.disk.uncounted_bytes > self.disk.queue_bytes_max {
+                self.count_leader_logs();
+            }
+            if self.disk.has_full_logs && self.cached_log_bytes(group) > QUEUE_BYTES_MIN {
+                return true;
+            }
+        }
+        self.is_disk_machine_busy(group)
+    }
+
+    fn cached_log_bytes(&self, group: GroupId) -> usize {
+        self.raft.replica(group).map_or(0, |core| core.cached_log_bytes())
+    }
+
+    #[cold]
+    pub(super) fn count_leader_logs(&mut self) {
+        let logs = self.replicas().filter(|it| it.leading).map(|it| self.cached_log_bytes(it.id));
+        self.disk.has_full_logs = logs.sum::<usize>() > self.disk.shard_budget();
+        self.disk.uncounted_bytes = 0;
+    }
+
     /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
     #[inline(never)]
     pub(in crate::shard) fn is_disk_machine_busy(&self, group: GroupId) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use engine::{AdminError, Limits, Pending, RequestError};
+use engine::{AdminError, Limits, Outcome, Pending, RequestError};
 
 use super::database::{count, count_to, start, start_with, wait_for_counts};
 use super::*;
@@ -41,27 +41,43 @@ fn a_long_queue_is_no_stall() {
     wait_for_counts(&databases[1..=3], total);
 }
 
-#[test]
-fn blocked_groups_share_a_memory_budget() {
-    const QUEUE_BYTES: usize = 512 << 10;
-    const WRITE_BYTES: usize = 16 << 10;
-    let (cluster, databases) = start_with(1, 49, |config| {
+const QUEUE_BYTES: usize = 256 << 10;
+const WRITE_BYTES: usize = 16 << 10;
+/// The budget of a shard, and what each of 24 groups may have beyond it.
+const SHARD_BYTES: usize = 4 * QUEUE_BYTES + 24 * 2 * WRITE_BYTES;
+
+/// Offers 24 MiB to 24 groups that node 1 leads, while `apply` blocks on the last node. Returns the
+/// bytes that were not refused.
+fn accepted_while_blocked(nodes: u64) -> usize {
+    let (cluster, databases) = start_with(nodes, 25, |config| {
         let limits = Limits { log_fill_bytes: QUEUE_BYTES, ..Limits::default() };
         Engine::builder(EngineConfig { limits, ..config })
     });
-    let (client, gate) = (cluster.engine(1).client(), databases[1].block("apply", GroupId(48)));
-    let mut writes = Vec::new();
-    for number in 0..48 * (QUEUE_BYTES / WRITE_BYTES) as u64 {
-        writes.push(client.write(GroupId(1 + number % 48), vec![0; WRITE_BYTES]));
-        if number % 16 == 0 {
-            wait_for("the other group", || client.write(GroupId(49), "").wait());
+    (1..=25).for_each(|group| cluster.make_leader(1, GroupId(group)));
+    let gate = databases[nodes as usize].block("apply", GroupId(24));
+    let (client, mut writes) = (cluster.engine(1).client(), Vec::new());
+    for number in 0..(24 << 20) / WRITE_BYTES as u64 {
+        writes.push(client.write(GroupId(1 + number % 24), vec![0; WRITE_BYTES]));
+        if number % 8 == 0 {
+            wait_for("the other group", || cluster.client(1).write(GroupId(25), "").wait());
         }
     }
     drop(gate);
-    let refused = |it: &_| matches!(it, Err(RequestError::Busy { .. }));
-    let accepted = writes.into_iter().map(Pending::wait).filter(|it| !refused(it)).count();
-    assert!(accepted >= 48);
-    assert!(accepted * WRITE_BYTES <= 4 * QUEUE_BYTES + 48 * 2 * WRITE_BYTES, "{accepted}");
+    let is_refused = |outcome: &Outcome| outcome.as_ref().is_err_and(RequestError::is_retryable);
+    writes.into_iter().map(Pending::wait).filter(|it| !is_refused(it)).count() * WRITE_BYTES
+}
+
+#[test]
+fn blocked_leaders_share_a_memory_budget() {
+    let bytes = accepted_while_blocked(1);
+    assert!((QUEUE_BYTES..=SHARD_BYTES).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn blocked_followers_and_their_leaders_have_memory_budgets() {
+    // The follower's queues and logs, and the leader's logs.
+    let bytes = accepted_while_blocked(2);
+    assert!((QUEUE_BYTES..=3 * SHARD_BYTES).contains(&bytes), "{bytes}");
 }
 
 #[test]
