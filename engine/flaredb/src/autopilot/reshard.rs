@@ -87,8 +87,10 @@ impl Resharder {
         for id in context.next.abandoned.clone() {
             let (group, seen) = (GroupId(id), observer.seen(GroupId(id)));
             let usage = seen.leader().and_then(|(leader, _)| observer.usage(leader, group));
+            // A dead node may return with the only replica.
             let is_gone = seen.reports.is_empty()
                 && all_accounted_for
+                && context.next.dead.is_empty()
                 && context.has_lasted(Condition::NeverCreated(id), IDLE_MS);
             if is_gone || usage.is_some_and(|usage| !usage.slots.is_empty() && !usage.is_busy) {
                 context.next.abandoned.remove(&id);

@@ -71,3 +71,11 @@ fn leaders_stay_on_equally_slow_disks_with_long_queues() {
         assert_eq!(scenario.run(seed).report.failure, None, "seed {seed}");
     }
 }
+
+/// The autopilot forgot a failed split whose only replica was on a dead node, which then returned.
+#[test]
+fn the_group_of_a_failed_split_is_removed_when_its_node_returns() {
+    let mut scenario = Scenario::default();
+    scenario.autopilot = true;
+    assert_eq!(scenario.run(1275).report.failure, None);
+}
