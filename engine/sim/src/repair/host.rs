@@ -58,7 +58,7 @@ impl Cluster {
         host.shard.enable_repair(Arc::clone(running), true);
         let is_here = |group| self.plan.place_of(shard.node, group) == place;
         self.repair.tainted.retain(|(node, group)| {
-            *node != shard.node || !is_here(*group) || host.shard.raft().replica(*group).is_some()
+            *node != shard.node || !is_here(*group) || host.shard.machine(*group).is_some()
         });
     }
 
