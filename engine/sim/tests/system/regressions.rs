@@ -79,3 +79,11 @@ fn the_group_of_a_failed_split_is_removed_when_its_node_returns() {
     scenario.autopilot = true;
     assert_eq!(scenario.run(1275).report.failure, None);
 }
+
+/// A leader with a slow database refused requests, so its lag stayed too small to replace it.
+#[test]
+fn a_leader_with_a_slow_database_is_replaced() {
+    let mut scenario = Scenario::default();
+    scenario.machine_faults = true;
+    assert_eq!(scenario.run(104).report.failure, None);
+}

@@ -55,6 +55,8 @@ struct DiskReplica {
     /// A restart would restore the state again, so its snapshot files and its log must stay.
     lacks_checkpoint: bool,
     lacks_summary: bool,
+    /// Rises at each check at which the replica lags, and falls at the others.
+    slow_checks: u8,
     /// The reads that have failed since the last one succeeded.
     failed_reads: u8,
     /// The tasks of exports that have stalled.
@@ -389,6 +391,7 @@ impl<S: Storage> Shard<S> {
             if disk.task.is_some()
                 || disk.export.is_some()
                 || may_delete
+                || disk.slow_checks > 0
                 || self.now < disk.suspect_until
             {
                 self.disk.watch(group);

@@ -15,7 +15,7 @@ use crate::shard::{Effects, Shard, earliest};
 pub(crate) const THREADS_MAX: usize = 64;
 
 // These times are in election timeouts.
-/// A task stalls after this time, and a leader that lags for as long offers its group.
+/// A task stalls after this time.
 const STALL_TIMEOUTS: u64 = 10;
 /// The same for a task that reads a snapshot, which would block the next leader as well.
 const EXPORT_STALL_TIMEOUTS: u64 = 30;
@@ -27,6 +27,9 @@ const SUSPECT_TIMEOUTS: u64 = 30;
 /// repair or a removal needs the transfer, and all replicas may have the same trouble.
 const INSISTENCE_TIMEOUTS: u64 = 5;
 
+/// A leader offers its group once it has lagged at this many more checks than it has not. Its lag
+/// alone would not show a slow database, because it refuses requests.
+const SLOW_CHECKS_MAX: u8 = 5;
 /// This many failed reads in a row point to the database, rather than to the queries.
 const FAILED_READS_MAX: u8 = 8;
 /// A leadership transfer waits for the target's queue for this fraction of an election timeout.
@@ -189,11 +192,17 @@ impl<S: Storage> Shard<S> {
 
     /// Moves leadership away from a state machine that cannot serve requests.
     pub(super) fn check_stall(&mut self, group: GroupId, io: &mut impl Effects) {
+        let lags = self.disk.lags(&self.disk.replicas[&group], 1, self.now);
         let DiskMachines { replicas, pool, .. } = &mut self.disk;
         let Some(disk) = replicas.get_mut(&group) else { return };
         if let Some(task) = disk.task.as_mut().filter(|it| !pool.has_thread(it.number)) {
             task.since = task.since.max(pool.moved_at);
         }
+        // An export would slow the next leader down as well.
+        disk.slow_checks = match lags && disk.export.is_none() {
+            true => SLOW_CHECKS_MAX.min(disk.slow_checks + 1),
+            false => disk.slow_checks.saturating_sub(1),
+        };
         if disk.failed_reads >= FAILED_READS_MAX {
             disk.failed_reads = 0;
             self.suspect_machine(group, "all recent reads failed");
@@ -201,15 +210,14 @@ impl<S: Storage> Shard<S> {
             self.disk.ping(group);
         }
         let disk = &self.disk.replicas[&group];
-        // An export adds its own time to the lag.
-        let is_slow = disk.export.is_none() && self.disk.lags(disk, STALL_TIMEOUTS, self.now);
+        let is_slow = disk.slow_checks == SLOW_CHECKS_MAX;
         let has_stalled = self.disk.has_stalled(disk, self.now);
         let must_move =
             has_stalled || is_slow || disk.is_restoring || self.now < disk.suspect_until;
         if has_stalled {
             self.fail_disk_requests(group, io);
             self.fail_unqueued_requests(group, io);
-        } else if self.disk.lags(disk, 1, self.now) {
+        } else if lags {
             self.defer_disk_requests(group);
         }
         if must_move && !self.is_transferring(group) && !Plant::UnfitLeaderStays.is_enabled() {
