@@ -80,15 +80,13 @@ impl Cluster {
             replicas.all(|replica| !(1..3).contains(&replica.conf().voters.len()))
         };
         let is_stable = self.lives.coming.is_empty() && self.lives.ending.is_empty();
-        is_stable
-            && self.groups().into_iter().all(is_large)
-            && self.tolerates_loss_while_resharding()
+        is_stable && self.groups().into_iter().all(is_large) && self.new_groups_tolerate_loss()
     }
 
     /// Whether the groups that splits create and merges retire can lose a replica. A founding
     /// member votes only for empty logs until it has received entries. A retired group is no longer
     /// checked for redundancy, but needs its quorum until it is destroyed.
-    fn tolerates_loss_while_resharding(&self) -> bool {
+    fn new_groups_tolerate_loss(&self) -> bool {
         let is_replicated = |group| {
             let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
             self.is_redundant(group)
@@ -96,7 +94,8 @@ impl Cluster {
         };
         let hosts = self.nodes.iter().filter_map(|node| node.host.as_ref());
         let mut hosted = hosts.flat_map(|host| host.shard.raft().groups());
-        self.plan.reshard.is_none()
+        // A state machine that opens slowly also keeps a founding member without entries.
+        self.plan.reshard.is_none() && !self.is_on_disk
             || hosted.all(|group| self.lives.has(group))
                 && self.groups().into_iter().all(is_replicated)
     }
