@@ -83,7 +83,8 @@ impl Node {
             let loss = Loss::choose(now, group).filter(|_| !plan.faults.is_empty());
             terms.insert(group, log.terms(group));
             let spec = GroupSpec { id: group, replicas: begun_with(origin, &config) };
-            if is_on_disk && loss.is_none() {
+            // A disk is replaced at a fixed time, by which every log must have an entry.
+            if is_on_disk && loss.is_none() && (now > 0 || !plan.new_disk) {
                 let files = self.shelf.borrow().readable(group);
                 let opening = shard.open_on_disk(&spec, &storage, if begun { &files } else { &[] });
                 opening.map_err(|error| self.cannot_start(&error))?;
