@@ -55,6 +55,12 @@ impl<S: Storage> RaftCore<S> {
         self.log.held_bytes()
     }
 
+    /// Returns the payload bytes that this leader has proposed and not committed; zero otherwise.
+    #[must_use]
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.lead.uncommitted_bytes
+    }
+
     #[inline(always)]
     fn is_send_due(&self) -> bool {
         let lead = &self.lead;

@@ -84,7 +84,7 @@ pub(super) struct DiskMachines {
     /// The size of the entries in all queues, and the limit of one queue.
     unapplied_bytes: usize,
     queue_bytes_max: usize,
-    /// The logs of the leaders have exceeded the shard's budget at the last count.
+    /// The uncommitted entries have exceeded the shard's budget at the last count.
     has_full_logs: bool,
     /// The size of the writes since that count.
     uncounted_bytes: usize,
@@ -374,7 +374,7 @@ impl<S: Storage> Shard<S> {
         }
         self.disk.next_check = self.after_timeouts(1);
         if self.disk.has_full_logs {
-            self.count_leader_logs();
+            self.count_uncommitted();
         }
         self.check_pool();
         for group in std::mem::take(&mut self.disk.watched) {

@@ -117,22 +117,22 @@ impl<S: Storage> Shard<S> {
         if let Op::Write(command) = op {
             self.disk.uncounted_bytes += command.len();
             if self.disk.uncounted_bytes > self.disk.queue_bytes_max {
-                self.count_leader_logs();
+                self.count_uncommitted();
             }
-            if self.disk.has_full_logs && self.cached_log_bytes(group) > QUEUE_BYTES_MIN {
+            if self.disk.has_full_logs && self.uncommitted_bytes(group) > QUEUE_BYTES_MIN {
                 return true;
             }
         }
         self.is_disk_machine_busy(group)
     }
 
-    fn cached_log_bytes(&self, group: GroupId) -> usize {
-        self.raft.replica(group).map_or(0, |core| core.cached_log_bytes())
+    fn uncommitted_bytes(&self, group: GroupId) -> usize {
+        self.raft.replica(group).map_or(0, |core| core.uncommitted_bytes())
     }
 
     #[cold]
-    pub(super) fn count_leader_logs(&mut self) {
-        let logs = self.replicas().filter(|it| it.leading).map(|it| self.cached_log_bytes(it.id));
+    pub(super) fn count_uncommitted(&mut self) {
+        let logs = self.replicas().filter(|it| it.leading).map(|it| self.uncommitted_bytes(it.id));
         self.disk.has_full_logs = logs.sum::<usize>() > self.disk.shard_budget();
         self.disk.uncounted_bytes = 0;
     }
