@@ -126,8 +126,8 @@ pub trait StateMachine: 'static {
     /// shard like a slow entry.
     fn digest(&self) -> u64;
 
-    /// Called after a [panic](StateMachine#panics) in a method that changes nothing. Returns whether
-    /// no temporary change was left behind; if one was, the replica stops. With `None`, the
+    /// Called after a [panic](StateMachine#panics) in a method that changes nothing. Returns
+    /// whether no temporary change was left behind; if one was, the replica stops. With `None`, the
     /// default, it stops only after `evaluate`, which commonly makes such changes.
     fn is_intact(&self) -> Option<bool> {
         None

@@ -209,7 +209,7 @@ impl DiskMachines {
         replica
     }
 
-    /// Drops the jobs that the task of a stopped replica has left, except those that free resources.
+    /// Drops the remaining jobs of a stopped replica's task, except those that free resources.
     #[cold]
     fn resume_stopped(&mut self, group: GroupId, mut left: VecDeque<Job>) {
         left.retain(|job| matches!(job, Job::EndExport | Job::Destroy));

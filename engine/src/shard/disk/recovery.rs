@@ -143,7 +143,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn note_not_started(&mut self, group: GroupId, cause: &str, remedy: &str) {
-        tracing::error!(%group, cause, "replica not started; other groups are unaffected. {remedy}");
+        tracing::error!(%group, cause, "replica not started; other groups run. {remedy}");
         self.note_fault(group, cause);
     }
 

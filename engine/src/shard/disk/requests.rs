@@ -110,7 +110,7 @@ impl DiskMachines {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Whether a leader must refuse a request. While the state machines of its followers are blocked,
+    /// Whether a leader must refuse a request. While its followers' state machines are blocked,
     /// its entries stay uncommitted, so those have a budget too.
     #[inline(never)]
     pub(in crate::shard) fn refuses_disk_request(&mut self, group: GroupId, op: &Op) -> bool {

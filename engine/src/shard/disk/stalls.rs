@@ -225,7 +225,7 @@ impl<S: Storage> Shard<S> {
             // The followers take turns, because one may decline.
             let turn = self.now.0 / self.disk.timeout_ticks;
             if let Some(&to) = targets.get(turn as usize % targets.len().max(1)) {
-                tracing::warn!(%group, %to, "state machine is slow or failing; offering leadership");
+                tracing::warn!(%group, %to, "state machine is slow or fails; offering leadership");
                 // Cannot fail: this node leads, and the target is another voter.
                 let _ = self.raft.transfer_leader(group, to);
                 self.schedule_lease_renewal(group);
