@@ -210,7 +210,7 @@ impl Host {
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
         }
-        // One release has added both.
+        // Forwarded refusals have no feature bit; release 0.1.1 added them along with this one.
         if !self.peers.supports(node, net::FEATURE_VERSIONS) {
             self.shard.disable_refusals(peer);
         }

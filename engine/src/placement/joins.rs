@@ -21,7 +21,7 @@ struct Join {
     transfer_rounds: u32,
 }
 
-/// The new replicas that are no voters yet.
+/// The new replicas that are not voters yet.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
     pending: BTreeMap<(GroupId, NodeId), Join>,

@@ -104,13 +104,12 @@ impl<S: Storage> Shard<S> {
             _ => None,
         });
         let in_time = writes.enumerate().take_while(|(place, _)| *place == 0 || io.clock() <= end);
-        let mut taken = 0;
-        let mut writes = in_time.map(|(_, command)| command).inspect(|_| taken += 1);
+        let mut writes = in_time.map(|(_, command)| command);
         let mut batch = EvaluationBatch::new(&mut writes, view, unix_ms, bytes_max);
         let is_evaluated = self.panics.query(group, || replica.machine.evaluate(&mut batch));
         let mut replacements = batch.into_replacements().into_iter();
         if is_evaluated.is_none() {
-            return self.fail_evaluation(group, parked, taken, io);
+            return self.fail_evaluation(group, parked, replacements.len(), io);
         }
         let (count, mut newest) = (parked.len(), replica.newest.index);
         for request in parked {

@@ -7,7 +7,7 @@ use super::lock;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
 use crate::shard::disk::catch_failure;
 
-/// The number of the change that stands for all that an earlier run has left unsynced.
+/// The change number of any unsynced writes from before this start.
 pub(super) const FIRST_CHANGE: u64 = 1;
 
 pub(super) struct Database<S> {

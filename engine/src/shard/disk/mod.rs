@@ -211,7 +211,7 @@ impl DiskMachines {
 
     /// Drops the remaining jobs of a stopped replica's task, except those that free resources.
     #[cold]
-    fn resume_stopped(&mut self, group: GroupId, mut left: VecDeque<Job>) {
+    fn requeue_cleanup(&mut self, group: GroupId, mut left: VecDeque<Job>) {
         left.retain(|job| matches!(job, Job::EndExport | Job::Destroy));
         let replica = self.enqueue(group);
         left.append(&mut replica.jobs);
@@ -282,7 +282,7 @@ impl<S: Storage> Shard<S> {
             }
             match task.is_destroyed {
                 true => _ = self.disk.replicas.remove(&group),
-                false => self.disk.resume_stopped(group, task.jobs),
+                false => self.disk.requeue_cleanup(group, task.jobs),
             }
             return;
         };

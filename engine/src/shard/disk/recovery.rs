@@ -111,7 +111,7 @@ impl<S: Storage> Shard<S> {
             Ok(snapshot) => snapshot,
             Err(cause) => {
                 self.allow_rebuild(group);
-                let remedy = "Check the data directory; if the log is lost, repair or replace it";
+                let remedy = "Check the data directory; if the log is lost, repair the replica";
                 let cause = format!("its state machine is ahead of its log: {cause}");
                 return self.note_not_started(group, &cause, remedy);
             }
@@ -143,7 +143,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn note_not_started(&mut self, group: GroupId, cause: &str, remedy: &str) {
-        tracing::error!(%group, cause, "replica not started; other groups run. {remedy}");
+        tracing::error!(%group, cause, "replica not started. {remedy}");
         self.note_fault(group, cause);
     }
 

@@ -263,7 +263,7 @@ impl<S: Storage> Shard<S> {
         };
         let writes = writes.iter().filter_map(|(_, to)| forwarded(to));
         let last_writes = BTreeMap::from_iter(writes.clone().map(|from| (from.session, from.id)));
-        // An origin repeats the other reads if they are lost. These could then see a later write.
+        // A read before a deferred write is deferred too, because its retry could see that write.
         let reads = reads.iter().filter_map(|(_, to)| forwarded(to));
         let reads = reads.filter(|from| last_writes.get(&from.session) > Some(&from.id));
         for from in Vec::from_iter(reads.chain(writes)) {

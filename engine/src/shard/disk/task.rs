@@ -183,7 +183,7 @@ impl Summary {
         })
     }
 
-    /// Whether the summary of this state machine equals that of none.
+    /// Whether the state machine is settled, and has neither a mailbox nor a timer command.
     pub(super) fn is_empty(machine: &impl DiskStateMachine) -> bool {
         machine.mailbox().is_none() && machine.timer_command().is_none() && machine.is_settled()
     }

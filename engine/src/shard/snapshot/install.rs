@@ -99,7 +99,7 @@ impl<S: Storage> Shard<S> {
             };
             let (group, index) = (arrived.group, arrived.meta.last.index);
             let needs_snapshot = self.needs_snapshot(group);
-            // Raft would take the sender for the leader.
+            // A snapshot without a term must not reach Raft, which would follow its sender.
             let is_wanted =
                 |r: &&mut Replica| needs_snapshot || !r.stopped && arrived.term != NO_TERM;
             let Some(replica) = self.replica(group).filter(is_wanted) else {

@@ -130,14 +130,12 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     /// Runs a job that has a task to itself.
     #[cold]
     fn run_other(&mut self, job: Job, slice: Slice) -> MachineResult<Option<Output>> {
-        self.is_summary_stale |= matches!(job, Job::Create { .. } | Job::Restore(_));
         Ok(Some(match job {
             Job::Apply(_) | Job::Read(..) => unreachable!("the caller runs these"),
             Job::Open { has_log } => Output::Opened(self.open(has_log).map(Box::new)),
             Job::Create { is_new_group } => {
                 if is_new_group {
                     self.check_empty()?;
-                    self.is_summary_stale = true;
                 }
                 self.replace(&SnapshotMeta::default()).map(|()| Output::Created)?
             }

@@ -210,6 +210,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     /// Replaces the state with that of a snapshot file. The state at index zero is empty.
     fn replace(&mut self, meta: &SnapshotMeta) -> MachineResult {
+        self.is_summary_stale = true;
         if meta.last.index > Index(0) {
             self.files.verify_snapshot(meta.last.index)?;
         }
