@@ -23,7 +23,7 @@ pub(crate) const INVARIANTS: &[&str] =
 const SECOND: Nanos = 1000 * NANOS_PER_MS;
 const FAULT_AT: Nanos = 4 * SECOND;
 const ROLLBACK_AT: Nanos = 10 * SECOND;
-/// A blocked snapshot keeps its leader for 30 s.
+/// A blocked snapshot keeps its leader for 30 election timeouts.
 const OUTAGE_MAX: Nanos = 40 * SECOND;
 const HEALED_AT: Nanos = ROLLBACK_AT + OUTAGE_MAX + 4 * SECOND;
 /// One in this many reads, digests and snapshots fails on a healthy node.

@@ -260,6 +260,16 @@ impl DiskStateMachine for DiskMachine {
         self.files.inject(Method::Summary).panic_on_failure();
         self.state.mailbox()
     }
+
+    fn timer_command(&self) -> Option<engine::Bytes> {
+        self.files.inject(Method::Summary).panic_on_failure();
+        None
+    }
+
+    fn is_settled(&self) -> bool {
+        self.files.inject(Method::Summary).panic_on_failure();
+        true
+    }
 }
 
 /// The on-disk state machines of a running shard.
