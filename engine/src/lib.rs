@@ -81,6 +81,7 @@ pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
 pub use api::sessions::Sessions;
 pub use api::sessions::client::SessionError;
+pub use api::staging::{Staged, Staging};
 pub use api::state_machine::{Admission, StateMachine};
 pub use api::transactions::{
     Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,

@@ -67,6 +67,10 @@ pub enum Plant {
     FlappingBalancer,
     /// A change of the node table is never sent to a peer whose queue was full.
     RefusedNodeChangeLost,
+    /// A staged command takes effect before its last part.
+    PartialCommandApplied,
+    /// A snapshot does not restore the parts of a command.
+    PartsNotRestored,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -76,6 +76,10 @@ pub enum Plant {
     VoteDiffersFromCommit,
     /// An early lock that arrives after its transaction has ended is never released.
     LateLockKept,
+    /// A staged write takes effect before its last part.
+    PartialCommandApplied,
+    /// A snapshot does not restore the parts of a write.
+    PartsNotRestored,
     /// A slot table keeps its cached digest after a change.
     StaleTableDigest,
 }
@@ -201,6 +205,8 @@ pub fn set(plant: Option<Plant>) {
         Some(Plant::LocksNotRestored) => Some(InEngine::LocksNotRestored),
         Some(Plant::WaitsWithLaterLocks) => Some(InEngine::WaitsWithLaterLocks),
         Some(Plant::LateLockKept) => Some(InEngine::LateLockKept),
+        Some(Plant::PartialCommandApplied) => Some(InEngine::PartialCommandApplied),
+        Some(Plant::PartsNotRestored) => Some(InEngine::PartsNotRestored),
         _ => None,
     });
 }

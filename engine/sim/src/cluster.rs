@@ -108,6 +108,9 @@ impl Cluster {
                 plan.overlap_follower_reads();
             }
         }
+        if scenario.staging {
+            plan.use_staging(&mut rng);
+        }
         let degraded = Degraded::new(scenario, &mut plan, &mut rng);
         let repair = Repair::new(scenario, &mut plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())

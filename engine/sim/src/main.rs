@@ -125,6 +125,9 @@ struct One {
     /// Delay, fail and roll back on-disk state machines, in place of the usual faults.
     #[arg(long)]
     machine_faults: bool,
+    /// With --reshard or --transactions, make log entries so small that most writes are staged.
+    #[arg(long)]
+    staging: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
     #[arg(long)]
     dies_at: Option<u64>,
@@ -143,6 +146,7 @@ impl One {
         scenario.degraded = self.degraded;
         scenario.on_disk = self.on_disk;
         scenario.machine_faults = self.machine_faults;
+        scenario.staging = self.staging;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)
@@ -221,6 +225,9 @@ struct Many {
     /// Delay, fail and roll back on-disk state machines, in place of the usual faults.
     #[arg(long)]
     machine_faults: bool,
+    /// With --reshard or --transactions, make log entries so small that most writes are staged.
+    #[arg(long)]
+    staging: bool,
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,

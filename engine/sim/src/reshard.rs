@@ -96,6 +96,8 @@ pub(crate) struct ReshardPlan {
     moves_replicas: bool,
     /// The entry size limit, which also limits a mail packet.
     entry_bytes: usize,
+    /// Some values need more parts than a leader proposes at once.
+    has_long_values: bool,
     transactions: Option<TransactionPlan>,
     has_collections: bool,
 }
@@ -132,9 +134,17 @@ impl Plan {
             has_flushes: rng.one_in(4),
             moves_replicas: has_faults && moves_replicas,
             entry_bytes: [1024, 8192][rng.place(2)],
+            has_long_values: false,
             transactions: None,
             has_collections: false,
         });
+    }
+
+    /// Lowers the entry size limit below the size of many writes.
+    pub(crate) fn use_staging(&mut self, rng: &mut Rng) {
+        if let Some(plan) = &mut self.reshard {
+            (plan.entry_bytes, plan.has_long_values) = ([128, 256][rng.place(2)], true);
+        }
     }
 }
 

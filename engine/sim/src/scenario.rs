@@ -71,6 +71,8 @@ pub struct Scenario {
     pub degraded: bool,
     /// The bug to plant in the handling of lasting faults, if any. Implies `degraded`.
     pub degraded_plant: Option<crate::DegradedPlant>,
+    /// In the resharding workload, make log entries so small that most writes are staged.
+    pub staging: bool,
 }
 
 /// The outcome and statistics of a [`Scenario`].

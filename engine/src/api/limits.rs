@@ -31,7 +31,8 @@ pub struct Limits {
     /// still accepted. Default: 2 MiB.
     pub door_bytes: usize,
     /// Bytes of partially received commands over all client connections. Above it, a client that
-    /// adds to a partial command of over 64 KiB is disconnected. Default: 64 MiB.
+    /// adds to a partial command of over 64 KiB is disconnected. [Large
+    /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
     pub door_input_bytes: usize,
     /// Unsent reply bytes of one client above which its input is no longer read. Default: 1 MiB.
     pub connection_output_bytes: usize,
@@ -48,7 +49,8 @@ pub struct Limits {
     /// Requests in flight for the shard's groups, from all sources. Writes are refused as busy
     /// above this limit, and reads above twice the limit. Default: 65,536.
     pub requests: usize,
-    /// Bytes of requests waiting for a leader; further ones are refused as busy. Default: 16 MiB.
+    /// Bytes of requests waiting for a leader; further ones are refused as busy. A request of over
+    /// 2 MiB counts a 64th of its size, and is refused above half the limit. Default: 16 MiB.
     pub parked_bytes: usize,
     /// Messages queued for a shard by other shards and threads; further requests are refused as
     /// busy. Default: 4096.

@@ -142,11 +142,21 @@ impl Mailbox {
         if message.len() > Self::MESSAGE_BYTES_MAX {
             return Err(MailError::TooLarge(message.len()));
         }
+        self.send_large(to, message)
+    }
+
+    /// Like [`Mailbox::send`], for a message of any size below 4 GiB. Later messages to the same
+    /// group wait behind it.
+    ///
+    /// # Errors
+    /// See [`MailError`].
+    pub fn send_large(&mut self, to: GroupId, message: &[u8]) -> Result<(), MailError> {
+        let length = u32::try_from(message.len()).or(Err(MailError::TooLarge(message.len())))?;
         let channel = self.channels.entry(to).or_default();
         if channel.closed {
             return Err(MailError::Closed(to));
         }
-        channel.outbox.put_u32_le(message.len() as u32);
+        channel.outbox.put_u32_le(length);
         channel.outbox.put_slice(message);
         self.pending_bytes += 4 + message.len();
         Ok(())
@@ -343,6 +353,11 @@ impl Mailbox {
     /// The offsets of the unacknowledged bytes for `to`.
     pub(crate) fn unacknowledged(&self, to: GroupId) -> Range<u64> {
         self.channels.get(&to).map_or(0..0, |c| c.acked..c.acked + c.outbox.len() as u64)
+    }
+
+    /// The bytes that wait for `peer`, or those of its incomplete message if that is more.
+    pub(crate) fn bytes_in_transit(&self, peer: GroupId) -> usize {
+        self.channels.get(&peer).map_or(0, |c| c.outbox.len().max(c.inbox.len()))
     }
 
     /// The room for data in a packet of this size.

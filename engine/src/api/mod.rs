@@ -28,6 +28,7 @@ pub(crate) mod report;
 pub(crate) mod request;
 pub(crate) mod sessions;
 pub(crate) mod slice;
+pub(crate) mod staging;
 pub(crate) mod state_machine;
 pub(crate) mod transactions;
 pub(crate) mod view;

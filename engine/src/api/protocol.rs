@@ -107,6 +107,23 @@ pub trait Protocol: 'static {
     fn kept_bytes(&self) -> usize {
         0
     }
+
+    /// Returns the known size of the incomplete request, including any part that was consumed. The
+    /// protocol must limit it. With the default of 0, a request has at most 8 MiB.
+    ///
+    /// Requests of over 512 KiB are received a few at a time, while the others wait in their
+    /// sockets. A client is disconnected if it keeps them waiting and sends less than 64 KiB in 5
+    /// seconds.
+    fn expected_bytes(&self) -> usize {
+        0
+    }
+
+    /// Returns whether the unsent replies include a large value that the client could not have
+    /// requested in pieces. Over an output limit, it is then disconnected only once it has read
+    /// nothing for 5 seconds, or the shard holds four times its limit. The default is false.
+    fn has_large_reply(&self) -> bool {
+        false
+    }
 }
 
 /// Creates the protocol state of a new client connection, on the shard that will hold it.

@@ -7,6 +7,7 @@ use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 use super::admin::{AdminError, AdminOp};
 use super::busy::BusyCause;
+use super::staging::LARGE_BYTES;
 
 /// An operation on a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +31,19 @@ impl Op {
             Self::Write(bytes) | Self::Read(bytes) | Self::ReadHere(bytes) => bytes.len(),
             Self::Admin(_) => size_of::<AdminOp>(),
         }
+    }
+
+    /// What it counts toward [`Limits::parked_bytes`](crate::Limits::parked_bytes).
+    #[inline]
+    pub(crate) fn queued_bytes(&self) -> usize {
+        let bytes = self.bytes();
+        if bytes > LARGE_BYTES { bytes / 64 } else { bytes }
+    }
+
+    /// The part of that limit which requests of its size may fill.
+    #[inline]
+    pub(crate) fn share_of(&self, parked_bytes: usize) -> usize {
+        if self.bytes() > LARGE_BYTES { parked_bytes / 2 } else { parked_bytes }
     }
 }
 

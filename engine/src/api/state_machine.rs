@@ -9,6 +9,7 @@ use super::evaluation::EvaluationBatch;
 use super::mailbox::Mailbox;
 use super::read_progress::ReadProgress;
 use super::request::Op;
+use super::staging::Staging;
 
 /// The size of a snapshot chunk, in bytes. Processing one takes well under a millisecond, even with
 /// page faults.
@@ -28,6 +29,7 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// | Log compaction | `begin_snapshot`, `snapshot_piece`, `restore_piece` |
 /// | Rolling upgrades | `command_version` |
 /// | Messages and transactions | `mailbox`, `timer_command`, `is_settled` |
+/// | Commands larger than a log entry | `staging`, `timer_command` |
 /// | Decisions on the leader | `defers_replies`, `admit`, `proposed`, `evaluate`, `is_final` |
 /// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
 /// | State that other threads see | `installed` |
@@ -136,6 +138,12 @@ pub trait StateMachine: 'static {
     /// Returns the embedded [`Mailbox`], if this state machine exchanges messages with other
     /// groups.
     fn mailbox(&self) -> Option<&Mailbox> {
+        None
+    }
+
+    /// Returns the embedded [`Staging`], if this state machine accepts commands that are larger
+    /// than a log entry.
+    fn staging(&self) -> Option<&Staging> {
         None
     }
 

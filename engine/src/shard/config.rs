@@ -8,6 +8,7 @@ use raft_core::GroupId;
 use super::mail::packet_bytes_max;
 use crate::api::config::EngineConfig;
 use crate::api::slice::SliceLength;
+use crate::api::staging::LARGE_BYTES;
 
 /// Maximum concurrent elections per shard.
 const ELECTIONS_MAX: u64 = 256;
@@ -31,9 +32,11 @@ pub(crate) struct ShardLimits {
     pub(super) answer_bytes_max: usize,
     /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
-    /// The largest command, in bytes.
+    /// The largest entry, in bytes.
     pub(super) entry_bytes_max: usize,
-    /// The largest mailbox packet, in bytes.
+    /// A larger command is staged, if its group supports that.
+    pub(super) whole_bytes_max: usize,
+    /// The size of a full mailbox packet, and of a part of a staged command, in bytes.
     pub(super) packet_bytes_max: usize,
     /// Bytes of applied log that trigger a snapshot.
     pub(super) snapshot_log_bytes: u64,
@@ -70,6 +73,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         slice: SliceLength::Unlimited,
         lag_entries_max: super::replay::REPLAY_ENTRIES,
         entry_bytes_max: config.effective_entry_bytes_max(),
+        whole_bytes_max: config.effective_entry_bytes_max().min(LARGE_BYTES),
         packet_bytes_max: packet_bytes_max(config.effective_entry_bytes_max()),
     }
 }

@@ -16,6 +16,7 @@ use super::{Effects, Shard};
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::reply::ReplyTo;
 use crate::api::request::Op;
+use crate::api::staging::Staging;
 
 /// No further write is evaluated in a turn after this time, so that heartbeats are not delayed.
 const TURN_TIME: Duration = Duration::from_millis(2);
@@ -69,7 +70,7 @@ impl<S: Storage> Shard<S> {
     fn is_evaluation_ready(&self, group: GroupId) -> bool {
         let replica = self.replicas.get(group);
         let waits = replica.is_some_and(|r| r.leading && !r.parked.is_empty() && !r.is_drained());
-        !waits && !self.cuts.is_paused()
+        !waits && !self.cuts.is_paused() && !self.staged.contains(group)
     }
 
     /// Evaluates and proposes the requests of the groups that are ready, within the turn's time.
@@ -93,7 +94,9 @@ impl<S: Storage> Shard<S> {
 
     fn evaluate_group(&mut self, group: GroupId, end: Duration, io: &mut impl Effects) {
         let (view, unix_ms) = (&*self.view, self.unix_ms);
-        let bytes_max = self.limits.entry_bytes_max;
+        let has_staging = self.ask_leader(group, |machine| machine.staging()).is_some();
+        let bytes_max =
+            if has_staging { Staging::COMMAND_BYTES_MAX } else { self.limits.entry_bytes_max };
         let Some(replica) = self.replicas.get_mut(group).filter(|r| r.leading && r.is_drained())
         else {
             return;
@@ -113,7 +116,7 @@ impl<S: Storage> Shard<S> {
         }
         let (count, mut newest) = (parked.len(), replica.newest.index);
         for request in parked {
-            self.parked_bytes -= request.op.bytes();
+            self.parked_bytes -= request.op.queued_bytes();
             let is_write = matches!(request.op, Op::Write(_));
             let replacement = if is_write { replacements.next().flatten() } else { None };
             let held = self.deferred.len();
@@ -143,7 +146,7 @@ impl<S: Storage> Shard<S> {
         taken: usize,
         io: &mut impl Effects,
     ) {
-        self.parked_bytes -= parked.iter().map(|it| it.op.bytes()).sum::<usize>();
+        self.parked_bytes -= parked.iter().map(|it| it.op.queued_bytes()).sum::<usize>();
         let writes = (0..parked.len()).filter(|place| matches!(parked[*place].op, Op::Write(_)));
         let failed = writes.take(taken.max(1)).last().filter(|_| !self.panics.contains(group));
         self.check_intact(group, false);

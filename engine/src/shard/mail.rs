@@ -18,8 +18,12 @@ use crate::api::reply::DATAGRAM_TICKET;
 use crate::api::request::Outcome;
 use crate::api::state_machine::StateMachine;
 
-/// The largest packet, unless the entry size limit is lower.
+/// The size of a full packet, unless the entry size limit is lower.
 const PACKET_BYTES_MAX: usize = 256 << 10;
+/// A backlog of more packets than this is sent in staged commands, which saves round trips.
+const BACKLOG_PACKETS: u64 = 8;
+/// The size of such a command, in packets.
+const STAGED_PACKETS: usize = 32;
 /// The packets in flight for one outbox of a pipelined mailbox. Any other has one.
 const WINDOW: u8 = 4;
 /// While more bytes than this are in flight, the next packet waits instead of repeating them.
@@ -186,7 +190,11 @@ impl<S: Storage> Shard<S> {
         let delayed = (offset, Tick(self.now.0 + delay));
         progress.ack_due = earlier.or((offset > pending.start).then_some(delayed));
         let ack_at = progress.ack_due.filter(|_| !progress.is_acknowledging).map(|(_, at)| at);
-        let bytes_max = self.limits.packet_bytes_max;
+        let mut bytes_max = self.limits.packet_bytes_max;
+        if pending.end - offset > BACKLOG_PACKETS * bytes_max as u64 && self.supports_staging(from)
+        {
+            bytes_max *= STAGED_PACKETS;
+        }
         let end = pending.end.min(offset + mailbox.data_bytes_max(bytes_max) as u64);
         let has_data_in_flight = progress.in_flight > progress.is_acknowledging.into();
         let sent = if has_data_in_flight { progress.sent.max(offset) } else { offset };

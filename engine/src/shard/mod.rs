@@ -40,6 +40,7 @@ mod replay;
 mod replica;
 mod replicas;
 mod snapshot;
+mod staging;
 mod stalls;
 mod stop;
 mod timers;
@@ -137,6 +138,7 @@ pub(crate) struct Shard<S: Storage> {
     /// The groups whose state machines may have garbage to free.
     garbage: BTreeSet<GroupId>,
     evaluations: evaluation::Evaluations,
+    staged: staging::StagedWrites,
     stalls: stalls::Stalls,
     forwarding: Forwarding,
     follower_reads: follower_reads::FollowerReads,
@@ -201,6 +203,7 @@ impl<S: Storage> Shard<S> {
             deadlines: deadlines::Deadlines::default(),
             garbage: BTreeSet::new(),
             evaluations: evaluation::Evaluations::default(),
+            staged: staging::StagedWrites::default(),
             stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),
             follower_reads: follower_reads::FollowerReads::default(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, ProposeError, Storage, Tick};
 
-use super::replica::{Parked, WaitingRead, WaitingWrite};
+use super::replica::{Parked, Replica, WaitingRead, WaitingWrite};
 use super::{Effects, Shard};
 use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
@@ -34,6 +34,7 @@ impl<S: Storage> Shard<S> {
         let Some((op, to)) = self.deferred.pass(group, op, to) else { return };
         let node = self.node;
         let is_held = self.evaluations.holds_back(group, &op);
+        let is_staging = self.staged.contains(group);
         let Some(replica) = self.replica(group) else {
             return self.reject(group, to, RequestError::UnknownGroup(group), io);
         };
@@ -54,6 +55,9 @@ impl<S: Storage> Shard<S> {
             (true, _) if replica.is_catching_up() => self.park(group, op, to, until, io),
             // Preserve order: an earlier write of this caller may be parked.
             (true, _) if !replica.parked.is_empty() && (is_held || to.follows_writes()) => {
+                self.park(group, op, to, until, io);
+            }
+            (true, _) if is_staging && (matches!(op, Op::Write(_)) || to.follows_writes()) => {
                 self.park(group, op, to, until, io);
             }
             (true, _) => {
@@ -108,9 +112,27 @@ impl<S: Storage> Shard<S> {
         if let Some(query) = query {
             return self.queue_read(group, query, to, may_be_stale);
         }
-        let postponed = match (&command, op) {
+        let large = match (&command, &op) {
             // A stream of logged reads would keep the log from draining.
-            (Some(_), op @ Op::Read(_)) if self.evaluations.is_pending(group) => Some((op, to)),
+            (Some(_), Op::Read(_)) if self.evaluations.is_pending(group) => {
+                return self.park(group, op, to, until, io);
+            }
+            (Some(_), _) if self.staged.contains(group) => {
+                return self.park(group, op, to, until, io);
+            }
+            (Some(data), _) | (None, Op::Write(data))
+                if data.len() > self.limits.whole_bytes_max =>
+            {
+                Some(data.clone())
+            }
+            _ => None,
+        };
+        let request = match large {
+            Some(large) => self.stage(group, large, (op, to), io),
+            None => Some((op, to)),
+        };
+        let Some((op, to)) = request else { return };
+        let postponed = match (&command, op) {
             (Some(command), op) => self.propose(group, command, to, io).map(|to| (op, to)),
             (None, Op::Write(data)) => {
                 self.propose(group, &data, to, io).map(|to| (Op::Write(data), to))
@@ -157,12 +179,7 @@ impl<S: Storage> Shard<S> {
             match self.raft.propose(group, command.clone()) {
                 Ok(id) => {
                     self.time_commit(group, id, io);
-                    let machine = &mut self.replicas.get_mut(group)?.machine;
-                    self.panics.guard(group, || {
-                        machine.proposed(id, command);
-                        self.mail.add_datagrams(&**machine, id);
-                    });
-                    self.await_outcome(group, id, to);
+                    self.note_proposal(group, id, command, to);
                 }
                 Err(multi_raft::ProposeError::UnknownGroup) => {
                     self.reject(group, to, RequestError::UnknownGroup(group), io);
@@ -185,6 +202,23 @@ impl<S: Storage> Shard<S> {
             }
         }
         None
+    }
+
+    /// Reports a proposed command to the state machine, and registers its caller.
+    #[inline(always)]
+    pub(super) fn note_proposal(
+        &mut self,
+        group: GroupId,
+        id: LogId,
+        command: &Bytes,
+        to: ReplyTo,
+    ) {
+        let Some(Replica { machine, .. }) = self.replicas.get_mut(group) else { return };
+        self.panics.guard(group, || {
+            machine.proposed(id, command);
+            self.mail.add_datagrams(&**machine, id);
+        });
+        self.await_outcome(group, id, to);
     }
 
     /// Returns why a group cannot log a write now, if a WAL lacks space.
@@ -234,22 +268,30 @@ impl<S: Storage> Shard<S> {
         until: Option<Tick>,
         io: &mut impl Effects,
     ) {
-        if self.parked_bytes > self.limits.parked_bytes_max {
+        if self.parked_bytes > op.share_of(self.limits.parked_bytes_max) {
             return self.refuse(group, reply_to, BUSY_RETRY, io);
         }
         let until = until.unwrap_or(Tick(self.now.0 + self.limits.leaderless_wait_ticks));
-        let bytes = op.bytes();
+        let bytes = op.queued_bytes();
         let Some(replica) = self.replica(group) else { return };
         replica.parked.push_back(Parked { until, op, reply_to });
         self.parked_bytes += bytes;
         self.parked.insert((until, group));
     }
 
+    /// Lets the parked requests of a group wait at least until this time.
+    pub(super) fn extend_parked(&mut self, group: GroupId, until: Tick) {
+        if let Some(replica) = self.replica(group).filter(|replica| !replica.parked.is_empty()) {
+            replica.parked.iter_mut().for_each(|parked| parked.until = parked.until.max(until));
+            self.parked.insert((until, group));
+        }
+    }
+
     /// Routes the parked requests of a group again.
     pub(super) fn unpark(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(replica) = self.replica(group) else { return };
         for parked in std::mem::take(&mut replica.parked) {
-            self.parked_bytes -= parked.op.bytes();
+            self.parked_bytes -= parked.op.queued_bytes();
             self.route(group, parked.op, parked.reply_to, Some(parked.until), io);
         }
     }
@@ -292,21 +334,19 @@ impl<S: Storage> Shard<S> {
 
     fn expire_parked(&mut self, group: GroupId, io: &mut impl Effects) {
         let (now, has_replay) = (self.now, self.replays.contains(group));
-        let (has_backlog, renewed) = (self.backlog.contains(group), self.after_timeouts(1));
+        let is_working = self.backlog.contains(group) || self.staged.contains(group);
         while let Some(replica) = self.replicas.get_mut(group) {
             if replica.parked.front().is_none_or(|p| p.until > now) {
                 return;
             }
             let replaying = replica.is_replaying() || replica.leading && has_replay;
-            if has_backlog && replica.leading && !replaying {
-                // The leader is applying the slow entries that these requests wait for.
-                replica.parked.iter_mut().for_each(|p| p.until = p.until.max(renewed));
-                self.parked.insert((renewed, group));
-                return;
+            if is_working && replica.leading && !replaying {
+                // These requests wait for slow entries, or for the parts of a large one.
+                return self.extend_parked(group, self.after_timeouts(1));
             }
             let Some(parked) = replica.parked.pop_front() else { return };
             let error = if replaying { RequestError::Replaying } else { RequestError::NoLeader };
-            self.parked_bytes -= parked.op.bytes();
+            self.parked_bytes -= parked.op.queued_bytes();
             self.reject(group, parked.reply_to, error, io);
         }
     }

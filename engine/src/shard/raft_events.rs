@@ -107,6 +107,7 @@ impl<S: Storage> Shard<S> {
         leader: Option<NodeId>,
         io: &mut impl Effects,
     ) {
+        self.cancel_staging(group);
         let deadline = Tick(self.now.0 + self.limits.outcome_timeout_ticks);
         let last = self.raft.status(group).map(|status| status.last);
         let Some(replica) = self.replica(group).filter(|r| !r.stopped) else { return };

@@ -127,6 +127,7 @@ impl<S: Storage> Shard<S> {
             // The event that names the next leader, if any, is still to come.
             let wrote = self.last_writes(group);
             // Parked writes arrived after the reads of their callers, so they must stay behind.
+            self.cancel_staging(group);
             let mut later = self.take_parked_writes(group);
             let until = later.front().map(|parked| parked.until);
             for WaitingRead { query, reply_to, floor, .. } in reads {

@@ -49,6 +49,7 @@ impl<S: Storage> Shard<S> {
 
     /// Stops one replica. Proposed writes fail with `Uncertain`, other requests with `Stopped`.
     pub(super) fn stop_replica(&mut self, group: GroupId, io: &mut impl Effects) {
+        self.cancel_staging(group);
         let Some(replica) = self.replica(group) else {
             return;
         };
@@ -60,7 +61,7 @@ impl<S: Storage> Shard<S> {
         let parked = std::mem::take(&mut replica.parked);
         let transfer_waiters =
             std::mem::take(&mut replica.transfer_waiters).into_iter().map(|(_, reply_to)| reply_to);
-        self.parked_bytes -= parked.iter().map(|p| p.op.bytes()).sum::<usize>();
+        self.parked_bytes -= parked.iter().map(|p| p.op.queued_bytes()).sum::<usize>();
         self.stop_disk_machine(group, io);
         let reads = self.hold_reads(group, asked.chain(open)).into_iter().map(|r| r.reply_to);
         let writes = self.replica(group).map(|replica| std::mem::take(&mut replica.writes));

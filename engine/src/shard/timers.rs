@@ -20,6 +20,7 @@ impl<S: Storage> Shard<S> {
             self.next_urgent_deadline(),
             self.next_raft_deadline(),
             self.parked.first().map(|(at, _)| *at),
+            self.staged.next_deadline(),
             self.outcome_deadlines.front().map(|(at, ..)| *at),
             self.persistence.next_try(self.now),
             self.next_balance(),

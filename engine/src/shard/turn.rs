@@ -38,6 +38,7 @@ impl<S: Storage> Shard<S> {
         let was_paused = self.cuts.is_paused();
         self.advance_cuts(io);
         more |= was_paused && !self.cuts.is_paused();
+        more |= self.advance_staging(io);
         self.report_disk_space(io);
         self.watch_replays();
         more |= self.drop_unwanted(io);

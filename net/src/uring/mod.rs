@@ -328,6 +328,13 @@ impl Sockets {
         }
     }
 
+    /// Lets one socket buffer this many bytes more than [`SocketLimits::input_bytes_max`].
+    pub fn set_extra_input(&mut self, id: SocketId, bytes: usize) {
+        if let Some(socket) = self.mark_dirty(id) {
+            socket.extra_input_bytes = bytes;
+        }
+    }
+
     /// While held, a socket stays open after end of stream, so that a half-closed client can get
     /// its replies. Otherwise it closes once queued output is sent, and unread input is lost.
     pub fn hold(&mut self, id: SocketId, held: bool) {

@@ -56,6 +56,8 @@ pub(super) struct Socket {
     /// Whether it is in the list of sockets that the next submit visits.
     pub(super) dirty: bool,
     pub(super) paused: bool,
+    /// Added to the limit on unread input.
+    pub(super) extra_input_bytes: usize,
     /// Whether the owner keeps it open after end of stream, to send more output.
     pub(super) held: bool,
     /// Whether the peer has sent end of stream or `close_notify`.
@@ -96,6 +98,7 @@ impl Socket {
             cancelled: OpSet::default(),
             dirty: false,
             paused: false,
+            extra_input_bytes: 0,
             held: false,
             eof: false,
             receive_buffer: BytesMut::new(),
@@ -163,7 +166,7 @@ impl Socket {
             && !self.eof
             && !self.starved
             && !self.in_flight.contains(Op::Receive)
-            && self.input.len() < input_bytes_max
+            && self.input.len().saturating_sub(self.extra_input_bytes) < input_bytes_max
     }
 
     /// Whether a send should be armed.

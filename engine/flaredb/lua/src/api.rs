@@ -44,7 +44,6 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             instructions: 50_000_000,
-            // A quarter of the default election timeout.
             time: Duration::from_millis(200),
             memory: 64 << 20,
             reply_bytes: 32 << 20,

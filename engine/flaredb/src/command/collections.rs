@@ -87,7 +87,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     }
     let (is_resp3, now) = (call.session.version == Version::Three, call.now);
     let parameter = || match id.command().has(SIZED) {
-        true => call.session.server().settings().value_bytes_max as u64,
+        true => call.session.server().string_bytes_max(call.view),
         false => call.session.next_seed(call.micros),
     };
     let mut data = Operation::encode(id, is_resp3, parameter, now, call.args.from(1));
@@ -106,11 +106,7 @@ fn run(call: &mut Call<'_>) -> CommandResult {
     if call.spec.keys.are_movable() && call.spec.key_positions(&call.args).next().is_none() {
         return Err(malformed_keys(&data));
     }
-    Ok(Action::Keyed(if id.command().writes() {
-        Op::Write(call.restorable(data)?)
-    } else {
-        Op::Read(data)
-    }))
+    Ok(Action::Keyed(if id.command().writes() { Op::Write(data) } else { Op::Read(data) }))
 }
 
 fn sort(call: &mut Call<'_>) -> CommandResult {

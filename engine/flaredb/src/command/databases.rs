@@ -2,11 +2,10 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use engine::NodeView;
 
 use super::session::Session;
-use super::{Call, CommandError, CommandResult, ENTRY_TOO_LARGE, Role, Spec};
+use super::{Call, CommandError, CommandResult, Role, Spec};
 use crate::config::tuning::Tunable;
 use crate::config::{COMPUTED_BYTES_MAX, RESTORE_ROOM_BYTES};
 use crate::database::{Database, PREFIX_BYTES};
@@ -51,16 +50,6 @@ impl Limits {
 }
 
 impl Call<'_> {
-    /// Refuses a write of elements that is too close to the largest log entry to be restored.
-    pub(super) fn restorable(&self, entry: Bytes) -> Result<Bytes, CommandError> {
-        let bytes_max = self.server().entry_bytes_max();
-        let reserved = bytes_max - RESTORE_ROOM_BYTES + 1..=bytes_max;
-        if reserved.contains(&entry.len()) && !self.session.has_stored_keys() {
-            return Err(CommandError::of(ENTRY_TOO_LARGE));
-        }
-        Ok(entry)
-    }
-
     /// Runs the handler with the keys in their stored form.
     #[inline(never)]
     pub(super) fn invoke_in_database(&mut self) -> CommandResult {

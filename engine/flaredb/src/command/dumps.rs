@@ -110,7 +110,7 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
     let absent = [key, &ABSENT];
     let watched = if replace { &absent[..0] } else { &absent };
     let entry = transaction(now, watched.iter().copied(), steps.iter().map(Vec::as_slice));
-    Ok(Action::Transform(Op::Write(call.restorable(entry)?), Transform::Restored))
+    Ok(Action::Transform(Op::Write(entry), Transform::Restored))
 }
 
 /// Appends the steps that create a list, set, sorted set or stream.
@@ -124,7 +124,7 @@ fn add_collection(
     if let Object::Stream(stream) = collection {
         stream.omitted().map_or(Ok(()), |state| Err(CommandError::stream_state(state)))?;
     }
-    let mut bytes = 0;
+    let (mut bytes, mut arguments) = (0, 0);
     collection.for_each_command(key, |name, args| {
         // A restore from a backup sends a stream entry as one XADD.
         if !limits.allows_command(args) {
@@ -132,8 +132,9 @@ fn add_collection(
         }
         let id = CommandId::named(name).unwrap_or_else(|| unreachable!("{name} is a command"));
         let step = Operation::encode(id, false, || 0, now, args.iter().copied());
-        bytes += step.len();
+        (bytes, arguments) = (bytes + step.len(), arguments + args.len());
         steps.push(step);
-        if bytes > Transaction::BYTES_MAX { Err(CommandError::LONG_RESTORE) } else { Ok(()) }
+        let fits = bytes <= Transaction::BYTES_MAX && arguments <= Transaction::ARGUMENTS_MAX;
+        if fits { Ok(()) } else { Err(CommandError::LONG_RESTORE) }
     })
 }

@@ -8,7 +8,7 @@ use engine::NodeId;
 use crate::kv::{LONG_STRING, glob};
 
 pub(crate) const ENTRY_TOO_LARGE: &str =
-    "ERR command exceeds the maximum log entry size; split it into smaller commands";
+    "ERR command exceeds the size limit; split it into smaller commands";
 
 /// Arguments quoted in the error about an unknown command.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -103,9 +103,10 @@ impl CommandError {
         BAD_IDLE_TIME = "ERR Invalid IDLETIME value, must be >= 0";
         BAD_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255";
         LONG_VALUE = LONG_STRING;
+        LONG_MESSAGE = "ERR the channel and the message exceed 15 MiB";
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
-        LONG_RESTORE = "ERR RESTORE of this value exceeds the 4 MiB log entry limit; load it from \
-            an RDB file with flaredb restore";
+        LONG_RESTORE = "ERR RESTORE of this value exceeds 96 MiB or 4194304 elements; load it \
+            from an RDB file with flaredb restore";
         LONG_STREAM_ENTRY = "ERR a stream entry of this value is larger than XADD accepts";
         SELECT = "ERR SELECT is not allowed in cluster mode";
         MOVE = "ERR MOVE is not allowed in cluster mode";
@@ -119,7 +120,7 @@ impl CommandError {
         EXEC_ARITY = "EXECABORT Transaction discarded because of: wrong number of arguments for \
             'exec' command";
         NOT_IN_MULTI = "ERR Command not allowed inside a transaction";
-        LONG_TRANSACTION = "ERR transaction exceeds the 4 MiB log entry limit; split it into \
+        LONG_TRANSACTION = "ERR transaction exceeds 96 MiB or 4194304 arguments; split it into \
             smaller transactions";
         ONCE_ORDER = "ERR FLARE.ONCE sequence number is below the first unacknowledged number";
         NOT_ONCE = "ERR FLARE.ONCE can only wrap EXEC or a command on keys outside MULTI";

@@ -273,5 +273,5 @@ fn hsetex(call: &mut Call<'_>) -> CommandResult {
     let (key, pairs) = (call.args.at(1), call.args.from(fields.start).take(fields.len()));
     let life = life.unwrap_or(Life::Forever);
     let entry = call.ordered(hash_set_for(call.now, key, pairs, life, present));
-    call.write_encoded(call.restorable(entry)?)
+    call.write_encoded(entry)
 }

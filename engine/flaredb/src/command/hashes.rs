@@ -82,7 +82,7 @@ fn set_fields(call: &mut Call<'_>, how: HashSet) -> CommandResult {
         return Err(CommandError::arity(call.spec.name));
     }
     let entry = call.ordered(hash_set(call.now, call.args.at(1), call.args.from(2), how));
-    call.write_encoded(call.restorable(entry)?)
+    call.write_encoded(entry)
 }
 
 fn ask_field(call: &mut Call<'_>, ask: FieldAsk) -> CommandResult {

@@ -8,7 +8,7 @@ use crate::kv::databases::in_database;
 use crate::kv::entry::{ExpireIf, Life, delete};
 use crate::kv::query::{KeyFilter, KeyKind, LifeUnit, count};
 use crate::kv::types::Kind;
-use crate::kv::{Query, RELEASE_0_1_1, Write, hash};
+use crate::kv::{Query, RELEASE_0_1_1, Write, hash, large_copy};
 use crate::resp::number::parse_u64;
 use crate::spec::{DANGEROUS, DENY_OOM, FAST, ImportRule, KEYSPACE, Keys, Meta, READ, WRITE, tip};
 use crate::state::scans::ScanPage;
@@ -192,7 +192,11 @@ fn copy(call: &mut Call<'_>) -> CommandResult {
     let (key, to) = (call.args.at(1), call.args.at(2));
     match database.map_or(to.into(), |database| database.qualify(Database::split(to).1)) {
         to if *to == *key => Err(CommandError::SAME_KEY),
-        to => call.write(&Write::Copy { key, to: &to, replace }),
+        to => {
+            let entry = Write::Copy { key, to: &to, replace }.encode(call.now);
+            let is_large = call.server().supports_large_values(call.view);
+            call.write_encoded(if is_large { large_copy(entry) } else { entry })
+        }
     }
 }
 

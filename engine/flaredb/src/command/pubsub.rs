@@ -12,6 +12,9 @@ use crate::state::pubsub::{
 
 const ALWAYS: Flags = PUBSUB | LOADING | STALE;
 
+/// The size of a message and its channel.
+const MESSAGE_BYTES_MAX: usize = 15 << 20;
+
 /// Sharded channels are declared as keys, by which cluster clients choose a node. Any node serves
 /// them.
 pub(super) const COMMANDS: &[Spec] = &[
@@ -81,6 +84,7 @@ fn not_in_multi(_: &mut Call<'_>) -> CommandResult {
 
 /// The reply to a PUBLISH in a transaction. The connection publishes after the commit.
 fn count_receivers(call: &mut Call<'_>) -> CommandResult {
+    check_size(&call.args)?;
     let receivers = call.server().receivers(call.args.at(1), call.spec.publishes_to_shard());
     call.reply_integer(receivers as i64)
 }
@@ -122,11 +126,19 @@ impl ReplyForm {
     }
 }
 
+/// Fails unless the arguments fit into a message to another node.
+pub(crate) fn check_size(args: &Args<'_>) -> Result<(), CommandError> {
+    const _: () = assert!(MESSAGE_BYTES_MAX < engine::Messenger::MESSAGE_BYTES_MAX);
+    let bytes = args.from(1).map(<[u8]>::len).sum::<usize>();
+    if bytes > MESSAGE_BYTES_MAX { Err(CommandError::LONG_MESSAGE) } else { Ok(()) }
+}
+
 /// Translates PUBLISH, SPUBLISH or PUBSUB into a request for each node. `None` for PUBSUB HELP.
 pub(crate) fn request<'a>(
     spec: &Spec,
     args: &Args<'a>,
 ) -> Result<Option<(Message<'a>, ReplyForm)>, CommandError> {
+    check_size(args)?;
     let name = spec.sub(args)?.map_or(spec.name, |sub| sub.name);
     let kind = channel_kind(name.starts_with('s'));
     Ok(Some(match name {

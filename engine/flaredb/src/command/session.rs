@@ -131,6 +131,7 @@ pub(crate) struct Transaction {
     pub(crate) steps: Vec<Queued>,
     /// How many bytes the steps have.
     pub(crate) bytes: usize,
+    pub(crate) arguments: usize,
     /// Whether a command was refused, so that EXEC does nothing.
     pub(crate) failed: bool,
     /// The database of the last queued SELECT.
@@ -143,8 +144,10 @@ pub(crate) struct Transaction {
 }
 
 impl Transaction {
-    /// It may have so many bytes, as the entry that it becomes.
-    pub(crate) const BYTES_MAX: usize = 4 << 20;
+    /// The size of its encoded commands.
+    pub(crate) const BYTES_MAX: usize = crate::resp::parser::COMMAND_BYTES_MAX;
+    /// Their arguments. This bounds the work of commands that are not metered.
+    pub(crate) const ARGUMENTS_MAX: usize = 4 << 20;
 
     pub(super) fn new(span: Span) -> Self {
         Self { span, ..Self::default() }

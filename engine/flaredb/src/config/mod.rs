@@ -41,16 +41,12 @@ pub use self::values::{nodes, number_or_word};
 use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
 
-/// Room for a key and an entry's header beside the largest value.
-pub(crate) const ENTRY_ROOM_BYTES: usize = 1 << 20;
-/// The largest log entry.
-pub(crate) const ENTRY_BYTES_MAX: usize = 4 << 20;
 /// What a restore may add to the write of one element: a session, a temporary key and a stream ID.
 pub(crate) const RESTORE_ROOM_BYTES: usize = 256;
 /// The longest string that a command computes whatever `value_bytes_max` is: a dense HyperLogLog.
 pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
 /// The longest value that can be allowed.
-const VALUE_BYTES_MAX: usize = ENTRY_BYTES_MAX - ENTRY_ROOM_BYTES;
+const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// One entry of the `nodes` list.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -273,8 +269,6 @@ impl Config {
         config.segment_bytes = self.segment_bytes;
         config.log_space_bytes_max = self.log_bytes_max;
         config.snapshot_log_bytes = self.snapshot_log_bytes;
-        let entry_bytes_max = self.value_bytes_max.saturating_add(ENTRY_ROOM_BYTES);
-        config.entry_bytes_max = config.entry_bytes_max.max(entry_bytes_max);
         config.command_version = COMMAND_VERSION;
         config.limits = self.limits.limits();
         config.tls = self.tls.as_ref().map(|tls| tls.files(&self.cluster));

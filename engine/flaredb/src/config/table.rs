@@ -62,8 +62,8 @@ settings! {
     /// Growth of a group's log that triggers a snapshot
     snapshot_log_bytes: u64 = 64 << 20, size().require(|&n| n >= 4096, "expected at least 4096");
     /// Maximum size of a value
-    value_bytes_max: usize = 1 << 20,
-        size().require(|n| (1024..=VALUE_BYTES_MAX).contains(n), "expected 1024 to 3145728");
+    value_bytes_max: usize = 16 << 20,
+        size().require(|n| (1024..=VALUE_BYTES_MAX).contains(n), "expected 1 KiB to 64 MiB");
     /// Memory limit for keys and values on this node; above it, writes that may need more memory
     /// are rejected
     memory_bytes_max: u64, size().unset("no limit");

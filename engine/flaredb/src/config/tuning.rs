@@ -58,6 +58,8 @@ parameters! {
     StaleMillis: "readonly-staleness-max" = 1000, 0..=INT_MAX;
     /// 1 if pipelines keep their order only per key, unless a client has sent `FLARE.ORDER`.
     OrderPerKey: "pipeline-order-per-key" = 0, 0..=1;
+    /// Time after which a script is aborted, in milliseconds. A longer stall could cause elections.
+    ScriptMillis: "script-time-limit" = 3000, 1..=5000;
     /// Read rate of the background scrub, in bytes per second; 0 disables.
     ScrubBytes: "scrub-bytes-per-second" = 8 << 20, 0..=i64::MAX;
     /// Pause before each scrub pass, in seconds.

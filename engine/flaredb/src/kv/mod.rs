@@ -35,7 +35,8 @@ pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;
 pub(crate) use format::versions::{
     CHECKED_VERSION, COLLECTION_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, GROUPS_VERSION,
-    HANDOFF_VERSION, RELEASE_0_1_1, TRANSACTION_VERSION, USERS_VERSION, WATCH_VERSION,
+    HANDOFF_VERSION, LARGE_VERSION, RELEASE_0_1_1, TRANSACTION_VERSION, USERS_VERSION,
+    WATCH_VERSION,
 };
 pub use format::{Answer, Items, List, Query, Write, entry, glob, query};
 pub(crate) use format::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
@@ -47,6 +48,7 @@ pub(crate) use group::{
 pub(crate) use partition::apply::LONG_STRING;
 pub use partition::export::Held;
 pub(crate) use partition::read::{ANSWER_BYTES_MAX, PAGE_BYTES, SCAN_COUNT_MAX, TOO_LONG};
+pub(crate) use partition::rename::large_copy;
 pub use partition::sessions::session_number;
 pub(crate) use partition::transaction::{ABSENT, restored};
 pub use partition::types::{Contents, StreamFields};

@@ -22,7 +22,7 @@ const FADING_VERSION: u16 = 12;
 const VALKEY: u16 = 80;
 /// What a payload may hold, in bytes: a short one can expand to a long value, for which everybody
 /// else would wait.
-const EXPANDED_BYTES_MAX: u64 = 8 << 20;
+const EXPANDED_BYTES_MAX: u64 = crate::resp::parser::COMMAND_BYTES_MAX as u64;
 
 /// Builds a DUMP payload. `write` must write one value, with an empty key and no expiry.
 ///

@@ -13,6 +13,7 @@ use crate::acl::User;
 use crate::command::permissions::check;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
+use crate::config::tuning::Tunable;
 use crate::database::Database;
 use crate::kv::request::step_of;
 use crate::kv::script::{Context, Runner, ScriptCall, Store};
@@ -23,8 +24,12 @@ use crate::spec::{DENY_OOM, WRITE};
 use crate::state::{DoorCounters, Server};
 use crate::sync::lock;
 
-/// No further script of a transaction starts once its scripts have run for this long.
-pub(super) const REQUEST_TIME: Duration = Duration::from_millis(50);
+/// No further script of a batch starts once its scripts have run for this long.
+pub(super) const BATCH_TIME: Duration = Duration::from_millis(50);
+/// The time limit of a script in a batch.
+const BATCHED_SCRIPT_TIME: Duration = Duration::from_millis(200);
+/// A script has room for this many values of the largest size.
+const MEMORY_VALUES: usize = 8;
 const UNTIMED: Duration = Duration::from_secs(24 * 3600);
 
 const UNKNOWN_COMMAND: CommandError =
@@ -81,6 +86,12 @@ impl ScriptRunner {
         &self.server
     }
 
+    /// How long the scripts of a request may run together.
+    pub(super) fn time_limit(&self, is_batch: bool) -> Duration {
+        let limit = self.server.tuning().get(Tunable::ScriptMillis).unsigned_abs();
+        Duration::from_millis(limit).min(if is_batch { BATCHED_SCRIPT_TIME } else { Duration::MAX })
+    }
+
     /// Encodes the write that creates a key from its DUMP payload.
     pub(super) fn restore(
         &self,
@@ -121,7 +132,8 @@ impl Runner for ScriptRunner {
         let (begun, script, is_timed) =
             (Instant::now(), self.script(call), self.server.scripts().is_timed());
         let mut refuse = |text: &[u8]| Writer::new(reply, Version::Two).error_bytes(text);
-        if is_timed && context.spent > REQUEST_TIME {
+        let time = self.time_limit(context.is_batch).saturating_sub(context.spent);
+        if is_timed && (time.is_zero() || context.is_batch && context.spent > BATCH_TIME) {
             refuse(SLOW_REQUEST.as_bytes());
             return false;
         }
@@ -145,8 +157,10 @@ impl Runner for ScriptRunner {
         let caller = call.caller.map(|[name, rules]| self.server.users().caller(name, rules));
         let mut host = Host { store, view, listings, session, caller, is_read_only, is_full };
         let mut limits = lua::Limits::default();
-        if !is_timed {
-            limits.time = UNTIMED;
+        limits.memory = limits.memory.max(MEMORY_VALUES * self.server.settings().value_bytes_max);
+        match is_timed {
+            true => (limits.time, limits.instructions) = (time, u64::MAX),
+            false => limits.time = UNTIMED,
         }
         let names = call.keys.iter().map(|key| call.database.name_of(key).unwrap_or(key));
         let (keys, args, seed) = (&Vec::from_iter(names), &call.args, context.seed);
@@ -305,10 +319,14 @@ impl Host<'_, '_> {
 
 #[cfg(test)]
 mod tests {
+    use crate::config::tuning::Tuning;
+
     #[test]
-    fn the_default_time_is_far_below_the_election_timeout() {
+    fn no_time_limit_costs_a_group_its_leader() {
         let config = engine::EngineConfig::new(engine::NodeId(1), Vec::new(), "unused");
-        let election = config.tick * config.election_timeout_ticks as u32;
-        assert!(flaredb_lua::Limits::default().time * 4 <= election);
+        let grace = 10 * config.tick * config.election_timeout_ticks as u32;
+        // A script that is short of CPU time runs half as long again.
+        let too_long = (grace * 2 / 3).as_millis().to_string();
+        assert!(Tuning::read(b"script-time-limit", too_long.as_bytes()).unwrap().is_err());
     }
 }

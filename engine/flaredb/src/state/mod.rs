@@ -186,7 +186,7 @@ impl Server {
 
     /// Returns the size of the largest log entry.
     pub(crate) fn entry_bytes_max(&self) -> usize {
-        self.entry_bytes_max.get().copied().unwrap_or(crate::config::ENTRY_BYTES_MAX)
+        self.entry_bytes_max.get().copied().unwrap_or(crate::kv::entry::UNSTAGED_BYTES_MAX)
     }
 
     pub(crate) fn set_entry_bytes_max(&self, bytes: usize) {

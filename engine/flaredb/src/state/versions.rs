@@ -7,8 +7,11 @@ use engine::{NodeId, NodeView};
 use super::Server;
 use crate::kv::{
     COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, GROUPS_VERSION,
-    RELEASE_0_1_1, TRANSACTION_VERSION,
+    LARGE_VERSION, RELEASE_0_1_1, TRANSACTION_VERSION,
 };
+
+/// The highest `value_bytes_max` before command version 14.
+const OLD_VALUE_BYTES_MAX: usize = 3 << 20;
 
 impl Server {
     /// Returns a node that may not support transactions across slots, and whether its version is
@@ -74,6 +77,18 @@ impl Server {
     /// Whether every node understands extended begin entries and has sequencers.
     pub(crate) fn supports_extended_begin(&self, view: &NodeView) -> bool {
         self.node_without(EXTENDED_BEGIN_VERSION, view).is_none()
+    }
+
+    /// Whether every node understands staged entries and the limits for large values.
+    pub(crate) fn supports_large_values(&self, view: &NodeView) -> bool {
+        self.node_without(LARGE_VERSION, view).is_none()
+    }
+
+    /// The length to which a command may extend a string.
+    pub(crate) fn string_bytes_max(&self, view: &NodeView) -> u64 {
+        let bytes = self.settings().value_bytes_max;
+        (if self.supports_large_values(view) { bytes } else { bytes.min(OLD_VALUE_BYTES_MAX) })
+            as u64
     }
 
     /// For the simulator: makes this node's transactions lock after their begin entry and reply

@@ -34,6 +34,11 @@ pub(crate) enum Bug {
 }
 
 impl Bug {
+    fn needs_staging(self) -> bool {
+        use ReshardPlant::{PartialCommandApplied, PartsNotRestored};
+        matches!(self, Self::Reshard(PartialCommandApplied | PartsNotRestored))
+    }
+
     fn seeds(self) -> u64 {
         match self {
             Self::Base(plant) => plant.seeds(),
@@ -52,6 +57,7 @@ impl Bug {
 
     fn needs_transactions(self) -> bool {
         match self {
+            _ if self.needs_staging() => false,
             Self::Reshard(ReshardPlant::StaleTableDigest) => false,
             // The bugs in transactions follow the other bugs in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
@@ -151,6 +157,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         None => {}
     }
     // Without scripts, few batches have several members.
+    scenario.staging |= bug.is_some_and(Bug::needs_staging);
     scenario.scripts |= scenario.reshard_plant == Some(ReshardPlant::BatchRepliesSwapped);
     scenario.transactions |= bug.is_some_and(Bug::needs_transactions);
     scenario

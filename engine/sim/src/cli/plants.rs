@@ -58,6 +58,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     sound.on_disk = matches!(plant, Bug::Disk(_));
     sound.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());
     sound.follower_reads = matches!(plant, Bug::Messaging(it) if it.in_follower_reads().is_some());
+    sound.staging = plant.needs_staging();
     sound.scripts = matches!(plant, Bug::Script(_));
     if plant == Bug::Repair(RepairPlant::RebuildNotPublished) {
         // It needs a group that the configuration does not list.

@@ -60,6 +60,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
     how += if scenario.follower_reads { " --follower-reads" } else { "" };
     how += if scenario.on_disk { " --on-disk" } else { "" };
     how += if scenario.machine_faults { " --machine-faults" } else { "" };
+    how += if scenario.staging { " --staging" } else { "" };
     how += if scenario.stalls { " --stalls" } else { "" };
     how += if scenario.degraded { " --degraded" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };

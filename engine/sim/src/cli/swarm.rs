@@ -52,6 +52,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     scenario.degraded = many.degraded;
     scenario.on_disk = many.on_disk;
     scenario.machine_faults = many.machine_faults;
+    scenario.staging = many.staging;
     scenario.follower_reads = many.follower_reads;
     let scenario = if many.combined { scenario.combined() } else { scenario };
     let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);

@@ -45,6 +45,11 @@ counts! {
         KeysCompared "keys compared",
         Restores "snapshots restored during one",
     }
+    "staging" {
+        Parts "incomplete parts",
+        AtPart "crashes at one",
+        PartRestores "snapshots restored with parts",
+    }
     "clients" {
         Moved "moved",
         Refused "refused",

@@ -29,6 +29,9 @@ const STEPS: [(Count, Count, u64); 12] = [
     (Count::Retire, Count::AtRetire, 3),
 ];
 
+/// The odds against a fault between two parts of a staged write.
+const PART_ODDS: u64 = 20;
+
 #[derive(Default)]
 pub(super) struct Crashes {
     /// The cluster gets until this time to make progress.
@@ -45,6 +48,10 @@ impl Cluster {
         self.check_autopilot();
         let findings = self.reshard.ownership.borrow_mut().take_findings();
         self.reshard.counts.merge(&findings.counts);
+        if let Some(group) = findings.staging.filter(|_| self.is_fault_due(PART_ODDS)) {
+            let is_crash = self.inject_near(place, group, group);
+            self.reshard.counts.add_if(is_crash, Count::AtPart);
+        }
         for transition in findings.transitions {
             let Transition { group, step, ref detail, .. } = transition;
             self.trace.note(self.now, &[48, group.0, step as u64], || {

@@ -32,7 +32,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Copy Verified: No handoff fails the target's verification.",
     "Handoffs End: After healing, every job, hidden partition, sweep and outbox ends without \
      client traffic.",
-    "Swept: At the end, no replica has a key of a slot that its group does not own.",
+    "Swept: At the end, no replica has a key of a slot that its group does not own, or a part \
+     of a staged write.",
     "Tables Agree: At the end, every node knows the true owner and epoch of every slot.",
 ];
 
@@ -134,6 +135,9 @@ impl Cluster {
             let owned = ownership.slots();
             for host in self.nodes.iter_mut().filter_map(|node| node.host.as_mut()) {
                 let Some(machine) = host.shard.machine(group) else { continue };
+                if super::ownership::has_parts(machine) {
+                    return Err(format!("Swept: group {group} still has parts of a staged write"));
+                }
                 let (mut bytes, mut has_more) = (Vec::new(), machine.begin_snapshot());
                 while has_more {
                     let mut chunk = Vec::new();

@@ -150,6 +150,10 @@ impl StateMachine for ObservedKv {
         self.kv.mailbox()
     }
 
+    fn staging(&self) -> Option<&engine::Staging> {
+        self.kv.staging()
+    }
+
     fn is_settled(&self) -> bool {
         self.kv.is_settled() || self.ownership.borrow().cuts.accepts_unsettled()
     }

@@ -36,6 +36,8 @@ pub(super) struct Transition {
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) transitions: Vec<Transition>,
+    /// A group that has applied a part of a staged write, but not its last.
+    pub(super) staging: Option<GroupId>,
     pub(super) violations: Vec<String>,
     pub(super) counts: ReshardCounts,
 }
@@ -69,6 +71,10 @@ pub(super) struct OwnershipCheck {
     /// The slots that came back to an earlier owner, in order.
     returns: Vec<SlotSet>,
     findings: Findings,
+}
+
+pub(super) fn has_parts(machine: &dyn engine::StateMachine) -> bool {
+    machine.staging().is_some_and(|staging| !staging.pending().is_empty())
 }
 
 pub(super) fn contents(kv: &Kv, slots: &SlotSet) -> Contents {
@@ -151,6 +157,7 @@ impl OwnershipCheck {
     /// A node has restored a snapshot.
     pub(super) fn restored(&mut self, kv: &Kv) {
         self.findings.counts.add_if(!kv.ownership().is_idle(), Count::Restores);
+        self.findings.counts.add_if(has_parts(kv), Count::PartRestores);
         self.locks.restored(kv);
     }
 
@@ -173,6 +180,8 @@ impl OwnershipCheck {
         // Their contents at the moment of the handoff are then not observable.
         let installed = (!self.locks.coordinates(id)).then_some(kv);
         self.locks.applied(id, entry, kv);
+        self.findings.counts.add_if(has_parts(kv), Count::Parts);
+        self.findings.staging = has_parts(kv).then_some(id);
         let new = kv.ownership();
         self.cuts.note(id, entry.id.index, new.outgoing.as_ref().is_none_or(|o| !o.released));
         let old = std::mem::replace(&mut group.ownership, new.clone());

@@ -53,6 +53,9 @@ impl Cluster {
     pub(super) fn creation_of(&mut self, object: usize, key: usize) -> Command {
         let id = self.reshard.next_id();
         let verb = match self.reshard.history.objects[object].kind {
+            Kind::Text if self.reshard_plan().has_long_values && self.rng.one_in(3) => {
+                Verb::Set(format!("{id:.<width$x}", width = self.rng.place(3000)), None)
+            }
             Kind::Text if self.rng.one_in(8) => Verb::Set(format!("{id:.<120x}"), None),
             Kind::Text => Verb::Set(format!("{id:x}"), None),
             Kind::Counter => Verb::Increment(id as i64),

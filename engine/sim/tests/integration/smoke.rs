@@ -88,6 +88,15 @@ fn resharding_is_deterministic() {
 }
 
 #[test]
+fn staged_writes_survive_faults_handoffs_and_cuts() {
+    let mut scenario = Scenario::default().with_cuts(true);
+    scenario.staging = true;
+    let ran = scenario.run(1);
+    assert_eq!(ran.report.failure, None, "see `sim run --reshard --cuts --staging --seed 1`");
+    assert!(ran.reshard.iter().any(|it| matches!(it, ("staging", "incomplete parts", 1..))));
+}
+
+#[test]
 fn cuts_are_consistent_while_slots_move() {
     let short = Options { until: 5000 * NANOS_PER_MS, ..Options::default() };
     let ran = Scenario::from(short).with_cuts(true).run(1);

@@ -145,6 +145,18 @@ fn cut_bugs_are_found() {
 }
 
 #[test]
+fn partial_writes_are_found() {
+    for (plant, invariant) in [
+        (ReshardPlant::PartialCommandApplied, "Linearizability"),
+        (ReshardPlant::PartsNotRestored, "Equal States"),
+    ] {
+        let mut scenario = Scenario::default();
+        (scenario.reshard_plant, scenario.staging) = (Some(plant), true);
+        assert_found(plant, scenario, RESHARD_PLANT_SEEDS, invariant);
+    }
+}
+
+#[test]
 fn transaction_bugs_are_found() {
     for (plant, invariant) in [
         (ReshardPlant::ReadIgnoresLock, "Complete Keyspace"),

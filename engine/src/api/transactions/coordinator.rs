@@ -9,12 +9,13 @@ use bytes::Bytes;
 use raft_core::{GroupId, LogId};
 use serde::{Deserialize, Serialize};
 
+use super::limits::Limits;
 use super::message::{Blob, Body, CommitMode};
 use super::{Age, Caller, Decision, Part, Participant, Transactions, distinct, early};
 use crate::plant::Plant;
 
-/// The votes or the results of one transaction that the coordinator keeps, in bytes.
-const COLLECTED_BYTES_MAX: usize = 64 << 20;
+/// More mail than this between two groups is a bulk transfer.
+const BULK_BYTES: usize = 1 << 20;
 
 /// A transaction that this group coordinates.
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,9 +83,11 @@ impl Open {
     }
 
     /// Counts a vote or result, and drops it if there are too many bytes.
-    fn collect(&mut self, bytes: Option<Blob>) -> Option<Blob> {
+    fn collect(&mut self, id: u64, bytes: Option<Blob>) -> Option<Blob> {
         let total = self.collected + bytes.as_ref()?.0.len() as u64;
-        bytes.filter(|_| total <= COLLECTED_BYTES_MAX as u64).inspect(|_| self.collected = total)
+        bytes
+            .filter(|_| total <= Limits::of(id).collected_bytes)
+            .inspect(|_| self.collected = total)
     }
 
     /// The votes or results, once every branch has one.
@@ -133,12 +136,12 @@ impl Transactions {
                     Some(Step::Queued)
                 }
                 Body::Locked { attempt, vote } if awaits(attempt) => {
-                    Some(Step::Locked { vote: open.collect(vote) })
+                    Some(Step::Locked { vote: open.collect(id, vote) })
                 }
                 Body::Refused { attempt, reply } if awaits(attempt) => {
                     return self.abort(state, id, open, Some(reply.0));
                 }
-                Body::Done { result } => Some(Step::Done { result: open.collect(result) }),
+                Body::Done { result } => Some(Step::Done { result: open.collect(id, result) }),
                 _ => None,
             };
             if let Some(step) = step {
@@ -203,7 +206,7 @@ impl Transactions {
         let Decision { work, reply, keeps_locks } = decision;
         let Some(work) = work else { return self.abort(state, id, open, reply) };
         assert_eq!(work.len(), open.branches.len(), "a commit has work for each part");
-        if work.iter().any(|work| work.len() > Self::PAYLOAD_BYTES_MAX) {
+        if work.iter().any(|work| work.len() > Limits::of(id).payload_bytes) {
             return self.abort(state, id, open, None);
         }
         if let Some(reply) = reply {
@@ -236,6 +239,12 @@ impl Transactions {
     pub(super) fn age_transactions(&mut self, state: &mut impl Participant) {
         for id in Vec::from_iter(self.open.keys().copied()) {
             let Some(mut open) = self.take(id) else { continue };
+            let is_bulk =
+                |it: &Branch| state.mailbox().bytes_in_transit(GroupId(it.group)) > BULK_BYTES;
+            if open.age.total < Limits::of(id).transfer_timers && open.branches.iter().any(is_bulk)
+            {
+                open.age.note_progress();
+            }
             open.age.tick();
             if id >= early::FIRST_NUMBER && open.age.total == 1 {
                 self.repeat_early_locks(state, id, &open);

@@ -20,7 +20,7 @@ use super::{Part, Participant, TransactionId, Transactions};
 use crate::api::mailbox::Mailbox;
 use crate::plant::Plant;
 
-/// The numbers of transactions with early locks start here. The others count from 1.
+/// The numbers of early and large transactions start here. The others count from 1.
 pub(super) const FIRST_NUMBER: u64 = 1 << 63;
 /// The low bits of such a number are the entry's index, and the next ones its term.
 const INDEX_BITS: u32 = 43;
@@ -63,10 +63,25 @@ impl Transactions {
         parts: Vec<Part>,
     ) {
         state.mailbox().clear_datagrams();
-        self.open_transaction(state, entry, number_of(entry), plan, parts);
+        self.open_transaction(state, entry, (number_of(entry), true), plan, parts);
     }
 
-    /// Returns whether a mailbox message belongs to a transaction with early locks. Its packet then
+    /// Like [`Transactions::begin_early`], for an entry that has requested no locks. Both allow
+    /// [larger payloads](Transactions::LARGE_PAYLOAD_BYTES_MAX) than [`Transactions::begin`].
+    ///
+    /// # Panics
+    /// Like [`Transactions::begin_early`].
+    pub fn begin_large(
+        &mut self,
+        state: &mut impl Participant,
+        entry: LogId,
+        plan: Bytes,
+        parts: Vec<Part>,
+    ) {
+        self.open_transaction(state, entry, (number_of(entry), false), plan, parts);
+    }
+
+    /// Returns whether a mailbox message belongs to an early or large transaction. Its packet then
     /// needs the same [command version](crate::StateMachine::command_version) as that transaction.
     #[must_use]
     pub fn is_early_message(tag: &[u8], message: &[u8]) -> bool {
@@ -125,7 +140,9 @@ impl Transactions {
         id: u64,
         open: &Open,
     ) {
-        let is_unanswered = |it: &&Branch| it.step == Step::Requested && it.attempt == 1;
+        let is_unanswered = |it: &&Branch| {
+            it.step == Step::Requested && it.attempt == 1 && it.input.0.len() <= PART_BYTES_MAX
+        };
         for branch in open.branches.iter().filter(is_unanswered) {
             self.send(state, GroupId(branch.group), id, branch.lock());
         }

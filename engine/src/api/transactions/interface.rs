@@ -32,7 +32,7 @@ pub trait Participant {
 
     /// On the coordinator: all locks are held. `votes` are in ascending order of group. A vote is
     /// `None` if it exceeds [`Transactions::PAYLOAD_BYTES_MAX`](crate::Transactions), or if the
-    /// votes exceed 64 MiB together.
+    /// votes exceed 64 MiB together. An early or large transaction has 128 and 256 MiB.
     fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision;
 
     /// Does this group's work of a committed transaction, which cannot fail any more. It may touch

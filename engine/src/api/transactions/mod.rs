@@ -9,6 +9,7 @@
 mod coordinator;
 mod early;
 mod interface;
+mod limits;
 mod locks;
 mod message;
 mod participant;
@@ -24,14 +25,13 @@ use serde::{Deserialize, Serialize};
 
 use self::coordinator::{Branch, Open, Step};
 pub use self::interface::{Decision, Part, Participant, Scope, TransactionStats};
+use self::limits::Limits;
 use self::locks::{Locks, Owner, Request, Target};
 use self::message::{Blob, Body, Message};
 use super::apply_batch::ApplyBatch;
 
 /// A group refuses new work while it has this many transactions, or this many lock requests.
 const REQUESTS_MAX: usize = 1 << 16;
-/// A transaction is refused while this many bytes of mail wait for one of its groups.
-const BACKLOG_BYTES_MAX: u64 = 32 << 20;
 
 /// Identifies a transaction in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -130,7 +130,9 @@ pub struct Transactions {
 
 impl Transactions {
     /// The largest part, vote, work or result, in bytes.
-    pub const PAYLOAD_BYTES_MAX: usize = 15 << 20;
+    pub const PAYLOAD_BYTES_MAX: usize = Limits::FORMAT_1.payload_bytes;
+    /// The same after [`Transactions::begin_large`] or [`Transactions::begin_early`].
+    pub const LARGE_PAYLOAD_BYTES_MAX: usize = Limits::FORMAT_2.payload_bytes;
 
     /// Creates the empty state of `group`. Its messages start with `tag`, which must be the same in
     /// all groups. It may be empty if the mailbox carries no other messages.
@@ -168,32 +170,32 @@ impl Transactions {
         plan: Bytes,
         parts: Vec<Part>,
     ) {
-        self.open_transaction(state, entry, None, plan, parts);
+        self.open_transaction(state, entry, (None, false), plan, parts);
     }
 
-    /// `early` is the number of a transaction whose locks have been requested.
+    /// A transaction of format 2 has a `number`, and may have requested its locks early.
     fn open_transaction(
         &mut self,
         state: &mut impl Participant,
         entry: LogId,
-        early: Option<u64>,
+        (number, is_early): (Option<u64>, bool),
         plan: Bytes,
         mut parts: Vec<Part>,
     ) {
         parts.sort_unstable_by_key(|part| part.group.0);
         assert!(!parts.is_empty(), "a transaction has at least one part");
         assert!(parts.is_sorted_by(|a, b| a.group.0 < b.group.0), "a group has at most one part");
-        let mailbox = state.mailbox();
+        let (mailbox, limits) = (state.mailbox(), number.map_or(Limits::FORMAT_1, Limits::of));
         let is_acceptable = |part: &Part| {
             let backlog = mailbox.unacknowledged(part.group);
             !mailbox.is_closed(part.group)
-                && backlog.end - backlog.start <= BACKLOG_BYTES_MAX
-                && part.bytes() <= Self::PAYLOAD_BYTES_MAX
+                && backlog.end - backlog.start <= limits.backlog_bytes
+                && part.bytes() <= limits.payload_bytes
         };
         let is_acceptable = parts.iter().all(is_acceptable);
         let Some(caller) = self.accept(entry, is_acceptable) else { return };
         let branches = parts.into_iter().map(|part| {
-            let is_requested = early.is_some() && self.is_asked_early(&part);
+            let is_requested = is_early && number.is_some() && self.is_asked_early(&part);
             let branch = Branch::new(part);
             if is_requested {
                 Branch { attempt: 1, step: Step::Requested, ..branch }
@@ -202,8 +204,8 @@ impl Transactions {
             }
         });
         let (caller, plan, branches) = (Some(caller), Blob(plan), branches.collect());
-        self.last_number += u64::from(early.is_none());
-        let number = early.unwrap_or(self.last_number);
+        self.last_number += u64::from(number.is_none());
+        let number = number.unwrap_or(self.last_number);
         assert!(!self.open.contains_key(&number), "an entry begins one early transaction");
         let open =
             Open { caller, plan, branches, committed: false, collected: 0, age: Age::default() };
@@ -453,7 +455,7 @@ impl Transactions {
         }
         state.mailbox().enable_pipelining();
         // Only a closed channel refuses it, and `forget` ends what waits for that group.
-        let _ = state.mailbox().send(to, &self.encode_message(id, body));
+        let _ = state.mailbox().send_large(to, &self.encode_message(id, body));
     }
 
     fn encode_message(&self, id: u64, body: Body) -> Vec<u8> {
@@ -461,10 +463,6 @@ impl Transactions {
         bytes.extend_from_slice(self.tag);
         message::put(&mut bytes, &Message { id, body });
         bytes
-    }
-
-    fn bounded(bytes: Bytes) -> Option<Blob> {
-        (bytes.len() <= Self::PAYLOAD_BYTES_MAX).then_some(Blob(bytes))
     }
 }
 

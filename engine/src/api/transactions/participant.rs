@@ -1,5 +1,6 @@
 //! A participant's side of a transaction, and the commands that wait for its locks.
 
+use super::limits::Limits;
 use super::locks::{Owner, Request, Target};
 use super::message::{Blob, Body, CommitMode};
 use super::{Participant, TransactionId, Transactions};
@@ -38,11 +39,12 @@ impl Transactions {
             }
             Owner::Transaction { id, attempt } => {
                 let keys = Vec::from_iter(request.keys().iter().map(|key| &key.0[..]));
+                let limits = Limits::of(id.number);
                 let body = match state.prepare(&keys, &request.payload.0) {
-                    Ok(vote) => Body::Locked { attempt, vote: Self::bounded(vote) },
+                    Ok(vote) => Body::Locked { attempt, vote: limits.bounded(vote) },
                     Err(reply) => {
                         self.locks.remove(number);
-                        Body::Refused { attempt, reply: Self::bounded(reply).unwrap_or_default() }
+                        Body::Refused { attempt, reply: limits.bounded(reply).unwrap_or_default() }
                     }
                 };
                 self.respond(state, id, body);
@@ -62,7 +64,8 @@ impl Transactions {
             is_held || plant_switch::has_enabled::<Plant>(),
             "{id:?} commits without its locks"
         );
-        let result = is_held.then(|| state.commit(work)).and_then(Self::bounded);
+        let result =
+            is_held.then(|| state.commit(work)).and_then(|it| Limits::of(id.number).bounded(it));
         self.note_commit(id);
         if mode != CommitMode::KeepLocks {
             self.on_release(state, id);

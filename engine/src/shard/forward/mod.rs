@@ -20,7 +20,7 @@ use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
 pub use self::wire::ForwardingError;
-use self::wire::{Body, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record};
+use self::wire::{Body, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record};
 use super::proposals::BUSY_RETRY;
 use super::replica::Replica;
 use super::{Effects, Shard};
@@ -31,12 +31,14 @@ use crate::api::request::{Op, Outcome, RequestError};
 
 /// The largest part of the stream that is handed to a peer connection at once.
 const CHUNK_BYTES: usize = 128 << 10;
+/// A link with more unsent bytes is congested.
+const CONGESTED_BYTES: usize = 64 << 20;
 /// On a congested link, a longer reply to a read is dropped, and the origin repeats the read.
 const SMALL_REPLY_BYTES: usize = 1 << 10;
 /// A request closes the connection if the requests before it have added more bytes of replies to a
 /// congested link that has sent nothing since. Dropping single replies instead would let the origin
 /// repeat a read after a later write of the same caller.
-const UNREAD_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
+const UNREAD_BYTES_MAX: usize = 2 * CONGESTED_BYTES;
 
 /// The forwarding streams of one peer connection. Neither loses or reorders bytes.
 #[derive(Debug)]
@@ -49,7 +51,7 @@ struct Link {
     unread_bytes: usize,
     /// A backlog is moving in either direction, so no request times out before this time.
     backlog_until: Tick,
-    /// The peer accepts [`Body::Term`].
+    /// The peer accepts [`Body::Term`], and payloads of over 64 MiB.
     takes_terms: bool,
     /// The peer decodes [`RequestError::Refused`].
     takes_refusals: bool,
@@ -59,7 +61,11 @@ struct Link {
 
 impl Link {
     fn is_congested(&self) -> bool {
-        self.output.len() > PAYLOAD_BYTES_MAX
+        self.output.len() > CONGESTED_BYTES
+    }
+
+    fn payload_bytes_max(&self) -> usize {
+        if self.takes_terms { PAYLOAD_BYTES_MAX } else { OLD_PAYLOAD_BYTES_MAX }
     }
 }
 
@@ -309,7 +315,7 @@ impl<S: Storage> Shard<S> {
     #[cfg(test)]
     pub(super) fn fill_forwarding_output(&mut self, node: NodeId, room: usize) {
         let link = self.forwarding.link(node.into()).unwrap();
-        link.output = BytesMut::zeroed(PAYLOAD_BYTES_MAX + 1);
+        link.output = BytesMut::zeroed(CONGESTED_BYTES + 1);
         link.unread_bytes = UNREAD_BYTES_MAX - room;
     }
 
@@ -339,9 +345,9 @@ impl<S: Storage> Shard<S> {
             return;
         };
         let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
-        if bytes > PAYLOAD_BYTES_MAX && to.access.is_read() {
+        if bytes > link.payload_bytes_max() && to.access.is_read() {
             outcome = Err(RequestError::TooLarge);
-        } else if bytes > PAYLOAD_BYTES_MAX
+        } else if bytes > link.payload_bytes_max()
             || to.access.is_read() && bytes > SMALL_REPLY_BYTES && link.is_congested()
         {
             outcome = Err(RequestError::LOST);

@@ -95,14 +95,14 @@ impl<S: Storage> Shard<S> {
         }
         // A group without a quorum can fill the budget. Other groups still get one request each.
         let has_requests = || origin.streams.get(&group).is_some_and(|it| !it.is_empty());
-        let budget = self.limits.parked_bytes_max;
+        let budget = op.share_of(self.limits.parked_bytes_max);
         if origin.bytes > budget
             && (origin.bytes > budget.saturating_mul(2) || has_requests())
             && (!reply_to.is_mail() || reply_to.is_datagram())
         {
             return self.refuse(group, reply_to, BUSY_RETRY, io);
         }
-        origin.bytes += HEADER_BYTES + op.bytes();
+        origin.bytes += HEADER_BYTES + op.queued_bytes();
         let waiting = &mut origin.streams.entry(group).or_default().waiting;
         waiting.push_back(Queued { op, reply_to, retry_until, attempted: false });
         if waiting.len() == 1 {
@@ -250,7 +250,7 @@ impl<S: Storage> Shard<S> {
         outcome: Outcome,
         io: &mut impl Effects,
     ) {
-        self.forwarding.origin.bytes -= HEADER_BYTES + request.op.bytes();
+        self.forwarding.origin.bytes -= HEADER_BYTES + request.op.queued_bytes();
         match outcome {
             Ok(_) => self.reply(request.reply_to, outcome, io),
             Err(error) => self.reject(group, request.reply_to, error, io),
@@ -362,10 +362,13 @@ impl<S: Storage> Shard<S> {
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
         while let Some(mut request) = stream.waiting.pop_front() {
-            if self.forwarding.link_to(node, group).is_some_and(|link| link.is_congested()) {
+            let link = self.forwarding.link_to(node, group);
+            if link.as_ref().is_some_and(|link| link.is_congested()) {
                 return stream.waiting.push_front(request);
             }
-            if let Some(error) = self.pipelines.fence(group, &request.reply_to) {
+            let is_too_large = link.is_some_and(|it| request.op.bytes() > it.payload_bytes_max());
+            let fence = self.pipelines.fence(group, &request.reply_to);
+            if let Some(error) = fence.or(is_too_large.then_some(RequestError::TooLarge)) {
                 self.finish_forwarded(group, request, Err(error), io);
                 continue;
             }

@@ -300,6 +300,7 @@ impl Member {
             answer_bytes_max: 50,
             unit_bytes_max: 1 << 20,
             entry_bytes_max: 1 << 20,
+            whole_bytes_max: 1 << 20,
             packet_bytes_max: 1 << 10,
             snapshot_log_bytes: 1 << 20,
             command_version: 0,

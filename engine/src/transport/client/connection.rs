@@ -1,6 +1,7 @@
 //! One client connection: protocol callbacks, flow control and eviction.
 
 mod buffers;
+mod large_request;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::Op;
 use crate::api::waker::ConnectionWaker;
 
-/// A client is disconnected when an incomplete command reaches this many bytes.
+/// A client is disconnected when an incomplete command reaches this many unreserved bytes.
 const INPUT_BYTES_MAX: usize = 8 << 20;
 /// An incomplete command of up to this many bytes never causes an eviction.
 const INPUT_BYTES_FREE: usize = 64 << 10;
@@ -49,6 +50,7 @@ pub(super) struct Connection {
     unread: usize,
     /// The peak of `unread` for the current buffer.
     unread_peak: usize,
+    large: Option<large_request::LargeRequest>,
     /// Unsent reply bytes, as last measured.
     output_bytes: usize,
     /// Reply bytes that the protocol buffers until the output is sent.
@@ -118,6 +120,7 @@ impl Connection {
             stalled: None,
             unread: 0,
             unread_peak: 0,
+            large: None,
             output_bytes: 0,
             kept: 0,
             waiting: false,
@@ -145,6 +148,7 @@ impl Connection {
     /// Returns the connection's share of the shard's budgets.
     pub(super) fn release(mut self, shared: &mut Shared) {
         self.set_timer(None, shared);
+        self.end_reservation(shared);
         shared.outstanding -= self.outstanding;
         shared.delegated -= usize::from(self.has_delegated);
         shared.bytes -= self.bytes;
@@ -365,7 +369,7 @@ impl Connection {
         shared.outstanding += shared.submitted.len();
         let pipeline = self.protocol.pipeline();
         for (index, (group, op, ticket)) in shared.submitted.drain(..).enumerate() {
-            // The size fits into 32 bits: an entry is at most 4 MiB.
+            // The size fits into 32 bits: a command is at most 128 MiB.
             let bytes = op.bytes() as u32;
             self.bytes += bytes as usize;
             shared.bytes += bytes as usize;
@@ -389,21 +393,24 @@ impl Connection {
         sockets: &mut Sockets,
     ) {
         let Call { feeding, consumed, full, shard_full, closing } = call;
+        let grant = self.reserve(call, &mut input, now, shared, sockets);
         self.note_output(sockets.pending_output(self.socket), shared);
         let limits = &shared.limits;
         let behind = self.output_bytes > limits.connection_output_bytes;
         // Only a wake-up can end such a pause, so keep reading to notice a client that closes.
         let awaits_wakeup = self.asked_hold
-            && !(consumed || full || self.paused)
+            && !(consumed || full || self.paused || grant.is_pending)
             && !self.awaits_outcome()
             && self.output_bytes == 0;
         // Unconsumed input is then an incomplete command, or the commands behind such a pause. What
         // exceeds the socket's input buffer can never complete.
         let partial = feeding && !full && !behind && (!self.asked_hold || awaits_wakeup);
-        let too_long = partial && input.len() >= INPUT_BYTES_MAX;
+        let too_long = partial && input.len() >= INPUT_BYTES_MAX + grant.bytes;
         let unread = shared.unread - self.unread + input.len();
-        let input_exceeded =
-            partial && unread > limits.door_input_bytes && input.len() > INPUT_BYTES_FREE;
+        let input_exceeded = partial
+            && input.len() > INPUT_BYTES_FREE
+            && grant.bytes == 0
+            && unread.saturating_sub(shared.reservations.bytes()) > limits.door_input_bytes;
         let output_exceeded = self.must_evict_for_output(now, shared);
         if (input_exceeded || output_exceeded) && !self.closing {
             shared.metrics.clients_cut_off.add(1);
@@ -422,7 +429,8 @@ impl Connection {
         if let Some(place) = sockets.input(self.socket) {
             *place = input;
         }
-        let full = full || behind || self.paused;
+        let full = full || behind || self.paused || grant.is_pending;
+        self.reads_ahead &= !grant.is_pending;
         self.held = full || self.asked_hold;
         if shard_full && !closing && !self.waiting {
             self.waiting = true;

@@ -5,6 +5,7 @@
 
 mod activity;
 mod connection;
+mod reservations;
 mod shared;
 mod slow_sender;
 mod throttle;
@@ -224,6 +225,15 @@ impl Connections {
                 connection.feed(shared, io);
             }
         }
+        let stalled = shared.reservations.next_stall().filter(|(at, _)| *at <= io.now);
+        if let Some(connection) = stalled.and_then(|(_, key)| self.by_key.get_mut(&key)) {
+            connection.evict_stalled(shared, io.sockets);
+        }
+        if let Some(ready) =
+            shared.reservations.next_ready().and_then(|it| self.by_key.get_mut(&it))
+        {
+            ready.feed(shared, io);
+        }
         // Round-robin: a connection that still has input afterwards rejoins the end of the queue.
         for _ in 0..shared.waiting.len() {
             if !shared.has_room() {
@@ -242,12 +252,15 @@ impl Connections {
     /// Whether a connection is ready to be fed again.
     pub(crate) fn has_resumable(&self) -> bool {
         let shared = &self.shared;
-        !shared.resume.is_empty() || !shared.waiting.is_empty() && shared.has_room()
+        !shared.resume.is_empty()
+            || !shared.waiting.is_empty() && shared.has_room()
+            || shared.reservations.next_ready().is_some()
     }
 
     /// Returns the time at which the next pause ends or timer expires.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = [self.shared.paused.first(), self.shared.timers.first()];
+        let stall = self.shared.reservations.next_stall();
+        let deadlines = [self.shared.paused.first(), self.shared.timers.first(), stall.as_ref()];
         let worker = self.worker.as_ref().and_then(Worker::timer);
         deadlines.into_iter().flatten().map(|(at, _)| *at).chain(worker).min()
     }

@@ -8,6 +8,7 @@ use std::time::Instant;
 use raft_core::GroupId;
 
 use super::activity::Activity;
+use super::reservations::Reservations;
 use super::throttle::{AHEAD_BYTES_MAX, RateLimiter};
 use crate::api::limits::Limits;
 use crate::api::protocol::Ticket;
@@ -30,6 +31,9 @@ pub(super) struct Shared {
     pub(super) delegated: usize,
     /// Bytes of the requests in flight.
     pub(super) bytes: usize,
+    /// The part of `bytes` that counts toward the reservations instead of `Limits::door_bytes`.
+    pub(super) reserved_in_flight: usize,
+    pub(super) reservations: Reservations,
     /// Unconsumed input bytes.
     pub(super) unread: usize,
     /// Unsent reply bytes.
@@ -66,6 +70,8 @@ impl Shared {
     ) -> Self {
         Self {
             shard,
+            reserved_in_flight: 0,
+            reservations: Reservations::new(limits.door_input_bytes / 2),
             limits,
             metrics,
             outstanding: 0,
@@ -88,9 +94,14 @@ impl Shared {
         }
     }
 
+    fn unreserved_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.reserved_in_flight)
+    }
+
     /// Whether the shard has capacity for more client requests.
     pub(super) fn has_room(&self) -> bool {
-        self.outstanding < self.limits.door_requests && self.bytes < self.limits.door_bytes
+        self.outstanding < self.limits.door_requests
+            && self.unreserved_bytes() < self.limits.door_bytes
     }
 
     /// Returns the requests and bytes that a connection may submit. It gets no capacity while
@@ -104,9 +115,10 @@ impl Shared {
             (0, 0)
         } else {
             let requests = limits.door_requests.saturating_sub(self.outstanding);
-            (requests, limits.door_bytes.saturating_sub(self.bytes))
+            (requests, limits.door_bytes.saturating_sub(self.unreserved_bytes()))
         };
-        let fits = input_bytes <= SMALL_INPUT_BYTES || self.bytes < 2 * limits.door_bytes;
+        let fits =
+            input_bytes <= SMALL_INPUT_BYTES || self.unreserved_bytes() < 2 * limits.door_bytes;
         let least = usize::from(in_flight == 0 && fits);
         (requests.max(least), bytes.max(least))
     }

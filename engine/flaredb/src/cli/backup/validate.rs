@@ -8,9 +8,10 @@ use std::time::UNIX_EPOCH;
 use super::Progress;
 use super::users::UserList;
 use crate::command::FIELD_DEADLINE_MAX;
-use crate::config::{COMPUTED_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_ROOM_BYTES};
+use crate::config::COMPUTED_BYTES_MAX;
 use crate::database::Database;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
+use crate::resp::parser::COMMAND_BYTES_MAX;
 
 /// The most bytes of a key that a report shows.
 const KEY_BYTES_SHOWN: usize = 1024;
@@ -121,9 +122,7 @@ impl Filter {
             object if object.is_empty() => Some(Skip::Expired),
             _ if target.is_none() => Some(Skip::Database(entry.db)),
             Object::Basic(Value::Other(kind)) => Some(Skip::Type(kind)),
-            Object::Stream(stream) if self.has_oversized_entry(&entry.key, stream) => {
-                Some(Skip::StreamEntry)
-            }
+            Object::Stream(stream) if has_oversized_entry(stream) => Some(Skip::StreamEntry),
             object => (!self.fits(&entry.key, object)).then_some(Skip::TooLarge),
         }
     }
@@ -144,20 +143,13 @@ impl Filter {
                 _ => object.longest() <= max,
             }
     }
+}
 
-    /// Returns whether an entry does not fit in a log entry, although each of its strings might.
-    fn has_oversized_entry(&self, key: &[u8], stream: &Stream) -> bool {
-        let bytes_max = match self.is_restore {
-            true => ENTRY_BYTES_MAX,
-            false => {
-                self.value_bytes_max.saturating_add(ENTRY_ROOM_BYTES).saturating_sub(key.len())
-            }
-        };
-        stream.entries().any(|(_, fields)| {
-            let bytes = fields.map(|(name, value)| name.len() + value.len() + 2).sum::<usize>();
-            bytes > bytes_max
-        })
-    }
+/// Returns whether an entry does not fit in a command, although each of its strings might.
+fn has_oversized_entry(stream: &Stream) -> bool {
+    stream.entries().any(|(_, fields)| {
+        fields.map(|(name, value)| name.len() + value.len() + 2).sum::<usize>() > COMMAND_BYTES_MAX
+    })
 }
 
 /// Returns whether PFADD or INCRBYFLOAT may have made this value. They ignore `value_bytes_max`.

@@ -25,6 +25,8 @@ pub(crate) struct BeginOptions<'a> {
     pub(crate) delegates: Vec<Delegate<&'a [u8]>>,
     /// In the coordinator's state only: its clock when the transaction began to wait for a lock.
     pub(crate) waiting_since: Option<u64>,
+    /// It has the higher size limits.
+    pub(crate) is_large: bool,
 }
 
 /// A request in a batch whose reply is cached in a session of its own node.
@@ -79,10 +81,11 @@ mod tests {
             locator: Some(b"k"),
             delegates: vec![Delegate { key: b"d", sequence, block: Some(2) }],
             waiting_since: Some(9),
+            is_large: true,
         };
         let mut bytes = Vec::new();
         options.encode(&mut bytes);
-        assert_eq!(hex::encode(&bytes), "0001000101016b010164ac02050401020109");
+        assert_eq!(hex::encode(&bytes), "0001000101016b010164ac0205040102010901");
         bytes.push(7);
         assert_eq!(BeginOptions::split(&bytes), (Some(options), &[7][..]));
         assert_eq!(BeginOptions::split(&[1, 7]), (None, &[1, 7][..]));

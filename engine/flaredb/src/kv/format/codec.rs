@@ -211,6 +211,11 @@ pub struct List<'a> {
 }
 
 impl<'a> List<'a> {
+    /// Returns the size of its encoding.
+    pub(in crate::kv) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Returns the number of items.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -55,3 +55,6 @@ pub(crate) const WATCH_VERSION: u8 = 14;
 
 /// The command version that introduced extended begin entries.
 pub(crate) const EXTENDED_BEGIN_VERSION: u8 = 14;
+
+/// The command version that introduced staged entries, and the limits for large values.
+pub(crate) const LARGE_VERSION: u8 = 14;

@@ -126,35 +126,36 @@ fn has_command(entry: &[u8], test: &dyn Fn(Mutation<'_>) -> bool) -> bool {
 pub(super) fn grows(entry: &[u8]) -> bool {
     has_command(entry, &|command| match command {
         Mutation::Collection(operation) => operation.command().has(DENY_OOM),
-        Mutation::Write(write) | Mutation::Checked(write, _) | Mutation::Ordered(write) => {
-            match write {
-                Write::Set { .. }
-                | Write::SetMany { .. }
-                | Write::SetRange { .. }
-                | Write::Append { .. }
-                | Write::Add { .. }
-                | Write::AddFloat { .. }
-                | Write::Copy { .. }
-                | Write::HashSet { .. }
-                | Write::HashSetFor { .. }
-                | Write::HashAdd { .. }
-                | Write::HashAddFloat { .. } => true,
-                Write::AdvanceClock
-                | Write::Clear
-                | Write::Delete(_)
-                | Write::DeleteIf { .. }
-                | Write::Take(_)
-                | Write::Expire { .. }
-                | Write::GetExpire { .. }
-                | Write::Persist(_)
-                | Write::Rename { .. }
-                | Write::HashExpire { .. }
-                | Write::HashRemove { .. }
-                | Write::Transaction { .. }
-                | Write::Once { .. }
-                | Write::Forget(_) => false,
-            }
-        }
+        Mutation::Write(write)
+        | Mutation::Checked(write, _)
+        | Mutation::Ordered(write)
+        | Mutation::LargeCopy(write) => match write {
+            Write::Set { .. }
+            | Write::SetMany { .. }
+            | Write::SetRange { .. }
+            | Write::Append { .. }
+            | Write::Add { .. }
+            | Write::AddFloat { .. }
+            | Write::Copy { .. }
+            | Write::HashSet { .. }
+            | Write::HashSetFor { .. }
+            | Write::HashAdd { .. }
+            | Write::HashAddFloat { .. } => true,
+            Write::AdvanceClock
+            | Write::Clear
+            | Write::Delete(_)
+            | Write::DeleteIf { .. }
+            | Write::Take(_)
+            | Write::Expire { .. }
+            | Write::GetExpire { .. }
+            | Write::Persist(_)
+            | Write::Rename { .. }
+            | Write::HashExpire { .. }
+            | Write::HashRemove { .. }
+            | Write::Transaction { .. }
+            | Write::Once { .. }
+            | Write::Forget(_) => false,
+        },
     })
 }
 
@@ -192,7 +193,9 @@ impl Kv {
                 let moves_to_full = |command: Mutation<'_>| {
                     let is_move = match command {
                         Mutation::Write(write) => matches!(write, Write::Rename { .. }),
-                        Mutation::Checked(..) | Mutation::Ordered(_) => false,
+                        Mutation::Checked(..) | Mutation::Ordered(_) | Mutation::LargeCopy(_) => {
+                            false
+                        }
                         Mutation::Collection(operation) => {
                             operation.command().across_slots == AcrossSlots::MoveMember
                         }

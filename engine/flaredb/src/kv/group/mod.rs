@@ -8,6 +8,7 @@ mod databases;
 pub(crate) mod distributed;
 pub(crate) mod events;
 mod export;
+mod fragments;
 pub mod handoff;
 pub(crate) mod memory;
 mod publish;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::{
     Admission, ApplyBatch, GroupId, Index, LogId, Mailbox, Op, Prefetcher, ReadProgress,
-    RestoreError, StateMachine, TransactionStats, Transactions,
+    RestoreError, Staged, Staging, StateMachine, TransactionStats, Transactions,
 };
 
 use self::distributed::{KeysQuery, WriteIndex};
@@ -63,6 +64,7 @@ pub struct Kv {
     /// its snapshots are those of command version 1.
     handoffs: Option<Box<Handoffs>>,
     mailbox: Mailbox,
+    staging: Staging,
     /// `None` until a transaction across slots is proposed or applied here.
     transactions: Option<Box<Transactions>>,
     /// Some such transaction has been applied, so `transactions` is a part of the snapshots.
@@ -81,6 +83,7 @@ pub struct Kv {
     /// A timestamp that the clocks of all serving partitions have been advanced to.
     stamp: Option<u64>,
     snapshot: GroupSnapshot,
+    fragments: Option<Box<fragments::Fragments>>,
     gauges: Arc<KvGauges>,
     /// The node may have totals of this group's numbered databases.
     had_databases: bool,
@@ -160,6 +163,7 @@ impl Kv {
             owners: initial.map(|range| (range, 0)).into_iter().collect(),
             handoffs: None,
             mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
+            staging: Staging::new(&[codec::VERSION, entry::PART]),
             transactions: None,
             has_transacted: false,
             published: TransactionStats::default(),
@@ -170,6 +174,7 @@ impl Kv {
             waiters: None,
             stamp: None,
             snapshot: GroupSnapshot::default(),
+            fragments: None,
             gauges,
             had_databases: false,
             counted_bytes: 0,
@@ -231,6 +236,15 @@ impl StateMachine for Kv {
             if let Some(classes) = wanted_events {
                 self.record_events(id, classes);
             }
+            let whole;
+            let data = match self.staging.receive(data) {
+                None => data,
+                Some(Staged::Complete(entry)) => {
+                    whole = entry;
+                    &whole
+                }
+                Some(_) => continue,
+            };
             self.apply_entry(id, data, reply);
             self.end_preparation();
         }
@@ -302,6 +316,10 @@ impl StateMachine for Kv {
         Some(&self.mailbox)
     }
 
+    fn staging(&self) -> Option<&Staging> {
+        Some(&self.staging)
+    }
+
     fn defers_replies(&self) -> bool {
         true
     }
@@ -341,7 +359,7 @@ impl StateMachine for Kv {
     }
 
     fn timer_command(&self) -> Option<Bytes> {
-        self.timer()
+        self.timer().or_else(|| self.staging.discard_command())
     }
 
     fn next_deadline(&self) -> Option<u64> {
@@ -358,23 +376,27 @@ impl StateMachine for Kv {
     }
 
     fn digest(&self) -> u64 {
-        let state = self.handoff_digest();
+        let state = match self.staging.pending() {
+            [] => self.handoff_digest(),
+            parts => hash(self.handoff_digest(), parts),
+        };
         let state =
             state ^ self.register.digest() ^ self.users.as_ref().map_or(0, |it| it.digest());
         self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))
     }
 
     fn begin_snapshot(&mut self) -> bool {
+        self.fragments = None;
         self.start_snapshot();
         true
     }
 
     fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        self.write_chunk(bytes, piece)
+        self.write_piece(bytes, piece)
     }
 
     fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.load_chunk(piece)
+        self.load_piece(piece)
     }
 
     fn installed(&mut self) {

@@ -16,6 +16,7 @@ impl Kv {
                 clock = Some(date.min(clock.unwrap_or(date)));
             }
         }
+        bytes += self.staging.pending().len() as u64;
         self.has_garbage = !self.removed.is_empty();
         for partition in self.partitions.iter().chain(&self.removed) {
             let garbage = partition.garbage_memory();

@@ -52,8 +52,8 @@ impl<'a> Resend<'a> {
 impl Sequence {
     /// Encodes a write, or a request with scripts, under this number.
     pub(crate) fn wrap(self, entry: &[u8]) -> Bytes {
-        if let Some((Request { id, entry }, first_key)) = Request::decode(entry) {
-            return Request { id, entry: &self.wrap(entry) }.encode(first_key);
+        if let Some((request, first_key)) = Request::decode(entry) {
+            return Request { entry: &self.wrap(request.entry), ..request }.encode(first_key);
         }
         let Self { session, write, first } = self;
         let stamp = header(entry).map_or(0, |(_, stamp, _)| stamp);

@@ -3,6 +3,7 @@
 use engine::Prefetcher;
 
 use super::garbage::INDEX_FREED_PER_STEP;
+use super::rename::CopyLimit;
 use super::request::Mutation;
 use super::sessions::Numbered;
 use super::types::Operation;
@@ -150,6 +151,7 @@ impl Partition {
                     partition.write(write, reply).unwrap_or_else(|text| error(reply, text));
                 });
             }
+            Mutation::LargeCopy(write) => self.copy(write, &CopyLimit::LARGE, reply),
             Mutation::Collection(operation) => operation.apply(self, reply),
         }
     }
@@ -190,7 +192,7 @@ impl Partition {
             Write::Rename { key, to, only_if_absent } => {
                 self.rename(key, to, only_if_absent, reply)?;
             }
-            Write::Copy { key, to, replace } => integer(reply, self.copy(key, to, replace)?.into()),
+            Write::Copy { .. } => self.copy(write, &CopyLimit::PLAIN, reply),
             Write::HashSet { key, pairs, how } => self.hash_set(key, pairs, how, reply)?,
             Write::HashRemove { key, fields } => {
                 integer(reply, self.hash_remove(key, fields)? as i64)

@@ -13,7 +13,7 @@ use super::keys::Keys;
 use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::request::Decoded;
 use super::sessions::{self, Numbered};
-use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
+use super::transaction::{TOO_LARGE, growth_max, is_write};
 use super::work::{WorkMeter, work_limit};
 use crate::kv::format::answer::{ArrayWriter, changed, error, is_error};
 use crate::kv::format::entry::{
@@ -190,7 +190,9 @@ impl Partition {
             changed(reply);
             return Ok(());
         }
-        let (bytes_max, mut meter) = (self.bytes() + GROWTH_MAX, WorkMeter::new(work_max));
+        let growth_max = growth_max(steps.bytes());
+        let bytes_max = self.bytes() + growth_max;
+        let mut meter = WorkMeter::new(work_max).with_growth_max(growth_max);
         let (mut answers, mut answer, mut scanned) = (ArrayWriter::answers(reply), Vec::new(), 0);
         for step in steps.iter() {
             let decoded = Step::decode(step).unwrap_or(Step::Known(b""));

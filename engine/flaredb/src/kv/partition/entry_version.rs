@@ -32,7 +32,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::USERS, query::EXCERPT),
     (entry::GROUPS_MAIL, query::EXCERPT),
     (entry::DATABASES_MAIL, query::IN_DATABASE),
-    (entry::EXTENDED_BEGIN, query::WATCH),
+    (entry::LARGE_COPY, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -61,6 +61,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
             of_request(bytes).max(header(bytes).map(|it| CopyFlags::split(it.2).1.version()))
         }
         entry::EXTENDED_BEGIN => of_request(bytes),
+        entry::PART => engine::Staging::new(&[VERSION, entry::PART]).command_version(bytes),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),
         _ => return own,

@@ -42,11 +42,11 @@ pub(crate) struct Claim {
 }
 
 /// The size of one excerpt, and of all those of a request.
-pub(in crate::kv) const EXCERPT_BYTES_MAX: usize = 12 << 20;
+pub(in crate::kv) const EXCERPT_BYTES_MAX: usize = super::read::ANSWER_BYTES_MAX;
 /// No further step of a query is tried after this many page lookups.
 const LOOKUPS_MAX: usize = 50_000;
 
-// A logged reply is mailed, so the text is replicated state and must not change.
+// No client sees it, but a logged reply is mailed. So the text is replicated and must not change.
 const TOO_LARGE: &str = "ERR the excerpt exceeds 12 MiB";
 
 /// A set of value types.
@@ -214,13 +214,13 @@ impl Partition {
             !query.whole.include(record) && !record.head().is_some_and(|head| head.has_ttl)
         };
         let Some(record) = self.record_at(query.key, time).filter(may_be_partial) else {
-            return Some((0, self.image(query.key, time, 0, EXCERPT_BYTES_MAX)?));
+            return Some((0, self.image(query.key, time, 0, self.excerpt_bytes_max)?));
         };
         if let Some(image) = self.image(query.key, time, 0, query.small_bytes) {
             return Some((0, image));
         }
         let Some(head) = record.head() else {
-            let image = self.image_of(record, b"", [].into_iter(), 0, EXCERPT_BYTES_MAX)?;
+            let image = self.image_of(record, b"", [].into_iter(), 0, self.excerpt_bytes_max)?;
             return Some((record.value().len() as u64, image));
         };
         let fixed = record.kind().into_iter().flat_map(|_| 1..FIXED_PAGES);
@@ -228,6 +228,6 @@ impl Partition {
         let names = BTreeSet::from_iter(query.names.iter().chain(fixed.iter().map(|n| &n[..])));
         let fields = Vec::from_iter(names.iter().filter_map(|it| self.fields.get(head.hash, it)));
         let omitted = head.fields.saturating_sub(fields.len() as u64);
-        Some((omitted, self.image_of(record, b"", fields.into_iter(), 0, EXCERPT_BYTES_MAX)?))
+        Some((omitted, self.image_of(record, b"", fields.into_iter(), 0, self.excerpt_bytes_max)?))
     }
 }

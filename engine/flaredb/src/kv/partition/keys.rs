@@ -32,9 +32,10 @@ impl<'a> Mutation<'a> {
     #[inline]
     pub(in crate::kv) fn keys(self) -> Keys<'a> {
         match self {
-            Self::Write(write) | Self::Checked(write, _) | Self::Ordered(write) => {
-                Keys::of_write(write)
-            }
+            Self::Write(write)
+            | Self::Checked(write, _)
+            | Self::Ordered(write)
+            | Self::LargeCopy(write) => Keys::of_write(write),
             Self::Collection(operation) => Decoded::Collection(operation).keys(),
         }
     }

@@ -117,6 +117,8 @@ pub(super) struct Partition {
     pub(super) record_bytes: usize,
     /// Hash fields that the current entry has copied.
     pub(super) copied: u64,
+    /// The limit of the current excerpt query. It is lower in the transactions of earlier releases.
+    pub(super) excerpt_bytes_max: usize,
     pub(super) added_fields: AddedFields,
     /// Set while keyspace events are recorded. They are not replicated.
     pub(super) events: Option<Box<Events>>,
@@ -149,6 +151,7 @@ impl Partition {
             unowned: 0,
             record_bytes: 0,
             copied: 0,
+            excerpt_bytes_max: excerpt::EXCERPT_BYTES_MAX,
             added_fields: AddedFields::default(),
             events: None,
             work: engine::Counter::default(),

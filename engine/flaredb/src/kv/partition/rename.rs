@@ -1,22 +1,48 @@
 //! Applies RENAME, MOVE and COPY.
 
+use bytes::Bytes;
+
 use super::Partition;
 use super::apply::Applied;
 use crate::database::Database;
-use crate::kv::format::answer::{integer, status};
+use crate::kv::format::answer::{error, integer, status};
+use crate::kv::format::entry::{LARGE_COPY, Write};
 use crate::kv::format::record::{Head, Record};
 use crate::kv::storage::fields::field;
 
-/// More fields are not copied with one entry: everybody else on the core would wait for it.
-const COPIED_FIELDS_MAX: u64 = 65_536;
-
-/// Copying this many bytes of a collection's pages counts as one field.
-const PAGE_BYTES_PER_FIELD: usize = 256;
-
-const TOO_MANY_BYTES: &str =
-    "ERR COPY is limited to 16 MiB of lists, sets, sorted sets and streams";
 const NO_SUCH_KEY: &str = "ERR no such key";
-const TOO_MANY_FIELDS: &str = "ERR more than 65536 fields of hashes are not copied at once";
+
+/// What one entry may copy of hashes and collections. The numbers and texts are replicated state.
+pub(super) struct CopyLimit {
+    fields: u64,
+    /// This many bytes of a page count as one field.
+    bytes_per_field: usize,
+    too_many_bytes: &'static str,
+    /// If set, a hash field counts once whatever its size.
+    too_many_fields: Option<&'static str>,
+}
+
+impl CopyLimit {
+    pub(super) const PLAIN: Self = Self {
+        fields: 65_536,
+        bytes_per_field: 256,
+        too_many_bytes: "ERR COPY is limited to 16 MiB of lists, sets, sorted sets and streams",
+        too_many_fields: Some("ERR more than 65536 fields of hashes are not copied at once"),
+    };
+    pub(super) const LARGE: Self = Self {
+        fields: 2 << 20,
+        bytes_per_field: 128,
+        too_many_bytes: "ERR COPY is limited to 256 MiB, at 128 bytes or more per hash field",
+        too_many_fields: None,
+    };
+}
+
+/// Returns the form of a COPY entry that has the higher limit. Every node must support it.
+pub(crate) fn large_copy(entry: Bytes) -> Bytes {
+    let mut entry = Vec::from(entry);
+    entry[1] = LARGE_COPY;
+    entry.into()
+}
 
 impl Partition {
     pub(super) fn rename(
@@ -50,29 +76,47 @@ impl Partition {
         Ok(())
     }
 
-    /// The cost of copying a collection, in fields. Stops counting above the limit.
-    fn cost_of_pages(&self, head: Head) -> u64 {
-        let add = |sum: u64, page: &Record| {
-            let cost = page.value().len().div_ceil(PAGE_BYTES_PER_FIELD) as u64;
-            Some(sum + cost).filter(|sum| *sum <= COPIED_FIELDS_MAX)
+    /// The cost of copying pages or fields by their size. Stops counting above the limit.
+    fn cost_by_size(&self, head: Head, is_hash: bool, limit: &CopyLimit) -> u64 {
+        let add = |sum: u64, record: &Record| {
+            let name_bytes = if is_hash { field(record).len() } else { 0 };
+            let cost = (name_bytes + record.value().len()).div_ceil(limit.bytes_per_field) as u64;
+            Some(sum + cost).filter(|sum| *sum <= limit.fields)
         };
-        self.fields.of(head.hash).try_fold(0, add).unwrap_or(COPIED_FIELDS_MAX + 1)
+        self.fields.of(head.hash).try_fold(0, add).unwrap_or(limit.fields + 1)
+    }
+
+    pub(super) fn copy(&mut self, write: Write<'_>, limit: &CopyLimit, reply: &mut Vec<u8>) {
+        let Write::Copy { key, to, replace } = write else { unreachable!("the write is a COPY") };
+        match self.try_copy(key, to, replace, limit) {
+            Ok(is_copied) => integer(reply, is_copied.into()),
+            Err(text) => error(reply, text),
+        }
     }
 
     /// Gives another key the same value and deadline. Returns whether it did.
-    pub(in crate::kv) fn copy(&mut self, key: &[u8], to: &[u8], replace: bool) -> Applied<bool> {
+    fn try_copy(
+        &mut self,
+        key: &[u8],
+        to: &[u8],
+        replace: bool,
+        limit: &CopyLimit,
+    ) -> Applied<bool> {
         let (taken, found) = (self.lookup(to), self.lookup(key));
         if !found.exists() || taken.exists() && !replace || key == to {
             return Ok(false);
         }
         let (place, target, source) = (found.place, taken.place, self.record(found));
         let (head, kind) = (source.and_then(Record::head), source.and_then(Record::kind));
-        let (cost, too_many) = match head.filter(|_| kind.is_some()) {
-            Some(head) => (self.cost_of_pages(head), TOO_MANY_BYTES),
-            None => (head.map_or(0, |head| head.fields), TOO_MANY_FIELDS),
+        let (cost, too_many) = match limit.too_many_fields.filter(|_| kind.is_none()) {
+            Some(text) => (head.map_or(0, |head| head.fields), text),
+            None => {
+                let cost = head.map_or(0, |head| self.cost_by_size(head, kind.is_none(), limit));
+                (cost, limit.too_many_bytes)
+            }
         };
         let copied = self.copied + cost;
-        if copied > COPIED_FIELDS_MAX {
+        if copied > limit.fields {
             return Err(too_many);
         }
         self.copied = copied;

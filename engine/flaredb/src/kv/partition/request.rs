@@ -32,6 +32,8 @@ pub(in crate::kv) enum Mutation<'a> {
     Checked(Write<'a>, Option<u32>),
     /// A hash write in the form of [`super::field_order`].
     Ordered(Write<'a>),
+    /// A COPY with the higher limits of [`super::rename`].
+    LargeCopy(Write<'a>),
     Collection(Operation<'a>),
 }
 
@@ -47,6 +49,7 @@ impl<'a> Mutation<'a> {
             Some((stamp, write)) if is_checked(data) => {
                 Some((stamp, Self::Checked(write, work_limit(data))))
             }
+            Some((stamp, write @ Write::Copy { .. })) => Some((stamp, Self::LargeCopy(write))),
             Some((stamp, write)) => is_ordered(data).then_some((stamp, Self::Ordered(write))),
             None => Operation::of_entry(data).map(|(stamp, it)| (stamp, Self::Collection(it))),
         }

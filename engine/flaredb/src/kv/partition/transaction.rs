@@ -7,14 +7,21 @@ use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::request::Mutation;
 use super::{EXPIRED_PER_ENTRY, Partition, sessions};
 use crate::kv::format::answer::{Answer, ArrayWriter, changed, error, is_error, status, written};
-use crate::kv::format::entry::Step;
+use crate::kv::format::entry::{Step, UNSTAGED_BYTES_MAX};
 use crate::kv::format::hash::hash;
 use crate::kv::format::record::{Head, Record};
 use crate::kv::format::{List, Query, Write};
 
-/// What a transaction may add to the memory of every replica, in bytes, before no more of its
-/// writes are done: its own length says little, as a few bytes may copy or extend a long value.
+/// The memory that a transaction may add before its further writes are refused. A few bytes of a
+/// command can copy or extend a long value.
 pub(in crate::kv) const GROWTH_MAX: usize = 64 << 20;
+/// The same for a transaction that is larger than the entries before command version 14.
+const LARGE_GROWTH_MAX: usize = 512 << 20;
+
+/// Returns the limit that applies to steps of this size.
+pub(in crate::kv) fn growth_max(step_bytes: usize) -> usize {
+    if step_bytes > UNSTAGED_BYTES_MAX { LARGE_GROWTH_MAX } else { GROWTH_MAX }
+}
 
 /// When the answers have so many bytes nothing more is read, as in an answer that a session keeps:
 /// every replica makes them, one after the other, and only the leader has somebody to tell.
@@ -41,7 +48,7 @@ impl Partition {
         if self.has_changed(watched) {
             return changed(reply);
         }
-        let bytes_max = self.bytes() + GROWTH_MAX;
+        let bytes_max = self.bytes() + growth_max(steps.bytes());
         let mut answers = ArrayWriter::answers(reply);
         // Once there was too much to read nothing more is read: every replica would go through it.
         let (mut answer, mut too_much) = (Vec::new(), false);

@@ -113,13 +113,18 @@ pub(in crate::kv) struct WorkMeter {
     work_max: Option<u32>,
     work: u64,
     grown_bytes: usize,
+    growth_max: usize,
     /// The partition's count of work and its size before the current step.
     before: (u64, usize),
 }
 
 impl WorkMeter {
     pub(in crate::kv) fn new(work_max: Option<u32>) -> Self {
-        Self { work_max, ..Self::default() }
+        Self { work_max, growth_max: GROWTH_MAX, ..Self::default() }
+    }
+
+    pub(in crate::kv) fn with_growth_max(self, growth_max: usize) -> Self {
+        Self { growth_max, ..self }
     }
 
     /// Starts a step.
@@ -132,7 +137,7 @@ impl WorkMeter {
         step: Step<'_>,
     ) -> Result<(), &'static str> {
         let Some(work_max) = self.work_max else { return Ok(()) };
-        let has_grown = self.grown_bytes > GROWTH_MAX && matches!(step, Step::Write(_));
+        let has_grown = self.grown_bytes > self.growth_max && matches!(step, Step::Write(_));
         if self.work > work_max.into() || has_grown {
             return Err(TOO_MUCH_WORK);
         }

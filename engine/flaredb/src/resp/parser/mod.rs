@@ -16,9 +16,9 @@ pub(crate) use discard::Discard;
 const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// The longest line that gives a length; a length has at most 20 characters.
 const LENGTH_LINE_BYTES_MAX: usize = 32;
-/// The longest command: below what the engine keeps of a client's bytes, so that the client is
-/// told.
-const COMMAND_BYTES_MAX: usize = 6 << 20;
+/// The size of a command, of the commands of a transaction, and of the effects of a script. The
+/// engine's limit leaves room for what a node adds to them.
+pub(crate) const COMMAND_BYTES_MAX: usize = 96 << 20;
 /// Places of arguments kept allocated between commands.
 const PLACES_KEPT: usize = 1024;
 
@@ -228,6 +228,11 @@ impl Parser {
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         let bytes = if self.inline { &self.words } else { input };
         Args { bytes, places: &self.places }
+    }
+
+    /// Returns the size that the incomplete command is known to have.
+    pub(crate) fn expected_bytes(&self) -> usize {
+        self.at + self.bulk.unwrap_or(0)
     }
 
     fn start(&mut self) {

@@ -61,7 +61,7 @@ impl Connection {
             let (session, mut out) = (&mut self.session, Vec::new());
             let executed = Call { args, spec, now, micros, view, session, out: &mut out }.invoke();
             self.sample_keys(&self.trace, 0, micros);
-            self.enqueue(own, executed, out, context);
+            self.enqueue(own, args.len(), executed, out, context);
         }
     }
 

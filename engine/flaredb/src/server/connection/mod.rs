@@ -24,7 +24,7 @@ use budget::ReplyBudget;
 use clock::{DeferredRead, StalledRead};
 use forward::Forwarded;
 use order::Order;
-use reply_queue::{LONG_BYTES_MIN, is_behind, within_limit};
+use reply_queue::{LONG_BYTES_MIN, is_behind, is_one_value, within_limit};
 use routing::{MovedRequest, Routing, is_probe};
 use timing::CommandTrace;
 use transaction::PendingWatch;
@@ -52,6 +52,8 @@ mod transaction;
 
 /// Parsing pauses while this many bytes of replies wait for an earlier one, or in the output.
 const WAITING_BYTES_MAX: usize = 1 << 20;
+/// A few replies with longer values can exceed the output limits of a client that reads them.
+const LARGE_VALUE_BYTES: usize = 1 << 20;
 /// Commands that are taken in one go: those that ask no group would meet no other limit.
 const COMMANDS_MAX: u64 = 1024;
 
@@ -95,6 +97,8 @@ pub struct Connection {
     kept_words: timing::KeptWords,
     /// Bytes of finished replies in the queue.
     waiting_bytes: usize,
+    /// An unsent reply may have a value of over [`LARGE_VALUE_BYTES`].
+    has_large_reply: bool,
     scratch: Vec<u8>,
     /// Whether the client may not connect from where it is.
     denied: bool,
@@ -173,6 +177,7 @@ impl Connection {
             trace: CommandTrace::default(),
             kept_words: Default::default(),
             waiting_bytes: 0,
+            has_large_reply: false,
             scratch: Vec::new(),
             denied,
             protocol_error: false,
@@ -360,6 +365,8 @@ impl Connection {
             self.front += 1;
         } else {
             let outcome = if pending.writes { outcome } else { outcome.map(within_limit) };
+            self.has_large_reply |=
+                length > LARGE_VALUE_BYTES && outcome.as_ref().is_ok_and(is_one_value);
             self.waiting_bytes += outcome.as_ref().map_or(0, Bytes::len);
             pending.state = State::Known(outcome);
         }
@@ -381,6 +388,7 @@ impl Protocol for Connection {
             self.refuse(&CommandError::DENIED, context);
             self.closing = true;
         }
+        self.has_large_reply &= !self.queue.is_empty();
         self.resume_pubsub(context);
         self.order.end_fences(self.front, self.unparsed);
         self.session.watched.is_refused &= self.unparsed > 0 || !self.queue.is_empty();
@@ -477,6 +485,15 @@ impl Protocol for Connection {
         let is_alone =
             self.runs_exclusive_command() || self.routing.is_probing() || self.forwarded.is_busy();
         (!is_alone && self.jobs.exclusive().is_none()).then(|| self.order.pipeline())
+    }
+
+    fn expected_bytes(&self) -> usize {
+        let queued = self.session.transaction.as_ref().filter(|open| !open.steps.is_empty());
+        self.parser.expected_bytes() + queued.map_or(0, |open| open.bytes)
+    }
+
+    fn has_large_reply(&self) -> bool {
+        self.has_large_reply
     }
 
     fn kept_bytes(&self) -> usize {

@@ -30,6 +30,12 @@ fn long_value(outcome: &Outcome) -> Option<Bytes> {
     }
 }
 
+/// Whether an answer is a string or an element. Only one element can exceed the reply limit.
+pub(super) fn is_one_value(answer: &Bytes) -> bool {
+    matches!(Answer::decode(answer), Some(Answer::Bulk(_) | Answer::Written([b'$', ..])))
+        || answer.len() > ANSWER_BYTES_MAX
+}
+
 /// Replaces the answer to a read if it exceeds the reply limit in RESP. A group counts its own
 /// encoding, in which an empty item takes one byte instead of six.
 pub(super) fn within_limit(answer: Bytes) -> Bytes {

@@ -44,6 +44,7 @@ impl Connection {
     pub(super) fn enqueue(
         &mut self,
         span: Span,
+        arguments: usize,
         executed: CommandResult,
         mut replied: Vec<u8>,
         context: &mut ProtocolContext<'_>,
@@ -64,6 +65,7 @@ impl Connection {
             return;
         };
         transaction.span = transaction.span.join(span);
+        transaction.arguments += arguments;
         let step = step.encode();
         let bytes = step.len();
         self.queue_up(Queued::Step(step), bytes, context);
@@ -100,8 +102,10 @@ impl Connection {
             return;
         };
         transaction.bytes += bytes;
-        if transaction.bytes > Transaction::BYTES_MAX {
-            transaction.steps.clear();
+        if transaction.bytes > Transaction::BYTES_MAX
+            || transaction.arguments > Transaction::ARGUMENTS_MAX
+        {
+            transaction.steps = Vec::new();
             return self.reject(&CommandError::LONG_TRANSACTION, context);
         }
         transaction.steps.push(step);

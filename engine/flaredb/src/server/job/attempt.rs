@@ -221,10 +221,13 @@ impl Attempt {
                 _ => unreachable!("only a read waits for the clock"),
             },
             Phase::Read(earlier) => self.after_read(earlier, replies.into_vec(), cluster),
-            Phase::Sizes => match Plan::refusal_of_sizes(&replies) {
-                Some(refusal) => Next::Finish(Ok(refusal)),
-                None => self.begin(self.begin_request(&self.plan(), cluster)),
-            },
+            Phase::Sizes => {
+                let is_large = cluster.server.supports_large_values(cluster.view);
+                match Plan::refusal_of_sizes(&replies, is_large) {
+                    Some(refusal) => Next::Finish(Ok(refusal)),
+                    None => self.begin(self.begin_request(&self.plan(), cluster)),
+                }
+            }
             Phase::Watch => match replies.iter().position(|it| routing::moved(it).is_some()) {
                 Some(part) => self.ask_for_routes(self.plan().groups()[part]),
                 None => Next::Finish(Ok(self.plan().watch_reply(&replies))),
@@ -330,15 +333,17 @@ impl Attempt {
             block: it.block,
         });
         let is_fast = server.has_fast_transactions();
-        let options = is_extended.then(|| BeginOptions {
+        let is_large = plan.may_be_large(&self.op) && server.supports_large_values(view);
+        let options = (is_extended || is_large).then(|| BeginOptions {
             locks_early: is_fast && spans_groups && self.may_lock_early(coordinator, cluster),
             replies_early: is_fast,
-            yields: self.yields,
+            yields: self.yields && is_extended,
             locator,
             delegates: delegates.collect(),
             waiting_since: None,
+            is_large,
         });
-        let mut entry = Plan::begin_with(options.as_ref(), &self.op, &self.routes, unix_ms);
+        let mut entry = Plan::begin(options.as_ref(), &self.op, &self.routes, unix_ms);
         if plan.fetches() {
             // WATCH makes the same test, and relies on these flags.
             let version = server

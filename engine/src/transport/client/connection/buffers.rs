@@ -10,14 +10,17 @@ const STALL: Duration = Duration::from_secs(5);
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
 impl Connection {
-    /// Applies the output limits. While a write's reply is owed, they pause the client's input
-    /// instead, for as long as it keeps reading.
+    /// Applies the output limits. While a write's reply or a large value is owed, they pause the
+    /// client's input instead, for as long as it keeps reading.
     pub(super) fn must_evict_for_output(&mut self, now: Instant, shared: &mut Shared) -> bool {
         let limits = &shared.limits;
         let is_over = self.output_bytes > limits.connection_output_bytes_max
             || self.output_bytes > limits.connection_output_bytes
                 && shared.output_bytes > limits.door_output_bytes;
-        if !(is_over && self.owes_write) {
+        let has_large_reply = || {
+            shared.output_bytes / 4 <= limits.door_output_bytes && self.protocol.has_large_reply()
+        };
+        if !(is_over && (self.owes_write || has_large_reply())) {
             self.stalled = None;
             return is_over;
         }

@@ -3,8 +3,9 @@
 use super::{
     ADD, ADD_FLOAT, ADVANCE, APPEND, CHECKED_ONCE, CHECKED_TRANSACTION, CLEAR, COPY, DELETE,
     DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
-    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, METERED_TRANSACTION, ONCE,
-    PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
+    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, LARGE_COPY, Life,
+    METERED_TRANSACTION, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer,
+    TAKE, TRANSACTION, Write,
 };
 use crate::kv::format::codec::{Reader, header};
 use crate::kv::format::ordered::plain_operation;
@@ -146,7 +147,7 @@ impl<'a> Write<'a> {
                 let (key, field) = (reader.bytes()?, reader.bytes()?);
                 Self::HashAddFloat { key, field, delta: reader.rest() }
             }
-            COPY => {
+            COPY | LARGE_COPY => {
                 let replace = flag(reader)?;
                 Self::Copy { replace, key: reader.bytes()?, to: reader.rest() }
             }

@@ -81,6 +81,13 @@ pub(in crate::kv) const DATABASES_MAIL: u8 = 51;
 pub(in crate::kv) const WATCH_MAIL: u8 = 52;
 /// A begin entry with [options](super::begin_options).
 pub(in crate::kv) const EXTENDED_BEGIN: u8 = 53;
+/// A part of an entry that the engine has [staged](engine::Staging). It has no timestamp.
+pub(in crate::kv) const PART: u8 = 54;
+/// `COPY` with higher limits. It decodes to the same `Write`.
+pub(in crate::kv) const LARGE_COPY: u8 = 55;
+
+/// The largest entry before command version 14. No earlier state has a longer string.
+pub(crate) const UNSTAGED_BYTES_MAX: usize = 4 << 20;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::participant::{FETCHED_BYTES_MAX, FETCHED_TOO_MUCH, RESULT_BYTES_MAX};
+use super::limits::Limits;
 use super::plan::{FETCH_VALUE, KEYS_MAX, Plan};
 use super::read::{UNLIMITED, encode_read};
 use super::trial::STEP_BYTES;
@@ -17,6 +17,8 @@ use crate::kv::partition::read::{ANSWER_BYTES_MAX, UNKNOWN_QUERY};
 
 /// What the replies of the groups may have beyond the merged reply.
 const FRAMING_BYTES: usize = KEYS_MAX * STEP_BYTES;
+/// With more groups, values are measured before they are fetched.
+const UNMEASURED_GROUPS_MAX: usize = 8;
 /// One repetition for leaders of older versions, and one for uneven sizes.
 const REPETITIONS_MAX: u8 = 2;
 
@@ -39,7 +41,7 @@ pub(crate) struct ReadBudget {
 impl ReadBudget {
     pub(crate) fn new(plan: &Plan<'_>) -> Self {
         let groups = plan.groups().len();
-        let share = Some(ANSWER_BYTES_MAX / groups).filter(|share| *share < RESULT_BYTES_MAX);
+        let share = Some(ANSWER_BYTES_MAX / groups).filter(|_| groups > 2);
         Self { limits: vec![share.unwrap_or(UNLIMITED); groups], repetitions: 0 }
     }
 
@@ -74,9 +76,9 @@ fn size_of_reply(reply: &Bytes) -> usize {
 
 impl Plan<'_> {
     /// The query for each group that measures the values to fetch. `None` if the votes with these
-    /// values cannot exceed the reply limit.
+    /// values are few.
     pub(crate) fn size_queries(&self, stamp: u64) -> Option<Vec<Bytes>> {
-        if self.groups().len() * FETCHED_BYTES_MAX <= ANSWER_BYTES_MAX || !self.fetches() {
+        if self.groups().len() <= UNMEASURED_GROUPS_MAX || !self.fetches() {
             return None;
         }
         let mut queries = vec![Vec::new(); self.groups().len()];
@@ -91,8 +93,10 @@ impl Plan<'_> {
 
     /// The reply that the transaction would have, if the replies to [`Plan::size_queries`] show
     /// that it would fetch too much.
-    pub(crate) fn refusal_of_sizes(replies: &[Bytes]) -> Option<Bytes> {
+    pub(crate) fn refusal_of_sizes(replies: &[Bytes], is_large: bool) -> Option<Bytes> {
+        let limits = if is_large { Limits::LARGE } else { Limits::PLAIN };
         let bytes: usize = replies.iter().filter_map(|reply| reported_size(reply)).sum();
-        (bytes > FETCHED_BYTES_MAX + FRAMING_BYTES).then(|| failure(FETCHED_TOO_MUCH))
+        (bytes > limits.fetched_bytes + FRAMING_BYTES)
+            .then(|| failure(limits.errors.fetched_too_much))
     }
 }

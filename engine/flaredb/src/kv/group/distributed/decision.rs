@@ -6,13 +6,10 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use engine::{Decision, Transactions};
+use engine::Decision;
 
 use super::fetch::Fetched;
-use super::participant::{
-    CHANGED, Data, ECHO, FETCHED_BYTES_MAX, FETCHED_TOO_MUCH, HALF, OVER_WORK_LIMIT, POP, READY,
-    Runner, STORE,
-};
+use super::participant::{CHANGED, Data, ECHO, HALF, OVER_WORK_LIMIT, POP, READY, Runner, STORE};
 use super::plan::Plan;
 use super::probe::Decider;
 use super::trial::ReplySizes;
@@ -85,14 +82,18 @@ impl Data<'_> {
         if votes.contains(&Some(&[OVER_WORK_LIMIT])) {
             return Err(TOO_MUCH_WORK);
         }
-        let mut capacities = vec![0; votes.len()];
+        let limits = plan.limits_item();
+        let mut capacities = vec![limits.map_or(0, |item| bytes_size(&item)); votes.len()];
         plan.steps.iter().for_each(|step| capacities[step.part] += bytes_size(&step.encoded));
         let mut work = Vec::from_iter(capacities.into_iter().map(Vec::with_capacity));
-        let mut meter = WorkMeter::new(plan.work_max);
+        if let Some(item) = limits {
+            work.iter_mut().for_each(|work| put_bytes(work, &item));
+        }
+        let mut meter = WorkMeter::new(plan.work_max).with_growth_max(plan.sizes.growth_bytes);
         let (mut decider, mut fetched, rest) =
-            self.read_votes(plan, votes).ok_or(FETCHED_TOO_MUCH)?;
+            self.read_votes(plan, votes).ok_or(plan.sizes.errors.fetched_too_much)?;
         let mut sizes = ReplySizes::new(rest, votes.len());
-        let (mut runner, mut known) = (Runner::default(), Some(Vec::new()));
+        let (mut runner, mut known) = (Runner::new(plan.sizes), Some(Vec::new()));
         for step in &plan.steps {
             let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
                 Some(fetched) => Some(
@@ -137,8 +138,8 @@ impl Data<'_> {
         }
         if let Some(refusal) = sizes.refusal(plan) {
             return Err(refusal);
-        } else if work.iter().any(|work| work.len() > Transactions::PAYLOAD_BYTES_MAX) {
-            return Err(FETCHED_TOO_MUCH);
+        } else if work.iter().any(|work| work.len() > plan.sizes.work_bytes) {
+            return Err(plan.sizes.errors.fetched_too_much);
         }
         if let Some((fetched, key)) = fetched.as_mut().zip(plan.first_key()) {
             self.partition_of(key).into_iter().for_each(|it| it.adopt_events(fetched.partition()));
@@ -159,7 +160,7 @@ impl Data<'_> {
         }
         let votes = votes.iter().map(|vote| (*vote)?.strip_prefix(&[READY]).map(Reader));
         let mut votes: Vec<_> = votes.collect::<Option<_>>()?;
-        if votes.iter().map(|vote| vote.0.len()).sum::<usize>() > FETCHED_BYTES_MAX {
+        if votes.iter().map(|vote| vote.0.len()).sum::<usize>() > plan.sizes.fetched_bytes {
             return None;
         }
         let answers = plan.probes.iter().map(|(key, _)| votes[plan.part_of(key)].bytes());

@@ -17,6 +17,7 @@ mod budget;
 mod cut;
 mod decision;
 mod fetch;
+mod limits;
 mod merge;
 mod participant;
 mod plan;
@@ -45,7 +46,9 @@ use crate::kv::format::answer::error;
 pub(crate) use crate::kv::format::begin_options::{BeginOptions, Delegate};
 use crate::kv::format::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 pub(crate) use crate::kv::format::copy_flags::CopyFlags;
-use crate::kv::format::versions::{CHECKED_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION};
+use crate::kv::format::versions::{
+    CHECKED_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, LARGE_VERSION,
+};
 use crate::kv::format::{Query, entry, query};
 use crate::kv::partition::apply::UNKNOWN_ENTRY;
 use crate::kv::partition::keys::Keys;
@@ -255,6 +258,7 @@ impl Kv {
                 }
                 let versions = [
                     plan.votes_with_answers.then_some(EXTENDED_BEGIN_VERSION),
+                    plan.options.is_large.then_some(LARGE_VERSION),
                     plan.limit.map(|_| CHECKED_VERSION),
                     plan.needs_excerpts.then_some(EXCERPT_VERSION),
                     plan.work_version(),
@@ -265,7 +269,10 @@ impl Kv {
                         self.announce_version(*group, version);
                     }
                 }
-                self.transact(|all, data| all.begin(data, id, operands.clone(), parts));
+                self.transact(|all, data| match plan.options.is_large {
+                    true => all.begin_large(data, id, operands.clone(), parts),
+                    false => all.begin(data, id, operands.clone(), parts),
+                });
             }
             _ if is_stamped_mail(operation) => {
                 let messages = self.mailbox.receive(operands, reply)?;

@@ -7,7 +7,8 @@
 use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant};
 
-use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan, READ_TOO_LONG};
+use super::limits::{LARGE, Limits};
+use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan};
 use super::trial::{TrialLimits, is_trial};
 use crate::kv::format::answer::{ArrayWriter, REROUTE, error, failure, is_error};
 use crate::kv::format::codec::{Reader, header, put_bytes, put_varint, with_stamp};
@@ -17,12 +18,11 @@ use crate::kv::group::Kv;
 use crate::kv::partition::Partition;
 use crate::kv::partition::apply::{UNKNOWN_ENTRY, key_to_prefetch};
 use crate::kv::partition::checks::is_check;
+use crate::kv::partition::excerpt::EXCERPT_BYTES_MAX;
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::read::TOO_LONG;
 use crate::kv::partition::request::Mutation;
-use crate::kv::partition::transaction::{
-    ABSENT, GROWTH_MAX, TAKEN, TOO_LARGE, is_same_version, is_write,
-};
+use crate::kv::partition::transaction::{ABSENT, TAKEN, TOO_LARGE, is_same_version, is_write};
 use crate::kv::partition::types::Operation;
 use crate::kv::partition::work::WorkMeter;
 use crate::kv::storage::table::LOOK_AHEAD;
@@ -43,15 +43,6 @@ pub(super) const HALF: u8 = 0x82;
 /// The entry of a probed pop or delivery. It takes nothing if its answer would be too long.
 pub(super) const POP: u8 = 0x83;
 
-/// The size of all fetched values of a transaction.
-pub(super) const FETCHED_BYTES_MAX: usize = 4 << 20;
-/// The answers of one group. The rest of a message is for the errors that replace further ones.
-pub(super) const RESULT_BYTES_MAX: usize = 12 << 20;
-
-// Sessions cache this reply, so the text is replicated state and must not change.
-pub(super) const FETCHED_TOO_MUCH: &str = "ERR the values that move between slots exceed 4 MiB; \
-                                           nothing was changed. Give the keys one hash tag";
-
 /// The group that did not own a key, if the reply says that the request must be routed again.
 pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
     Reader(reply.strip_prefix(&[REROUTE])?).varint().map(GroupId)
@@ -59,7 +50,7 @@ pub(crate) fn rerouted(reply: &[u8]) -> Option<GroupId> {
 
 /// Whether a transaction had no effect, because it would have copied too much.
 pub(crate) fn has_fetched_too_much(reply: &[u8]) -> bool {
-    is_error(reply, FETCHED_TOO_MUCH)
+    Limits::ERRORS.iter().any(|errors| is_error(reply, errors.fetched_too_much))
 }
 
 pub(super) fn put_reroute(reply: &mut Vec<u8>, group: GroupId) {
@@ -75,6 +66,7 @@ fn written_key(item: &[u8]) -> Option<&[u8]> {
 /// Runs the steps of one transaction in one place, within the limits on replies and memory.
 #[derive(Debug, Default)]
 pub(super) struct Runner {
+    limits: Limits,
     /// The size of the answers, and the expired hash fields that reads have passed.
     read_bytes: usize,
     grown_bytes: usize,
@@ -82,6 +74,10 @@ pub(super) struct Runner {
 }
 
 impl Runner {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     pub(super) fn read_bytes(&self) -> usize {
         self.read_bytes
     }
@@ -90,11 +86,11 @@ impl Runner {
     pub(super) fn run(&mut self, partition: &mut Partition, step: &[u8]) -> &[u8] {
         let (now, mut time, is_write) = (partition.clock.now, partition.clock.now, is_write(step));
         self.answer.clear();
-        if is_write && self.grown_bytes > GROWTH_MAX {
+        if is_write && self.grown_bytes > self.limits.growth_bytes {
             error(&mut self.answer, TOO_LARGE);
             return &self.answer;
         }
-        if is_write || self.read_bytes <= RESULT_BYTES_MAX {
+        if is_write || self.read_bytes <= self.limits.result_bytes {
             if partition.pins.limit(now) < now {
                 let pinned = |key| partition.pins.time_of(key).unwrap_or(now);
                 Keys::of_step(step).for_each(&mut |key| time = time.min(pinned(key)));
@@ -102,15 +98,21 @@ impl Runner {
             let before = partition.bytes();
             partition.clock.now = time;
             self.read_bytes += partition.fields_scanned(step).unwrap_or(0);
+            partition.excerpt_bytes_max = self.limits.result_bytes;
             partition.step(step, &mut self.answer);
-            partition.clock.now = now;
+            (partition.clock.now, partition.excerpt_bytes_max) = (now, EXCERPT_BYTES_MAX);
             self.grown_bytes += partition.bytes().saturating_sub(before);
         }
         self.read_bytes += self.answer.len();
         // A write's answer is kept unless the error would be shorter.
-        if self.read_bytes > RESULT_BYTES_MAX && (!is_write || self.answer.len() > TAKEN.len()) {
+        if self.read_bytes > self.limits.result_bytes
+            && (!is_write || self.answer.len() > TAKEN.len())
+        {
             self.answer.clear();
-            error(&mut self.answer, if is_write { TAKEN } else { READ_TOO_LONG });
+            error(
+                &mut self.answer,
+                if is_write { TAKEN } else { self.limits.errors.read_too_long },
+            );
         }
         &self.answer
     }
@@ -133,14 +135,14 @@ impl Runner {
         let now = partition.clock.now;
         self.answer.clear();
         partition.clock.now = partition.pins.time_of(key).unwrap_or(now).min(now);
-        let room = RESULT_BYTES_MAX.saturating_sub(self.read_bytes);
+        let room = self.limits.result_bytes.saturating_sub(self.read_bytes);
         let apply =
             |partition: &mut Partition, out: &mut Vec<u8>| pop.apply_within(partition, room, out);
         partition.observe(Mutation::Collection(pop), &mut self.answer, &apply);
         partition.clock.now = now;
         if is_error(&self.answer, TOO_LONG) {
             self.answer.clear();
-            error(&mut self.answer, READ_TOO_LONG);
+            error(&mut self.answer, self.limits.errors.read_too_long);
         }
         self.read_bytes += self.answer.len();
         &self.answer
@@ -153,6 +155,10 @@ impl Runner {
         locate: impl FnOnce(&[u8]) -> Option<&'p mut Partition>,
     ) -> Option<&'s [u8]> {
         match item.split_first()? {
+            (&LARGE, _) => {
+                self.limits = Limits::of_item(item)?;
+                None
+            }
             (&ECHO, answer) => Some(answer),
             (&STORE, operands) => {
                 let mut reader = Reader(operands);
@@ -213,7 +219,7 @@ impl Data<'_> {
             let partition = self.partition_of(key)?;
             let now = partition.clock.now;
             if [FETCH_PRESENCE, FETCH_VALUE].contains(&version) {
-                let room = FETCHED_BYTES_MAX.saturating_sub(vote.len());
+                let room = limits.sizes().fetched_bytes.saturating_sub(vote.len());
                 let image = match version {
                     FETCH_VALUE => partition.image(key, now, 0, room),
                     _ => Some(partition.placeholder(key)),
@@ -230,7 +236,7 @@ impl Data<'_> {
                 let mut answer = Vec::new();
                 partition.answer_now(probe, &mut answer);
                 put_bytes(&mut vote, &answer);
-                if vote.len() > FETCHED_BYTES_MAX {
+                if vote.len() > limits.sizes().fetched_bytes {
                     return Some(vec![OVERSIZED]);
                 }
             } else if is_check(version) {

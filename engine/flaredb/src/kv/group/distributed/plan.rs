@@ -12,6 +12,7 @@ use std::iter::once;
 use bytes::Bytes;
 use engine::{GroupId, Op, Part};
 
+use super::limits::Limits;
 use super::merge::{LOST, Merge};
 use super::probe::Probed;
 use crate::kv::format::answer::{ArrayWriter, changed, error, integer, is_error};
@@ -26,7 +27,7 @@ use crate::kv::partition::keys::Keys;
 use crate::kv::partition::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use crate::kv::partition::request::{Decoded, Envelope, step_of};
 use crate::kv::partition::sessions::Numbered;
-use crate::kv::partition::transaction::{ABSENT, TAKEN};
+use crate::kv::partition::transaction::{ABSENT, TAKEN, growth_max};
 use crate::kv::partition::types::Operation;
 use crate::kv::partition::verdict::{is_verdict, is_whole_reply};
 use crate::kv::partition::work::work_limit;
@@ -42,13 +43,13 @@ pub(super) const FETCH_PRESENCE: &[u8] = b"p";
 /// Likewise. The group refuses the transaction unless it can run in place.
 pub(super) const ONE_PARTITION: &[u8] = b"1";
 
-// Sessions cache this reply, so the text is replicated state and must not change.
-pub(super) const READ_TOO_LONG: &str =
-    "ERR the replies from one group would exceed 12 MiB; read fewer keys at once";
+/// A shorter request has the plain limits, unless it copies or returns stored data.
+const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
 /// Whether an answer was replaced by an error because of the other answers of its transaction.
 pub(crate) fn is_over_limit(answer: &[u8]) -> bool {
-    [READ_TOO_LONG, LOST, TAKEN].iter().any(|text| is_error(answer, text))
+    let [plain, large] = Limits::ERRORS.map(|errors| errors.read_too_long);
+    [plain, large, LOST, TAKEN].iter().any(|text| is_error(answer, text))
 }
 
 /// A request, divided into steps.
@@ -62,6 +63,7 @@ pub(crate) struct Plan<'a> {
     /// It has an excerpt query or a check, so its messages need command version 7.
     pub(super) needs_excerpts: bool,
     pub(super) flags: CopyFlags,
+    pub(super) sizes: Limits,
     pub(super) options: BeginOptions<'a>,
     /// It is a script whose verdict is the whole reply, so the answers to its steps are omitted.
     pub(super) omits_answers: bool,
@@ -123,12 +125,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Encodes the entry that begins the transaction at its [coordinator](Plan::coordinator).
-    pub(crate) fn begin(op: &Op, routes: &[(u16, GroupId)], stamp: u64) -> Bytes {
-        Self::begin_with(None, op, routes, stamp)
-    }
-
-    /// Like [`Plan::begin`]. With `options`, it is an extended begin entry.
-    pub(crate) fn begin_with(
+    /// With `options`, it is an extended begin entry.
+    pub(crate) fn begin(
         options: Option<&BeginOptions<'_>>,
         op: &Op,
         routes: &[(u16, GroupId)],
@@ -162,6 +160,9 @@ impl<'a> Plan<'a> {
         if let Some(options) = options {
             options.keys().try_for_each(|key| route(&plan.routes, key).map(drop))?;
             plan.options = options;
+        }
+        if plan.options.is_large {
+            plan.sizes = Limits { growth_bytes: growth_max(operands.len()), ..Limits::LARGE };
         }
         if plan.options.replies_early {
             plan.omits_answers = plan.verdict().is_some_and(is_whole_reply);
@@ -337,6 +338,15 @@ impl<'a> Plan<'a> {
         !self.fetched.is_empty()
     }
 
+    /// Whether `op`, its request, might exceed the plain [limits](super::limits).
+    pub(crate) fn may_be_large(&self, op: &Op) -> bool {
+        op.bytes() > LARGE_REQUEST_BYTES || self.fetches() || may_reply_long(step_of(op))
+    }
+
+    pub(super) fn limits_item(&self) -> Option<[u8; 9]> {
+        self.options.is_large.then(|| self.sizes.item())
+    }
+
     pub(crate) fn is_read_only(&self) -> bool {
         let is_read =
             |step: &KeyStep<'_>| matches!(Step::decode(&step.encoded), Some(Step::Read(_)));
@@ -370,7 +380,12 @@ impl<'a> Plan<'a> {
     /// probed keys, each with its probe, its fetched keys, each with what is wanted of it, and then
     /// its trials. The plan must have been decoded from `operands`, which the keys then share.
     pub(super) fn parts(&self, operands: &Bytes) -> Vec<Part> {
-        let mut parts = vec![(Vec::new(), Vec::new()); self.groups.len()];
+        let mut head = Vec::new();
+        if let Some(item) = self.limits_item() {
+            put_bytes(&mut head, b"");
+            put_bytes(&mut head, &item);
+        }
+        let mut parts = vec![(Vec::new(), head); self.groups.len()];
         let mut lock = |key: &[u8], part: Option<usize>| {
             parts[part.unwrap_or_else(|| self.part_of(key))].0.push(operands.slice_ref(key));
         };

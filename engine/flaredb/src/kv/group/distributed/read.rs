@@ -18,9 +18,9 @@ use bytes::Bytes;
 use engine::Index;
 
 use super::budget::ReadBudget;
-use super::participant::{RESULT_BYTES_MAX, put_reroute};
-use super::plan::{Plan, READ_TOO_LONG, is_over_limit};
-use super::trial::GROUP_TOO_LONG;
+use super::limits::Limits;
+use super::participant::put_reroute;
+use super::plan::{Plan, is_over_limit};
 use crate::kv::format::answer::{
     ArrayWriter, VERSIONED, changed, error, failure, integer, is_error,
 };
@@ -169,7 +169,7 @@ impl Kv {
             }
             answer.clear();
             let mut shared = None;
-            if read_bytes <= RESULT_BYTES_MAX {
+            if read_bytes <= Limits::LARGE.result_bytes {
                 let partition = &mut self.partitions[index];
                 read_bytes += partition.fields_scanned_by(query).unwrap_or(0);
                 meter.begin(partition, Step::Read(query)).or(Err(NoAnswers::TooMuchWork))?;
@@ -184,9 +184,9 @@ impl Kv {
                 meter.end(partition, Step::Read(query), answer.len());
                 read_bytes += shared.as_ref().map_or(answer.len(), Bytes::len);
             }
-            if read_bytes > RESULT_BYTES_MAX {
+            if read_bytes > Limits::LARGE.result_bytes {
                 (shared, answer) = (None, Vec::new());
-                error(&mut answer, READ_TOO_LONG);
+                error(&mut answer, Limits::LARGE.errors.read_too_long);
             }
             let answer = shared.as_deref().unwrap_or(&answer);
             // The expiry of a key must be logged before it is reported.
@@ -268,8 +268,8 @@ impl ReadRound {
             return reply.into();
         };
         let cut = all.iter().flatten().find(|answer| is_over_limit(answer));
-        match cut.map(|answer| is_error(answer, READ_TOO_LONG)) {
-            Some(true) => failure(GROUP_TOO_LONG),
+        match cut.map(|answer| is_error(answer, Limits::PLAIN.errors.read_too_long)) {
+            Some(true) => failure(Limits::PLAIN.errors.group_too_long),
             Some(false) => failure(plan.too_long()),
             None => reply.into(),
         }

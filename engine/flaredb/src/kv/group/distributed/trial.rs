@@ -13,8 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::limits::Limits;
 use super::merge::Merge;
-use super::participant::{RESULT_BYTES_MAX, Runner};
+use super::participant::Runner;
 use super::plan::{KeyStep, Plan, is_over_limit};
 use super::probe::Probed;
 use crate::kv::format::codec::{Reader, put_bytes, put_varint};
@@ -48,10 +49,6 @@ const REQUEST_BYTES_MAX: usize = 512 << 10;
 /// Added to each answer for its framing, and for numbers that gain digits before the commit.
 pub(super) const STEP_BYTES: usize = 32;
 
-// Sessions cache this reply, so the text is replicated state and must not change.
-pub(super) const GROUP_TOO_LONG: &str =
-    "ERR the replies from one group would exceed 12 MiB; nothing was changed. Ask for less at once";
-
 /// Whether an item of a part's input is a trial, which is longer than a watched key's version.
 pub(super) fn is_trial(item: &[u8]) -> bool {
     item.len() > ABSENT.len() && matches!(item[0], TRY | TRY_OTHERWISE)
@@ -62,15 +59,20 @@ pub(super) fn is_trial(item: &[u8]) -> bool {
 pub(super) struct TrialLimits {
     work: Option<u32>,
     answer_bytes: Option<u32>,
+    sizes: Limits,
 }
 
 impl TrialLimits {
+    pub(super) fn sizes(&self) -> Limits {
+        self.sizes
+    }
+
     /// Reads an item of the input. Returns `None` if it is not a limit.
     pub(super) fn read(&mut self, item: &[u8]) -> Option<()> {
         let (field, value) = match item.split_first()? {
             (&WORK_LIMIT, value) => (&mut self.work, value),
             (&ANSWER_LIMIT, value) => (&mut self.answer_bytes, value),
-            _ => return None,
+            _ => return Limits::of_item(item).map(|sizes| self.sizes = sizes),
         };
         *field = Some(u64::from_le_bytes(value.try_into().ok()?).try_into().ok()?);
         Some(())
@@ -202,8 +204,10 @@ impl Kv {
                 }
             });
         }
-        let (mut savepoints, mut runner, mut exists) = (BTreeMap::new(), Runner::default(), false);
-        let (mut meter, mut kept) = (WorkMeter::new(limits.work), Vec::new());
+        let (mut savepoints, mut runner, mut exists) =
+            (BTreeMap::new(), Runner::new(limits.sizes), false);
+        let mut meter = WorkMeter::new(limits.work).with_growth_max(limits.sizes.growth_bytes);
+        let mut kept = Vec::new();
         let is_within = trials.iter().all(|(key, trial)| {
             let mut bytes = 0;
             kept.clear();
@@ -228,7 +232,8 @@ impl Kv {
                 {
                     kept.extend_from_slice(answer);
                 }
-                bytes = if is_cut { RESULT_BYTES_MAX } else { runner.read_bytes() - before };
+                bytes =
+                    if is_cut { limits.sizes.result_bytes } else { runner.read_bytes() - before };
             }
             put_varint(vote, bytes as u64);
             if limits.answer_bytes.is_some() {
@@ -266,9 +271,9 @@ impl<'v> ReplySizes<'v> {
     ) -> Option<&'v [u8]> {
         let tried = plan.is_tried(step).then(|| self.votes[step.part].varint());
         let bytes = match answer {
-            Some(answer) if is_over_limit(answer) || is_too_long(answer) => RESULT_BYTES_MAX,
+            Some(answer) if is_over_limit(answer) || is_too_long(answer) => plan.sizes.result_bytes,
             Some(answer) => answer.len(),
-            None => tried.flatten().map_or(RESULT_BYTES_MAX, |bytes| bytes as usize),
+            None => tried.flatten().map_or(plan.sizes.result_bytes, |bytes| bytes as usize),
         };
         self.results[plan.executor(step)] += bytes + STEP_BYTES;
         plan.votes_with_answers.then(|| self.votes[step.part].bytes())?.filter(|it| !it.is_empty())
@@ -284,6 +289,9 @@ impl<'v> ReplySizes<'v> {
         if self.results.iter().copied().chain(known).sum::<usize>() > limit.bytes {
             return Some(limit.refusal);
         }
-        self.results.iter().any(|bytes| *bytes > RESULT_BYTES_MAX).then_some(GROUP_TOO_LONG)
+        self.results
+            .iter()
+            .any(|bytes| *bytes > plan.sizes.result_bytes)
+            .then_some(plan.sizes.errors.group_too_long)
     }
 }

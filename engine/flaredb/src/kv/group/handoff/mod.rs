@@ -132,7 +132,7 @@ impl Kv {
         let mut bytes = Vec::with_capacity(64 + items.len());
         put_value(&mut bytes, message);
         bytes.extend_from_slice(items);
-        if let Err(error) = self.mailbox.send(to, &bytes) {
+        if let Err(error) = self.mailbox.send_large(to, &bytes) {
             tracing::warn!(group = %self.group, %to, %error, "handoff message dropped");
         }
     }

@@ -12,6 +12,7 @@
 //! | 13 | job bound | the bound of a running bounded job; precedes the handoff state |
 //! | 14 | combined handoffs | further hidden partitions and the sweep; precedes the handoff state |
 //! | 15 | users | the user table, if it was ever written; follows the register |
+//! | 17 | staged | the next bytes of an entry whose last part is not applied; follows the users |
 //!
 //! The state is `Handoffs` and the list of partition descriptors, in the postcard format, followed
 //! by the mailbox, and by the transaction state once the group has had a transaction across slots.
@@ -36,6 +37,7 @@ const REGISTER: u8 = 10;
 const JOB_BOUND: u8 = 13;
 const COMBINED: u8 = 14;
 const USERS: u8 = 15;
+const STAGED: u8 = 17;
 
 const MALFORMED: RestoreError = RestoreError("malformed handoff state");
 
@@ -54,6 +56,8 @@ pub(in crate::kv) struct GroupSnapshot {
     register: Option<crate::register::Register>,
     /// The encoded user table, until it is written.
     users: Option<Vec<u8>>,
+    /// The staged bytes that are not written yet.
+    staged: Bytes,
     /// The job's bound, until it is written or the restored job has it.
     job_bound: Option<u64>,
     /// The same for the state of combined handoffs.
@@ -115,6 +119,7 @@ impl Kv {
         self.snapshot = GroupSnapshot {
             register: self.register.is_set().then(|| self.register.clone()),
             users: self.users.as_ref().map(|table| table.encode()),
+            staged: Bytes::copy_from_slice(self.staging.pending()),
             job_bound: self.job_bound(),
             combined: self.combined(),
             unwritten: self.encode_handoff_state().unwrap_or_default().into(),
@@ -133,6 +138,12 @@ impl Kv {
         if let Some(table) = self.snapshot.users.take() {
             chunk.push(USERS);
             chunk.extend(table);
+            return true;
+        }
+        if !self.snapshot.staged.is_empty() {
+            let length = self.snapshot.staged.len().min(bytes.max(1));
+            chunk.push(STAGED);
+            chunk.extend_from_slice(&self.snapshot.staged.split_to(length));
             return true;
         }
         if let Some(bound) = self.snapshot.job_bound.take() {
@@ -174,6 +185,10 @@ impl Kv {
         }
         if let ([USERS, table @ ..], true) = (chunk, is_fresh) {
             self.users = Some(take_value(table).ok_or(RestoreError("malformed user table"))?.0);
+            return Ok(());
+        }
+        if let ([STAGED, staged @ ..], true) = (chunk, is_fresh) {
+            self.staging.restore(staged);
             return Ok(());
         }
         if let ([JOB_BOUND, bound @ ..], true) = (chunk, is_fresh) {

@@ -214,7 +214,7 @@ fn a_merged_group_is_not_retired_before_its_transactions_end() {
     let steps = keys.map(|key| Step::Write(&Write::Add { key, delta: 1 }.encode(0)).encode());
     let block = Op::Write(transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice)));
     let routes = [(slot_of(keys[0]), GroupId(1)), (slot_of(keys[1]), GroupId(2))];
-    cluster.apply(1, &Plan::begin(&block, &routes, 1));
+    cluster.apply(1, &Plan::begin(None, &block, &routes, 1));
     // The request for locks, the vote and the commit. The result of group 2 is delayed.
     for (from, to) in [(1, 2), (2, 1), (1, 2)] {
         assert!(cluster.deliver(from, to, usize::MAX));

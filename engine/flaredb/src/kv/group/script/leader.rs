@@ -14,8 +14,10 @@ use super::store::{Scope, Store, TOO_LARGE};
 use super::{KeyLimit, Runner};
 use crate::kv::format::codec::header;
 use crate::kv::format::copy_flags::CopyFlags;
+use crate::kv::format::entry::UNSTAGED_BYTES_MAX;
+use crate::kv::format::versions::LARGE_VERSION;
 use crate::kv::group::Kv;
-use crate::kv::group::distributed::Plan;
+use crate::kv::group::distributed::{BeginOptions, Plan};
 use crate::kv::group::resend::aborting;
 use crate::kv::partition::Partition;
 use crate::kv::partition::checked::ReplyLimit;
@@ -117,7 +119,8 @@ impl Kv {
             self.script_runner.as_ref().is_some_and(|it| it.is_upgraded(batch.view()));
         let slot = slot_of(first_key);
         let scope = if is_upgraded { Scope::Partition(slot) } else { Scope::Slot(slot) };
-        let mut store = Store::new(partition, scope, batch.command_bytes_max());
+        let bytes_max = request.effects_bytes_max().min(batch.command_bytes_max());
+        let mut store = Store::new(partition, scope, bytes_max);
         store.locate_at(first_key);
         let verdict = match &self.script_runner {
             Some(runner) => store.evaluate(request, &**runner, batch.view()),
@@ -137,7 +140,7 @@ impl Kv {
         let (entry, is_exact) = match is_in_slot {
             true => (entry, true),
             false => self
-                .across_slots(entry, KeyLimit::of(request.entry), batch)
+                .across_slots(entry, request.key_limit(), batch)
                 .unwrap_or_else(|error| (encode(&Verdict::aborted(error)), false)),
         };
         batch.replace(entry);
@@ -156,15 +159,19 @@ impl Kv {
         if slots.len() == 1 {
             return Ok((effects, true));
         } else if keys > limit.named {
-            return Err(limit.refusal);
+            return Err(KeyLimit::REFUSAL);
         }
         let op = Op::Write(effects);
         let routes = Vec::from_iter(slots.iter().map(|slot| (*slot, self.group)));
         let fetches = Plan::new(&op, &routes).is_none_or(|plan| plan.fetches());
         let is_exact = !fetches && !slots.iter().any(|slot| self.is_closing(*slot));
-        let mut entry = Plan::begin(&op, &routes, batch.unix_ms());
+        let version = batch.view().lowest_peer_command_version();
+        // A leader refuses a large entry if a member lacks that version.
+        let is_large = fetches && version >= LARGE_VERSION || op.bytes() > UNSTAGED_BYTES_MAX;
+        let options = is_large.then(|| BeginOptions { is_large, ..BeginOptions::default() });
+        let mut entry = Plan::begin(options.as_ref(), &op, &routes, batch.unix_ms());
         if fetches {
-            entry = CopyFlags::new(batch.view().lowest_peer_command_version(), true).append(&entry);
+            entry = CopyFlags::new(version, true).append(&entry);
         }
         if entry.len() <= batch.command_bytes_max() {
             Ok((entry, is_exact))

@@ -73,4 +73,5 @@ pub(crate) struct Context<'a> {
     pub(crate) seed: u64,
     /// How long the earlier scripts of the request have run. Maintained by the runner.
     pub(crate) spent: Duration,
+    pub(crate) is_batch: bool,
 }

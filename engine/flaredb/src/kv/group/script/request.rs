@@ -7,51 +7,37 @@ use bytes::Bytes;
 
 use crate::kv::format::codec::Operand::{Fixed, Prefixed, Raw};
 use crate::kv::format::codec::{Reader, encode, header};
-use crate::kv::format::entry::Step;
-use crate::kv::format::script_call::ScriptCall;
+use crate::kv::format::entry::UNSTAGED_BYTES_MAX;
+use crate::kv::group::distributed::KEYS_MAX;
 use crate::kv::partition::request::Envelope;
+use crate::resp::parser::COMMAND_BYTES_MAX;
 
 const REQUEST: u8 = 255;
+/// The same for a batch. Its leader needs command version 14.
+const BATCH_REQUEST: u8 = 251;
+
+const BATCH_KEYS_MAX: usize = 2500;
+/// With its routes, the effects entry of a batch fits into a log entry of any release.
+const BATCH_BYTES_MAX: usize = UNSTAGED_BYTES_MAX - (64 << 10);
 
 /// Whether an entry is a request for the leader's evaluation.
 #[inline]
 pub(in crate::kv) fn is_evaluated(entry: &[u8]) -> bool {
-    entry.get(1) == Some(&REQUEST)
+    matches!(entry.get(1), Some(&(REQUEST | BATCH_REQUEST)))
 }
 
 /// The limit on the keys of a request across slots.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyLimit {
+    /// The most distinct keys that it may copy from other groups.
+    pub(crate) copied: usize,
     /// The most keys that its effects entry may name, counting repetitions.
     pub(crate) named: usize,
-    pub(crate) refusal: &'static str,
 }
 
 impl KeyLimit {
-    const SCRIPT: Self = Self {
-        named: 10_000,
-        refusal: "ERR a script may use 2500 keys across groups, and name 10000 across slots; \
-                  nothing was changed. Give the keys one hash tag",
-    };
-    /// SORT only reads the keys of its patterns, so each takes less time.
-    const SORT: Self = Self {
-        named: 100_000,
-        refusal: "ERR SORT may read 25000 keys across groups, or 100000 across slots; nothing was \
-                  changed. Give the keys one hash tag",
-    };
-
-    pub(crate) fn of(entry: &[u8]) -> Self {
-        let is_lua = |step| match step {
-            Step::Write(call) => ScriptCall::decode(call).is_some_and(|call| !call.is_sort),
-            _ => false,
-        };
-        if Envelope::of_entry(entry).steps().any(is_lua) { Self::SCRIPT } else { Self::SORT }
-    }
-
-    /// The most keys that are copied. Each takes up to three steps of a distributed read.
-    pub(crate) fn copied(self) -> usize {
-        self.named / 4
-    }
+    pub(crate) const REFUSAL: &str = "ERR a script or SORT may use 100000 keys across groups, and \
+        name 400000 across slots; nothing was changed. Give the keys one hash tag";
 }
 
 /// A script call, or a transaction with script calls, possibly under `FLARE.ONCE`.
@@ -60,6 +46,8 @@ pub(crate) struct Request<'a> {
     /// Identifies the client's command, and seeds its random numbers.
     pub(crate) id: u64,
     pub(crate) entry: &'a [u8],
+    /// Its calls were sent separately. It has low limits, past which they run one at a time.
+    pub(crate) is_batch: bool,
 }
 
 impl<'a> Request<'a> {
@@ -67,16 +55,29 @@ impl<'a> Request<'a> {
         Envelope::of_entry(self.entry)
     }
 
+    pub(crate) fn key_limit(&self) -> KeyLimit {
+        let copied = if self.is_batch { BATCH_KEYS_MAX } else { KEYS_MAX };
+        KeyLimit { copied, named: 4 * copied }
+    }
+
+    /// The size limit of its effects entry.
+    pub(super) fn effects_bytes_max(&self) -> usize {
+        if self.is_batch { BATCH_BYTES_MAX } else { COMMAND_BYTES_MAX }
+    }
+
     /// Encodes the request for the leader of the slot of `first_key`.
     pub(crate) fn encode(&self, first_key: &[u8]) -> Bytes {
-        encode(REQUEST, 0, &[Fixed(self.id as i64), Prefixed(first_key), Raw(self.entry)])
+        let operation = if self.is_batch { BATCH_REQUEST } else { REQUEST };
+        encode(operation, 0, &[Fixed(self.id as i64), Prefixed(first_key), Raw(self.entry)])
     }
 
     /// Returns the request and its first key.
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (REQUEST, _, operands) = header(bytes)? else { return None };
+        let (operation @ (REQUEST | BATCH_REQUEST), _, operands) = header(bytes)? else {
+            return None;
+        };
         let mut reader = Reader(operands);
         let (id, first_key) = (reader.u64()?, reader.bytes()?);
-        Some((Self { id, entry: reader.rest() }, first_key))
+        Some((Self { id, entry: reader.rest(), is_batch: operation == BATCH_REQUEST }, first_key))
     }
 }

@@ -26,9 +26,7 @@ const COPIED_BYTES_MAX: usize = 4 << 20;
 /// The elements, scores, field names and values of all copies.
 const COPIED_WORDS_MAX: usize = 50_000;
 /// The hash fields of all excerpts, each of which takes time to store.
-const COPIED_FIELDS_MAX: usize = 100_000;
-/// The size of the effects entry. The rest of a log entry is for the routes.
-const ENTRY_BYTES_MAX: usize = (4 << 20) - (64 << 10);
+const COPIED_FIELDS_MAX: usize = 1_000_000;
 
 /// Copies of some keys.
 #[derive(Debug)]
@@ -197,7 +195,7 @@ impl Scratch {
         view: &NodeView,
     ) -> (Evaluated, Option<Needs>) {
         let scope = Scope::Copies(&self.versions);
-        let mut store = Store::new(&mut self.partition, scope, ENTRY_BYTES_MAX)
+        let mut store = Store::new(&mut self.partition, scope, request.effects_bytes_max())
             .with_parts(self.parts.as_mut(), has_checks);
         if self.numbers_messages {
             store.number_messages();

@@ -21,8 +21,9 @@ use crate::kv::partition::Partition;
 use crate::kv::partition::checked::{TRANSACTION_TOO_LONG, is_too_long};
 use crate::kv::partition::checks::Checks;
 use crate::kv::partition::keys::Keys;
+use crate::kv::partition::read::ANSWER_BYTES_MAX;
 use crate::kv::partition::request::Envelope;
-use crate::kv::partition::transaction::{ABSENT, GROWTH_MAX, is_same_version};
+use crate::kv::partition::transaction::{ABSENT, growth_max, is_same_version};
 use crate::kv::partition::types::Error;
 use crate::kv::partition::verdict::{Message, Verdict, put_reference};
 use crate::kv::partition::work::{TRANSACTION_WORK_MAX, WorkMeter};
@@ -35,9 +36,14 @@ const ITEM_BYTES: usize = 16;
 /// only up to 64 MiB.
 const RETURNED_BYTES_MAX: usize = 56 << 20;
 
+/// The reply and the messages. With their framing, they must fit into the reply to a transaction.
+const VERDICT_BYTES_MAX: usize = ANSWER_BYTES_MAX - 64;
+
 pub(super) const TOO_LARGE: &str =
-    "ERR the script's writes and reply exceed the maximum log entry size; nothing was changed";
-const GROWS_TOO_MUCH: &str = "ERR the script adds more than 32 MiB of data; nothing was changed";
+    "ERR the script's writes and reply exceed 96 MiB; nothing was changed";
+const LONG_VERDICT: &str = "ERR the script's reply and messages exceed 32 MiB; nothing was changed";
+const GROWS_TOO_MUCH: &str = "ERR the script adds more than 32 MiB of data, or 256 MiB with over \
+    4 MiB of writes; nothing was changed";
 const RETURNS_TOO_MUCH: &str =
     "ERR the script's writes return more than 56 MiB of data; nothing was changed";
 const WHOLE_KEYSPACE: &str = "ERR This Redis command is not allowed from script";
@@ -71,6 +77,7 @@ pub(crate) struct Store<'a> {
     lacks_keys: bool,
     /// The encoded steps of the effects entry after its head.
     writes: Vec<Vec<u8>>,
+    write_bytes: usize,
     /// The keys that were given an absolute expiry time.
     dated: BTreeSet<Vec<u8>>,
     messages: Vec<Message>,
@@ -99,6 +106,7 @@ impl<'a> Store<'a> {
             first_key: None,
             lacks_keys: false,
             writes: Vec::new(),
+            write_bytes: 0,
             dated: BTreeSet::new(),
             messages: Vec::new(),
             script: None,
@@ -247,10 +255,6 @@ impl<'a> Store<'a> {
         self.apply(Step::Write(entry), answer, |it, out| it.write_speculatively(entry, out));
         self.grown_bytes += self.partition.bytes().saturating_sub(before);
         self.answer_bytes += answer.len() - start;
-        // The effects entry must stay clear of the limit at which a transaction skips writes.
-        if self.grown_bytes > GROWTH_MAX / 2 {
-            self.failure = Some(GROWS_TOO_MUCH);
-        }
         if self.answer_bytes > RETURNED_BYTES_MAX {
             self.failure = Some(RETURNS_TOO_MUCH);
         }
@@ -270,6 +274,10 @@ impl<'a> Store<'a> {
             None => {}
         }
         self.record(step);
+        // The effects entry must stay clear of the limit at which a transaction skips writes.
+        if self.grown_bytes > growth_max(self.write_bytes) / 2 {
+            self.failure.get_or_insert(GROWS_TOO_MUCH);
+        }
     }
 
     /// Adds to the bytes that the patterns of SORT have read, and returns them. Fails if the
@@ -282,6 +290,7 @@ impl<'a> Store<'a> {
     fn record(&mut self, step: Step<'_>) {
         let step = step.encode();
         if self.reserve(step.len()) {
+            self.write_bytes += step.len();
             self.writes.push(step);
         }
     }
@@ -374,7 +383,8 @@ impl<'a> Store<'a> {
         runner: &dyn Runner,
         view: &NodeView,
     ) -> Verdict {
-        let mut context = Context { view, seed: request.id, spent: Duration::ZERO };
+        let mut context =
+            Context { view, seed: request.id, spent: Duration::ZERO, is_batch: request.is_batch };
         // The other commands of a transaction are subject to the memory limit, as without scripts.
         let is_refused = |step: Step<'_>| {
             let mut slots = Vec::new();
@@ -387,7 +397,9 @@ impl<'a> Store<'a> {
         if envelope.steps().any(is_refused) {
             return Verdict::aborted(memory::OUT_OF_MEMORY);
         }
-        let (mut aborted, mut meter) = (None, WorkMeter::new(Some(TRANSACTION_WORK_MAX)));
+        let meter = WorkMeter::new(Some(TRANSACTION_WORK_MAX));
+        let (mut aborted, mut meter) =
+            (None, meter.with_growth_max(growth_max(request.entry.len())));
         let mut run = |store: &mut Self, step: Step<'_>, answer: &mut Vec<u8>| match step {
             _ if aborted.is_some() || store.failure.is_some() => {}
             Step::Write(call) if crate::kv::format::script_call::is_call(step) => {
@@ -423,6 +435,11 @@ impl<'a> Store<'a> {
             }
         }
         self.reserve(answer.len());
+        let messages =
+            self.messages.iter().map(|it| ITEM_BYTES + it.channel.len() + it.payload.len());
+        if answer.len() + messages.sum::<usize>() > VERDICT_BYTES_MAX {
+            self.failure.get_or_insert(LONG_VERDICT);
+        }
         // An incomplete run on excerpts may have exceeded a limit only because of what it missed.
         let is_incomplete = self.parts.as_ref().map(|it| it.is_incomplete() || self.lacks_keys);
         if is_incomplete.unwrap_or(self.lacks_keys && self.failure.is_none()) {

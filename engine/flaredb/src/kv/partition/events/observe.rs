@@ -92,7 +92,10 @@ impl Partition {
             (Mutation::Collection(it), _) => {
                 self.observe_operation(it, &keys, reply, edits(self) != edits_before);
             }
-            (Mutation::Write(write) | Mutation::Ordered(write), Some(answer)) => {
+            (
+                Mutation::Write(write) | Mutation::Ordered(write) | Mutation::LargeCopy(write),
+                Some(answer),
+            ) => {
                 self.observe_write(write, &keys, answer);
             }
             (Mutation::Checked(..), _) => {}

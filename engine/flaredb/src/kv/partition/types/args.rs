@@ -8,8 +8,8 @@ use crate::resp::number::parse_i64;
 /// Longer timeouts would overflow a deadline in Unix milliseconds.
 const TIMEOUT_MS_MAX: f64 = 9e18;
 
-/// Above every valid `value_bytes_max`.
-const STRING_BYTES_MAX: u64 = 4 << 20;
+/// The highest valid `value_bytes_max`.
+const STRING_BYTES_MAX: u64 = 64 << 20;
 
 /// The words of a command. Position 0 is its name in lower case.
 #[derive(Debug)]

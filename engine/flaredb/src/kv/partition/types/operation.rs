@@ -21,7 +21,10 @@ use super::{Args, Command, CommandId, Db, DbMut, Error, Family, Limits, Reply, S
 use crate::kv::format::codec::{
     HEADER_BYTES, Reader, bytes_size, header, put_bytes, put_varint, start,
 };
-use crate::kv::format::versions::{BULK_VERSION, COLLECTION_VERSION, GROUPS_VERSION, WORK_VERSION};
+use crate::kv::format::entry::UNSTAGED_BYTES_MAX;
+use crate::kv::format::versions::{
+    BULK_VERSION, COLLECTION_VERSION, GROUPS_VERSION, LARGE_VERSION, WORK_VERSION,
+};
 use crate::kv::format::{List, entry, query};
 use crate::kv::partition::Partition;
 use crate::spec::{Keys, RANDOM, SIZED};
@@ -107,7 +110,12 @@ impl<'a> Operation<'a> {
     pub(in crate::kv) fn version(data: &[u8]) -> Option<u8> {
         match header(data) {
             Some((_, _, [family, number, rest @ ..])) => {
-                let since = id_of(*family, *number)?.command().since();
+                let command = id_of(*family, *number)?.command();
+                // Earlier versions lower this limit on the length of a string.
+                let string_bytes = || Reader(rest.get(1..)?).varint();
+                let is_large =
+                    command.has(SIZED) && string_bytes() > Some(UNSTAGED_BYTES_MAX as u64);
+                let since = command.since().max(if is_large { LARGE_VERSION } else { 0 });
                 let since =
                     if family & SEES_GROUPS != 0 { since.max(GROUPS_VERSION) } else { since };
                 Some(since.max(limits_of(*family, rest.first().copied().unwrap_or(0)).0))

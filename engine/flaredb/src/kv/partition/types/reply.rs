@@ -7,6 +7,7 @@ use super::set::combined::Stage;
 use super::{Error, Result};
 use crate::database::Database;
 use crate::kv::format::answer::{error, written};
+use crate::kv::format::entry::UNSTAGED_BYTES_MAX;
 use crate::kv::partition::read::ANSWER_BYTES_MAX;
 use crate::resp::{Version, Writer};
 
@@ -154,7 +155,7 @@ impl<'a> Reply<'a> {
     pub(super) fn check_room(&self, count: u64, bytes: usize) -> Result<()> {
         // The limit does not count the framing of the last string.
         let framing = FRAMING_BYTES * count.saturating_sub(1) as usize;
-        if bytes + framing > self.bytes_max { Err(Error::TOO_LONG) } else { Ok(()) }
+        if count > 1 && bytes + framing > self.bytes_max { Err(Error::TOO_LONG) } else { Ok(()) }
     }
 
     /// Lowers the size at which [`Reply::bulk`] fails.
@@ -176,8 +177,13 @@ impl<'a> Reply<'a> {
 
     /// Fails if the whole reply would exceed 32 MiB.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<()> {
-        if self.writer.out.len() - self.start + bytes.len() > self.bytes_max {
-            return Err(Error::TOO_LONG);
+        let before = self.writer.out.len() - self.start;
+        if before + bytes.len() > self.bytes_max {
+            // Any one element can be read. Those before command version 14 cannot get here.
+            if before > UNSTAGED_BYTES_MAX || self.bytes_max != ANSWER_BYTES_MAX {
+                return Err(Error::TOO_LONG);
+            }
+            self.bytes_max = UNSTAGED_BYTES_MAX + before + bytes.len();
         }
         self.writer.bulk(bytes);
         Ok(())

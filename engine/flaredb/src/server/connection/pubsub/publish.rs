@@ -203,7 +203,11 @@ impl Connection {
 /// Returns the command of a step that publishes a message.
 fn message_of(step: &Queued) -> Option<(&'static Spec, Args<'_>)> {
     match step {
-        Queued::Command(spec, args) if spec.publishes() => Some((spec, args.args())),
+        Queued::Command(spec, args)
+            if spec.publishes() && pubsub::check_size(&args.args()).is_ok() =>
+        {
+            Some((spec, args.args()))
+        }
         _ => None,
     }
 }

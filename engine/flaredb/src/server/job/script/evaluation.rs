@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engine::{Client, NodeView};
-use flaredb_lua::Limits;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::discovery::{Permit, read_nearest};
 use super::{BATCH_RUNS_MAX, DISCOVERY_RUNS, Phase, Read, ScriptJob, UNSTABLE_RUNS};
 use crate::kv::script::{Evaluated, Guesses, Needs, Request, Scratch, Verdict};
 use crate::server::job::{Cluster, Next};
-use crate::server::script_runner::REQUEST_TIME;
+use crate::server::script_runner::BATCH_TIME;
 use crate::slots::slot_of;
 use crate::state::sequencing::ScriptCost;
 
@@ -40,9 +39,9 @@ fn timed<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Whether this thread has reached the time limit of a script while other threads had its CPU.
-fn was_starved(elapsed: Duration) -> bool {
+fn was_starved(elapsed: Duration, limit: Duration) -> bool {
     let cpu = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-    let limit = Limits::default().time * 9 / 10;
+    let limit = limit * 9 / 10;
     elapsed > limit && cpu < limit
 }
 
@@ -89,6 +88,7 @@ impl ScriptJob {
         let run = self.prepare_run(scratch, discovers.then(|| self.guesses(client.clone())));
         let token =
             self.is_slow.then(|| Arc::new(())).inspect(|it| SLOW_RUN.set(Arc::downgrade(it)));
+        let limit = self.runner.time_limit(self.is_batch);
         let thread = permit.spawn(move || {
             let (_token, begun) = (token, Instant::now());
             let result = run(client.view());
@@ -97,7 +97,7 @@ impl ScriptJob {
                 Evaluated::Final(Verdict::Aborted { .. })
                     | Evaluated::Commit { is_watching: false, .. }
             );
-            (discovers || !is_aborted || !was_starved(begun.elapsed())).then_some(result)
+            (discovers || !is_aborted || !was_starved(begun.elapsed(), limit)).then_some(result)
         });
         let Some(thread) = thread else { return self.run_on_shard(read, reply) };
         cluster.server.counters(cluster.shard).script_runs_on_threads.add(1);
@@ -125,7 +125,7 @@ impl ScriptJob {
     fn guesses(&self, client: Client) -> Guesses {
         let runner = Arc::clone(&self.runner);
         let deadline = Instant::now() + GUESS_TIME;
-        Guesses::new(self.key_limit.copied(), move |key, query| {
+        Guesses::new(self.request().key_limit().copied, move |key, query| {
             read_nearest(
                 &client,
                 runner.server().slot_table().group_of(slot_of(key)),
@@ -146,17 +146,17 @@ impl ScriptJob {
         let scratch = guesses.into_iter().fold(scratch, Scratch::with_guesses);
         let scratch = scratch.with_numbered_messages(!self.delegates.is_empty());
         let (id, entry, first_key) = (self.id, self.entry.clone(), self.first_key.clone());
-        let runner = Arc::clone(&self.runner);
+        let (runner, is_batch) = (Arc::clone(&self.runner), self.is_batch);
         move |view| {
             let (begun, checks) = (Instant::now(), runner.server().supports_0_1_1(view));
             let (evaluated, needs) = scratch.evaluate(
-                Request { id, entry: &entry },
+                Request { id, entry: &entry, is_batch },
                 first_key.as_deref(),
                 checks,
                 &*runner,
                 view,
             );
-            RunResult { evaluated, needs, is_slow: is_timed && begun.elapsed() > REQUEST_TIME }
+            RunResult { evaluated, needs, is_slow: is_timed && begun.elapsed() > BATCH_TIME }
         }
     }
 

@@ -54,7 +54,7 @@ const STALE_RUNS_MAX: u64 = 6;
 const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
                             elements; nothing was changed. Give the keys one hash tag";
-const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 12 MiB of data or 100000 \
+const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 32 MiB of data or 1000000 \
                               hash fields; nothing was changed. Give the keys one hash tag";
 const LARGE_LISTINGS: &str =
     "ERR the script lists more than 32 MiB of keys; nothing was changed. Use a narrower pattern";
@@ -119,7 +119,6 @@ pub(crate) struct ScriptJob {
     incomplete_runs: u64,
     /// The time that the last run has seen, in Unix milliseconds.
     clock_ms: u64,
-    key_limit: KeyLimit,
     /// Its reads may be stale until it exceeds a limit.
     allows_stale_reads: bool,
     /// The last run may have seen stale values.
@@ -152,7 +151,6 @@ impl ScriptJob {
             keys,
             needs: first_needs(server),
             slots: BTreeSet::from_iter(slots),
-            key_limit: KeyLimit::of(&entry),
             entry,
             id,
             is_batch,
@@ -200,7 +198,7 @@ impl ScriptJob {
     }
 
     fn request(&self) -> Request<'_> {
-        Request { id: self.id, entry: &self.entry }
+        Request { id: self.id, entry: &self.entry, is_batch: self.is_batch }
     }
 
     /// Begins an attempt. No earlier one has had any effect.
@@ -221,14 +219,15 @@ impl ScriptJob {
         }
         let Some(first_key) = &self.first_key else { return self.evaluate_without_keys(cluster) };
         if !self.needs_copies && (self.tries_first_slot || self.has_one_leader(cluster)) {
-            let op = Op::Write(self.request().encode(first_key));
+            let is_batch = self.is_batch && cluster.server.supports_large_values(cluster.view);
+            let op = Op::Write(Request { is_batch, ..self.request() }.encode(first_key));
             return self.commit(op, smallvec![slot_of(first_key)], cluster);
         }
         if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
             let error = CommandError::cross_slot(node, is_known);
             self.conclude(Verdict::aborted(&String::from_utf8_lossy(error.text())), cluster)
-        } else if self.keys.len() > self.key_limit.copied() {
-            self.abort(self.key_limit.refusal, cluster)
+        } else if self.keys.len() > self.request().key_limit().copied {
+            self.abort(KeyLimit::REFUSAL, cluster)
         } else if self.keys.is_empty() {
             self.evaluate_without_keys(cluster)
         } else {
@@ -386,8 +385,10 @@ impl ScriptJob {
             Evaluated::Commit { entry, .. } => Op::Write(entry),
         };
         match Envelope::of_op(&op).slots() {
-            (keys, slots) if keys <= self.key_limit.named => self.commit(op, slots, cluster),
-            _ => self.abort(self.key_limit.refusal, cluster),
+            (keys, slots) if keys <= self.request().key_limit().named => {
+                self.commit(op, slots, cluster)
+            }
+            _ => self.abort(KeyLimit::REFUSAL, cluster),
         }
     }
 

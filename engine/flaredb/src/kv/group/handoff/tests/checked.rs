@@ -119,7 +119,7 @@ fn the_formats_of_version_6_do_not_change() {
     let steps = [Step::Write(&pop).encode(), Step::Read(&Query::Get(MOVES).encode(0)).encode()];
     let request = checked(transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice)));
     let routes = [(slot_of(STAYS), GroupId(1)), (slot_of(MOVES), GroupId(2))];
-    let begin = Plan::begin(&engine::Op::Write(request), &routes, 1);
+    let begin = Plan::begin(None, &engine::Op::Write(request), &routes, 1);
     assert_eq!(cluster.group(1).command_version(&begin), 6);
     cluster.apply(1, &begin);
     let [lock, _] = mail::packets(cluster.group(1), 1, 2, usize::MAX).unwrap();

@@ -54,7 +54,8 @@ fn the_formats_of_command_version_14_are_fixed() {
     let mut copy = restore(1, &chunks);
     assert_eq!((copy.digest(), version(&mut copy, "k")), (kv.digest(), watched.clone()));
 
-    let begin = Plan::begin(&Op::Write(Write::Take(b"k").encode(1)), &[(7629, GroupId(1))], 1);
+    let begin =
+        Plan::begin(None, &Op::Write(Write::Take(b"k").encode(1)), &[(7629, GroupId(1))], 1);
     let begin = CopyFlags::new(WATCH_VERSION, true).append(&begin);
     cluster.start(1, 2, SlotRange::ALL, false);
     cluster.run_until_released();

@@ -1,0 +1,184 @@
+//! Proposes a large command in [parts](crate::Staging), as fast as the group commits them.
+//!
+//! The group's later writes are parked meanwhile, so the command is applied in the state for which
+//! it was admitted or evaluated. Until its last part is proposed, it can be refused or redirected
+//! like a parked request. From then on it is an ordinary write with the ID of that entry.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+use bytes::Bytes;
+use raft_core::{GroupId, LogId, Storage, Tick};
+
+use super::replica::Parked;
+use super::{Effects, Shard};
+use crate::api::busy::BusyCause;
+use crate::api::reply::ReplyTo;
+use crate::api::request::{Op, RequestError};
+use crate::api::staging::Staging;
+
+/// The unapplied parts of all groups of a shard. This leaves room for other entries in the WAL and
+/// on the peer connections.
+const WINDOW_PARTS: usize = 10;
+/// A command is refused if no part can be proposed for this many election timeouts.
+const STALL_TIMEOUTS: u64 = 4;
+
+type Parts = Peekable<Box<dyn ExactSizeIterator<Item = Bytes>>>;
+
+/// A request whose last part has not been proposed.
+struct StagedWrite {
+    /// Its deadline is renewed with each part.
+    request: Parked,
+    command: Bytes,
+    parts: Parts,
+}
+
+/// At most one write per group.
+#[derive(Default)]
+pub(super) struct StagedWrites(BTreeMap<GroupId, StagedWrite>);
+
+impl StagedWrites {
+    #[inline]
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        !self.0.is_empty() && self.0.contains_key(&group)
+    }
+
+    #[inline]
+    pub(super) fn next_deadline(&self) -> Option<Tick> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.0.values().map(|write| write.request.until).min()
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Whether every node is known to support parts, for a group that this shard leads.
+    pub(super) fn supports_staging(&self, group: GroupId) -> bool {
+        let known = self.limits.command_version.min(self.view.lowest_peer_command_version());
+        let version = self.ask_leader(group, |machine| {
+            Some(machine.command_version(&machine.staging()?.parts([0], 0, 0).next()?))
+        });
+        version.is_some_and(|version| version <= known)
+    }
+
+    /// Begins to stage `command` for a request. Returns the request if the command should be
+    /// proposed as one entry instead.
+    #[cold]
+    pub(super) fn stage(
+        &mut self,
+        group: GroupId,
+        command: Bytes,
+        (op, reply_to): (Op, ReplyTo),
+        io: &mut impl Effects,
+    ) -> Option<(Op, ReplyTo)> {
+        let is_wanted = match command.len() {
+            bytes if bytes <= self.limits.entry_bytes_max => self.supports_staging(group),
+            bytes => bytes <= Staging::COMMAND_BYTES_MAX,
+        };
+        let parts = self.ask_leader(group, |machine| {
+            let (staging, version) = (machine.staging()?, machine.command_version(&command));
+            is_wanted.then(|| staging.parts(command.clone(), version, self.limits.packet_bytes_max))
+        });
+        let Some(parts) = parts else { return Some((op, reply_to)) };
+        let mut parts: Parts = Iterator::peekable(Box::new(parts));
+        match parts.peek().and_then(|first| self.version_refusal(group, first, &reply_to)) {
+            Some(error) => self.reject(group, reply_to, error, io),
+            None => {
+                let request = Parked { until: self.after_timeouts(STALL_TIMEOUTS), op, reply_to };
+                let earlier = self.staged.0.insert(group, StagedWrite { request, command, parts });
+                assert!(earlier.is_none(), "a group stages one command at a time");
+            }
+        }
+        None
+    }
+
+    /// Proposes the parts for which there is room. Returns whether a write has ended.
+    #[inline]
+    pub(super) fn advance_staging(&mut self, io: &mut impl Effects) -> bool {
+        !self.staged.0.is_empty() && self.advance_staged_writes(io)
+    }
+
+    #[cold]
+    fn advance_staged_writes(&mut self, io: &mut impl Effects) -> bool {
+        let window = (WINDOW_PARTS / self.staged.0.len()).max(1) as u64;
+        let mut has_ended = false;
+        // The write that has waited longest goes first.
+        let mut groups = Vec::from_iter(self.staged.0.iter().map(|it| (it.1.request.until, *it.0)));
+        groups.sort_unstable();
+        for (_, group) in groups {
+            let Some(mut write) = self.staged.0.remove(&group) else { continue };
+            match self.propose_parts(group, &mut write, window) {
+                Ok(None) => {
+                    self.staged.0.insert(group, write);
+                    continue;
+                }
+                Ok(Some(id)) => {
+                    self.note_proposal(group, id, &write.command, write.request.reply_to);
+                    self.extend_parked(group, self.after_timeouts(STALL_TIMEOUTS));
+                }
+                Err(error) => {
+                    self.metrics.requests_refused.add(error.busy_cause().is_some().into());
+                    self.reject(group, write.request.reply_to, error, io);
+                }
+            }
+            self.unpark(group, io);
+            has_ended = true;
+        }
+        has_ended
+    }
+
+    /// Returns the ID of the last part once it is proposed.
+    fn propose_parts(
+        &mut self,
+        group: GroupId,
+        StagedWrite { request, parts, .. }: &mut StagedWrite,
+        window: u64,
+    ) -> Result<Option<LogId>, RequestError> {
+        // An earlier request of its pipeline may have been refused since.
+        self.order_violation(group, &request.reply_to).map_or(Ok(()), Err)?;
+        let cause = loop {
+            if let Some(cause) = self.lack_of_space(group) {
+                break cause;
+            } else if self.persistence.bytes() > self.limits.log_fill_bytes_max / 2 {
+                break BusyCause::WalBacklog;
+            }
+            let replica = self.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;
+            // Raft may have been elected again before its events are handled.
+            let is_open =
+                self.raft.replica(group).is_some_and(|it| it.term() == replica.newest.term)
+                    && replica.newest.index.0 < replica.applied.index.0 + window
+                    && !self.cuts.is_paused();
+            let part = parts.peek().filter(|_| is_open);
+            // A lost leadership cancels the write, and any other refusal is temporary.
+            let Some(id) = part.and_then(|part| self.raft.propose(group, part.clone()).ok()) else {
+                break BusyCause::Replication;
+            };
+            replica.newest = id;
+            parts.next();
+            if parts.len() == 0 {
+                return Ok(Some(id));
+            }
+            request.until = self.after_timeouts(STALL_TIMEOUTS);
+        };
+        if self.backlog.contains(group) {
+            request.until = self.after_timeouts(STALL_TIMEOUTS);
+        }
+        if cause == BusyCause::DiskFull || request.until <= self.now {
+            return Err(RequestError::Busy { retry_after: cause.retry_after() });
+        }
+        Ok(None)
+    }
+
+    /// Parks the request of a group that is no longer led here, ahead of those that waited for it.
+    pub(super) fn cancel_staging(&mut self, group: GroupId) {
+        let Some(StagedWrite { request, .. }) = self.staged.0.remove(&group) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else {
+            unreachable!("a replica stops before it is removed");
+        };
+        let until = Tick(self.now.0 + self.limits.leaderless_wait_ticks);
+        self.parked_bytes += request.op.queued_bytes();
+        replica.parked.push_front(Parked { until, ..request });
+        self.extend_parked(group, until);
+    }
+}

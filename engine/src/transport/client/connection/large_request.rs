@@ -1,0 +1,103 @@
+//! Keeps the [reservation](super::super::reservations) of a connection's large request.
+
+use std::time::Instant;
+
+use bytes::BytesMut;
+use net::Sockets;
+
+use super::{Call, Connection, Shared};
+use crate::api::staging::LARGE_BYTES;
+use crate::transport::client::reservations::{ReservationId, UNRESERVED_BYTES_MAX};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LargeRequest {
+    id: ReservationId,
+    is_received: bool,
+    /// Its share of `Shared::reserved_in_flight`.
+    bytes_in_flight: usize,
+}
+
+/// What a connection may receive.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Grant {
+    pub(super) bytes: usize,
+    /// It must not receive until it gets more.
+    pub(super) is_pending: bool,
+}
+
+impl Connection {
+    /// Updates the reservation after a callback.
+    #[inline]
+    pub(super) fn reserve(
+        &mut self,
+        call: Call,
+        input: &mut BytesMut,
+        now: Instant,
+        shared: &mut Shared,
+        sockets: &mut Sockets,
+    ) -> Grant {
+        if self.large.is_none() && self.protocol.expected_bytes() <= UNRESERVED_BYTES_MAX {
+            return Grant::default();
+        }
+        let grant = self.update_reservation(call, input, now, shared);
+        sockets.set_extra_input(self.socket, grant.bytes);
+        grant
+    }
+
+    #[cold]
+    fn update_reservation(
+        &mut self,
+        call: Call,
+        input: &mut BytesMut,
+        now: Instant,
+        shared: &mut Shared,
+    ) -> Grant {
+        let expected = self.protocol.expected_bytes();
+        let is_receiving = expected > UNRESERVED_BYTES_MAX;
+        // A connection that moves on to further requests may never be idle.
+        let has_moved_on =
+            self.large.is_some_and(|large| large.is_received) && (call.consumed || is_receiving);
+        if call.closing || has_moved_on || !is_receiving && !self.awaits_outcome() {
+            self.end_reservation(shared);
+            if call.closing || !is_receiving {
+                return Grant::default();
+            }
+        }
+        let all = &mut shared.reservations;
+        let id = self.large.map_or_else(|| all.open(self.key), |large| large.id);
+        let before = all.bytes_of(id);
+        let is_pending = !all.grow(id, if is_receiving { expected } else { 0 });
+        let bytes = all.bytes_of(id);
+        if bytes - before > UNRESERVED_BYTES_MAX {
+            // Growing step by step would copy the input. The last receive may overshoot.
+            input.reserve(bytes - before + UNRESERVED_BYTES_MAX);
+        }
+        let awaits_client = is_receiving && !(is_pending || call.full || self.awaits_outcome());
+        all.note_input(id, awaits_client.then(|| self.stats.total_input_bytes.read()), now);
+        let bytes_in_flight = if self.bytes > LARGE_BYTES { self.bytes.min(bytes) } else { 0 };
+        let old =
+            self.large.replace(LargeRequest { id, is_received: !is_receiving, bytes_in_flight });
+        shared.reserved_in_flight += bytes_in_flight;
+        shared.reserved_in_flight -= old.map_or(0, |large| large.bytes_in_flight);
+        Grant { bytes, is_pending }
+    }
+
+    pub(super) fn end_reservation(&mut self, shared: &mut Shared) {
+        if let Some(LargeRequest { id, bytes_in_flight, .. }) = self.large.take() {
+            shared.reservations.close(id);
+            shared.reserved_in_flight -= bytes_in_flight;
+        }
+    }
+
+    /// Disconnects a client that does not use its reservation.
+    pub(in crate::transport::client) fn evict_stalled(
+        &mut self,
+        shared: &mut Shared,
+        sockets: &mut Sockets,
+    ) {
+        shared.metrics.clients_cut_off.add(1);
+        tracing::warn!(peer = %self.peer, "client evicted: its large request has stalled");
+        self.end_reservation(shared);
+        self.disconnect(sockets);
+    }
+}

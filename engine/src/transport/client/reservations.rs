@@ -1,0 +1,141 @@
+//! Reserves memory for large requests, from their first bytes until their outcomes.
+//!
+//! Connections get it in the order in which they ask. The oldest reservation may always grow, so
+//! there is no deadlock. The total exceeds the budget by at most two requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// A request of up to this many bytes needs no reservation.
+pub(super) const UNRESERVED_BYTES_MAX: usize = 512 << 10;
+/// While others wait, a client must send this much in each period.
+const PROGRESS_BYTES: u64 = 64 << 10;
+const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
+
+/// A place in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReservationId(u64);
+
+#[derive(Debug)]
+struct Reservation {
+    connection: u64,
+    bytes: usize,
+    /// While the client is awaited: its input so far, and the deadline for more.
+    progress: Option<(u64, Instant)>,
+}
+
+/// The reservations of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    budget: usize,
+    bytes: usize,
+    last_id: u64,
+    all: BTreeMap<ReservationId, Reservation>,
+    /// Those that have less than they have asked for.
+    waiting: BTreeSet<ReservationId>,
+}
+
+impl Reservations {
+    pub(super) fn new(budget: usize) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    /// The reserved bytes of all connections.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn bytes_of(&self, id: ReservationId) -> usize {
+        self.all[&id].bytes
+    }
+
+    /// Adds an empty reservation to the queue.
+    pub(super) fn open(&mut self, connection: u64) -> ReservationId {
+        self.last_id += 1;
+        let id = ReservationId(self.last_id);
+        self.all.insert(id, Reservation { connection, bytes: 0, progress: None });
+        id
+    }
+
+    pub(super) fn close(&mut self, id: ReservationId) {
+        self.bytes -= self.all.remove(&id).map_or(0, |reservation| reservation.bytes);
+        self.waiting.remove(&id);
+    }
+
+    /// Raises a reservation to `bytes`. Returns false if it must wait.
+    pub(super) fn grow(&mut self, id: ReservationId, bytes: usize) -> bool {
+        let growth = bytes.saturating_sub(self.bytes_of(id));
+        if growth > 0 && !self.may_grow(id) {
+            self.waiting.insert(id);
+            return false;
+        }
+        self.waiting.remove(&id);
+        self.all.entry(id).and_modify(|reservation| reservation.bytes += growth);
+        self.bytes += growth;
+        true
+    }
+
+    fn may_grow(&self, id: ReservationId) -> bool {
+        self.all.keys().next() == Some(&id)
+            || self.bytes < self.budget && self.waiting.first().is_none_or(|first| id <= *first)
+    }
+
+    /// Returns a waiting connection whose reservation may grow now.
+    #[inline]
+    pub(super) fn next_ready(&self) -> Option<u64> {
+        self.waiting.first().filter(|id| self.may_grow(**id)).map(|id| self.all[id].connection)
+    }
+
+    /// Records the client's total input, or `None` if the connection does not wait for the client.
+    pub(super) fn note_input(&mut self, id: ReservationId, total: Option<u64>, now: Instant) {
+        let Some(Reservation { progress, .. }) = self.all.get_mut(&id) else { return };
+        *progress = total.map(|total| {
+            let unchanged = progress.filter(|(before, _)| total < before + PROGRESS_BYTES);
+            unchanged.unwrap_or((total, now + PROGRESS_PERIOD))
+        });
+    }
+
+    /// While some connection waits: the one that must send more first, and its deadline.
+    #[inline]
+    pub(super) fn next_stall(&self) -> Option<(Instant, u64)> {
+        self.waiting.first()?;
+        let granted = self.all.values().take_while(|reservation| reservation.bytes > 0);
+        granted.filter_map(|it| Some((it.progress?.1, it.connection))).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_take_turns_and_the_oldest_may_always_grow() {
+        let mut all = Reservations::new(100);
+        let [a, b, c, d] = [1, 2, 3, 4].map(|connection| all.open(connection));
+        assert!(all.grow(a, 60) && all.grow(b, 60) && !all.grow(c, 1) && !all.grow(d, 1));
+        assert!(!all.grow(b, 61) && all.grow(a, 500));
+        assert_eq!((all.bytes(), all.next_ready()), (560, None));
+        all.close(a);
+        assert_eq!(all.next_ready(), Some(2));
+        assert!(all.grow(b, 61) && !all.grow(d, 1) && all.grow(c, 1) && all.grow(d, 1));
+        [b, c, d].into_iter().for_each(|id| all.close(id));
+        assert_eq!((all.bytes(), all.next_ready()), (0, None));
+    }
+
+    #[test]
+    fn a_slow_client_has_a_deadline_only_while_others_wait() {
+        let (mut all, start, second) =
+            (Reservations::new(1), Instant::now(), Duration::from_secs(1));
+        let [a, b] = [1, 2].map(|connection| all.open(connection));
+        assert!(all.grow(a, 1));
+        all.note_input(a, Some(0), start);
+        assert_eq!(all.next_stall(), None);
+        assert!(!all.grow(b, 1));
+        all.note_input(a, Some(65_535), start + second);
+        assert_eq!(all.next_stall(), Some((start + 5 * second, 1)));
+        all.note_input(a, Some(65_536), start + second);
+        assert_eq!(all.next_stall(), Some((start + 6 * second, 1)));
+        all.note_input(a, None, start + second);
+        assert_eq!(all.next_stall(), None);
+    }
+}
