@@ -30,6 +30,7 @@ mod objects;
 mod once;
 pub(crate) mod permissions;
 pub(crate) mod pubsub;
+mod queued;
 pub(crate) mod scripts;
 mod sentinel;
 mod server;
@@ -47,7 +48,7 @@ use crate::command::session::Session;
 use crate::database::Database;
 use crate::kv::databases::flush_page;
 use crate::kv::query::Only;
-use crate::kv::{Query, Write, names_of, ordered, restored};
+use crate::kv::{Query, Write, names_of, names_of_marked, ordered, restored};
 use crate::resp::number::parse_i64;
 use crate::resp::{Args, Writer};
 use crate::state::Server;
@@ -123,6 +124,8 @@ pub(crate) enum Transform {
     Restored,
     /// The reply to EXEC, which words a refusal by the memory limit differently.
     Executed,
+    /// The same, if the transaction has a step for [`Transform::Names`].
+    ExecutedWithNames,
 }
 
 impl Transform {
@@ -134,6 +137,7 @@ impl Transform {
                 [b"-", CommandError::FULL_EXEC.text()].concat().into()
             }
             Self::Executed => answer,
+            Self::ExecutedWithNames => Self::Executed.apply(names_of_marked(answer)),
         }
     }
 }

@@ -187,8 +187,9 @@ impl Transaction {
 pub(crate) enum Queued {
     /// A step for the group of its keys, see [`crate::kv::entry::Step`].
     Step(Vec<u8>),
-    /// A command about the connection or the server. It is executed with the transaction: what it
-    /// tells is of then, and if the transaction is given up it has done nothing.
+    /// The step of an HSCAN with NOVALUES.
+    Names(Vec<u8>),
+    /// A command about the connection, the server or the keyspace. It runs at EXEC.
     Command(&'static Spec, KeptArgs),
 }
 

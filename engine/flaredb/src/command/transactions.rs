@@ -2,12 +2,13 @@
 
 use engine::Op;
 
+use super::keys::check_slots_known;
 use super::{Action, Call, CommandError, CommandResult, Role, Spec, audit};
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::work::{TRANSACTION_WORK_MAX, may_work_long, metered};
-use crate::kv::{WATCH_VERSION, query};
+use crate::kv::{NAMES_MARKER, WATCH_VERSION, query};
 use crate::resp::{Args, Writer};
 use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
@@ -62,8 +63,15 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     if failed {
         return Err(CommandError::ABORTED);
     }
+    let uses_keyspace = steps.iter().any(Queued::uses_keyspace);
+    if uses_keyspace {
+        call.check_evaluation()?;
+        check_slots_known(call)?;
+    }
     // Nothing of it is for a group.
-    let alone = span == Span::None && steps.iter().all(|step| matches!(step, Queued::Command(..)));
+    let alone = span == Span::None
+        && !uses_keyspace
+        && steps.iter().all(|step| matches!(step, Queued::Command(..)));
     let (before, steps) = (call.session.database(), encode_steps(call, steps, alone));
     let after = call.session.database();
     if after != before && !(alone && steps.is_ok()) {
@@ -99,6 +107,14 @@ fn encode_steps(
     for step in queued {
         let step = match step {
             Queued::Step(step) => step,
+            Queued::Names(step) => {
+                steps.push(Step::Known(NAMES_MARKER).encode());
+                step
+            }
+            Queued::Command(spec, args) if spec.uses_keyspace(&args.args()) => {
+                audit::log(call.session, spec, &args.args());
+                Step::Write(&call.evaluated(spec, args.args())).encode()
+            }
             Queued::Command(spec, args) if alone => reply(call, spec, args.args()),
             Queued::Command(spec, args) => Step::Known(&reply(call, spec, args.args())).encode(),
         };

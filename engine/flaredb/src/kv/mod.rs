@@ -30,7 +30,9 @@ mod group;
 mod partition;
 mod storage;
 
-pub(crate) use format::answer::{changed_reply, failure, names_of, resp_header_bytes};
+pub(crate) use format::answer::{
+    NAMES_MARKER, changed_reply, failure, names_of, names_of_marked, resp_header_bytes,
+};
 pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;
 pub(crate) use format::versions::{

@@ -1,4 +1,4 @@
-//! The results of the KEYS and SCAN calls of a request with scripts.
+//! The results of the keyspace commands of a request that this node evaluates.
 //!
 //! A script cannot wait for other groups. So a call without a result is noted, the job fetches the
 //! result, and the request is run again.
@@ -7,46 +7,76 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::database::Database;
 use crate::kv::Query;
 use crate::kv::query::Only;
+use crate::slots::{SlotRange, SlotSet};
 
 /// A page looks at no fewer keys, because each takes a round trip.
 const COUNT_MIN: u64 = 100;
 
-/// A KEYS call, or a SCAN call with its cursor.
+/// A call that reads the keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Listing {
-    /// A [`Query::Scan`] from the beginning, without a timestamp.
-    query: Bytes,
-    cursor: Option<u64>,
+    kind: Kind,
+    /// The first and the last slot of each range.
+    slots: Vec<(u16, u16)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Keys {
+        pattern: Vec<u8>,
+        limit: usize,
+    },
+    /// `query` is a [`Query::Scan`] from the beginning, without a timestamp.
+    Page {
+        query: Bytes,
+        cursor: u64,
+    },
+    Size(Database),
+    /// One key of each group, from this place on.
+    Random(Database, u64),
 }
 
 impl Listing {
-    pub(super) fn keys(pattern: &[u8]) -> Self {
-        let query = Query::Scan { from: 0, count: u64::MAX, only: Only::All, pattern }.encode(0);
-        Self { query, cursor: None }
+    pub(super) fn new(kind: Kind, slots: &SlotSet) -> Self {
+        Self { kind, slots: slots.ranges().iter().map(|it| (it.first, it.last)).collect() }
     }
 
-    pub(super) fn page(cursor: u64, count: u64, only: Only, pattern: &[u8]) -> Self {
+    pub(super) fn keys(pattern: &[u8], limit: usize, slots: &SlotSet) -> Self {
+        Self::new(Kind::Keys { pattern: pattern.to_vec(), limit }, slots)
+    }
+
+    pub(super) fn page(cursor: u64, count: u64, only: Only, pattern: &[u8], of: &SlotSet) -> Self {
         let query = Query::Scan { from: 0, count: count.max(COUNT_MIN), only, pattern }.encode(0);
-        Self { query, cursor: Some(cursor) }
+        Self::new(Kind::Page { query, cursor }, of)
     }
 
-    pub(super) fn cursor(&self) -> Option<u64> {
-        self.cursor
+    pub(super) fn kind(&self) -> &Kind {
+        &self.kind
     }
 
-    /// The count, the filter and the pattern.
-    pub(super) fn options(&self) -> (u64, Only, &[u8]) {
-        match Query::decode(&self.query) {
-            Some((_, Query::Scan { count, only, pattern, .. })) => (count, only, pattern),
-            _ => unreachable!("a listing has a scan"),
-        }
+    pub(super) fn slots(&self) -> SlotSet {
+        self.slots.iter().map(|&(first, last)| SlotRange { first, last }).collect()
     }
 
     /// The same scan at another cursor.
-    pub(super) fn at(&self, cursor: u64) -> Self {
-        Self { query: self.query.clone(), cursor: Some(cursor) }
+    fn at(&self, next: u64) -> Self {
+        let mut listing = self.clone();
+        if let Kind::Page { cursor, .. } = &mut listing.kind {
+            *cursor = next;
+        }
+        listing
+    }
+
+    fn bytes(&self) -> usize {
+        let own = match &self.kind {
+            Kind::Keys { pattern, .. } => pattern.len(),
+            Kind::Page { query, .. } => query.len(),
+            Kind::Size(_) | Kind::Random(..) => 0,
+        };
+        size_of::<Self>() + size_of_val(&self.slots[..]) + own
     }
 }
 
@@ -56,6 +86,7 @@ pub(super) struct Listed {
     pub(super) keys: Vec<Vec<u8>>,
     /// 0 after the last page.
     pub(super) next_cursor: u64,
+    pub(super) size: u64,
 }
 
 #[derive(Debug, Default)]
@@ -87,8 +118,8 @@ impl Listings {
 
     pub(super) fn insert(&mut self, listing: Listing, result: Result<Listed, Bytes>) {
         self.missing.remove(&listing);
-        self.bytes += listing.query.len();
-        if let Ok(Listed { keys, next_cursor }) = &result {
+        self.bytes += listing.bytes();
+        if let Ok(Listed { keys, next_cursor, .. }) = &result {
             self.bytes += keys.iter().map(|key| size_of_val(key) + key.len()).sum::<usize>();
             let next = listing.at(*next_cursor);
             if *next_cursor != 0 && self.pages_ahead > 0 && !self.results.contains_key(&next) {

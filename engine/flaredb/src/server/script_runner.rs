@@ -1,5 +1,7 @@
 //! Runs Lua scripts against a store. `redis.call` uses the ordinary command handlers.
 
+mod keyspace;
+
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -7,18 +9,18 @@ use bytes::Bytes;
 use engine::{GroupId, NodeView, Op};
 use flaredb_lua::{self as lua, Outcome, Script};
 
-use super::listings::{Listed, Listing, Listings};
+use super::listings::Listings;
 use super::render;
 use crate::acl::User;
 use crate::command::permissions::check;
 use crate::command::session::Session;
 use crate::command::{self, Action, Call, CommandError};
 use crate::database::Database;
-use crate::kv::request::step_of;
+use crate::kv::request::{Envelope, step_of};
 use crate::kv::script::{Context, Runner, ScriptCall, Store};
-use crate::kv::{Answer, Kv, Query};
-use crate::resp::number::parse_u64;
+use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};
+use crate::slots::slot_of;
 use crate::spec::{DENY_OOM, WRITE};
 use crate::state::{DoorCounters, Server};
 use crate::sync::lock;
@@ -35,9 +37,6 @@ const NOT_ALLOWED: CommandError =
     CommandError::of("ERR This Redis command is not allowed from script");
 const LONG_COMMAND: CommandError =
     CommandError::of("ERR the command called from the script is too long");
-const NOT_UPGRADED: CommandError = CommandError::of(
-    "ERR KEYS and SCAN in scripts need command version 7 on every node; finish the upgrade",
-);
 const READ_ONLY: CommandError =
     CommandError::of("ERR Write commands are not allowed from read-only scripts.");
 const WRITE_FLAG: &str = "ERR Can not execute a script with write flag using *_ro command.";
@@ -100,6 +99,21 @@ impl ScriptRunner {
         }
     }
 
+    fn host<'h, 's>(
+        &'h self,
+        call: &ScriptCall<'_>,
+        &Context { view, request, seed, .. }: &Context<'h>,
+        store: &'h mut Store<'s>,
+    ) -> Host<'h, 's> {
+        let mut session = Session::for_script(Arc::clone(&self.server), seed);
+        session.has_databases = call.has_databases;
+        session.select(call.database);
+        let (listings, is_queued) = (self.listings.as_ref(), call.is_command);
+        let caller = call.caller.map(|[name, rules]| self.server.users().caller(name, rules));
+        let (is_read_only, is_full) = (false, false);
+        Host { store, view, request, listings, session, caller, is_queued, is_read_only, is_full }
+    }
+
     fn script(&self, call: &ScriptCall<'_>) -> Script {
         self.server.scripts().get(call.sha).unwrap_or_else(|| {
             // The node of the client's connection has compiled it.
@@ -118,6 +132,13 @@ impl Runner for ScriptRunner {
         store: &mut Store<'_>,
         reply: &mut Vec<u8>,
     ) -> bool {
+        if call.is_command {
+            // Only RESTORE has a key. Like any other write, it fails the whole transaction.
+            let is_full = self.is_full(context.view, &mut call.keys.iter().map(|it| slot_of(it)));
+            let mut host = Host { is_full, ..self.host(call, context, store) };
+            lua::Host::call(&mut host, &call.args, call.is_resp3, reply);
+            return !is_full;
+        }
         let (begun, script, is_timed) =
             (Instant::now(), self.script(call), self.server.scripts().is_timed());
         let mut refuse = |text: &[u8]| Writer::new(reply, Version::Two).error_bytes(text);
@@ -138,12 +159,7 @@ impl Runner for ScriptRunner {
             return true;
         }
         let is_read_only = call.is_read_only || flags.no_writes;
-        let mut session = Session::for_script(Arc::clone(&self.server), context.seed);
-        session.has_databases = call.has_databases;
-        session.select(call.database);
-        let (view, listings) = (context.view, self.listings.as_ref());
-        let caller = call.caller.map(|[name, rules]| self.server.users().caller(name, rules));
-        let mut host = Host { store, view, listings, session, caller, is_read_only, is_full };
+        let mut host = Host { is_read_only, is_full, ..self.host(call, context, store) };
         let mut limits = lua::Limits::default();
         if !is_timed {
             limits.time = UNTIMED;
@@ -168,10 +184,13 @@ impl Runner for ScriptRunner {
 struct Host<'h, 's> {
     store: &'h mut Store<'s>,
     view: &'h NodeView,
+    request: Envelope<'h>,
     listings: Option<&'h Mutex<Listings>>,
     session: Session,
     /// The user, unless it may do everything.
     caller: Option<Arc<User>>,
+    /// It runs a command of a transaction instead.
+    is_queued: bool,
     is_read_only: bool,
     /// A node is over its memory limit, and this script has not written yet, as in Redis.
     is_full: bool,
@@ -222,7 +241,7 @@ impl Host<'_, '_> {
         } else if has_bad_sub || !spec.allows(args.len()) {
             return Err(WRONG_ARITY);
         }
-        if !spec.is_allowed_in_script(&args) {
+        if !self.is_queued && !spec.is_allowed_in_script(&args) {
             return Err(NOT_ALLOWED);
         }
         if let Some(user) = &self.caller {
@@ -238,7 +257,10 @@ impl Host<'_, '_> {
         }
         self.is_full &= !spec.has(WRITE);
         // A script sees the keys of all groups on both ports.
-        self.session.standalone = matches!(spec.name, "keys" | "scan");
+        self.session.standalone = match self.is_queued {
+            true => self.session.has_databases,
+            false => matches!(spec.name, "keys" | "scan"),
+        };
         let (micros, session) = (now.saturating_mul(1000), &mut self.session);
         let (op, transform) =
             match (Call { args, spec, now, micros, view, session, out }).invoke()? {
@@ -249,56 +271,13 @@ impl Host<'_, '_> {
                 Action::Replied => return Ok(()),
                 Action::Keyed(op @ (Op::Read(_) | Op::Write(_))) => (op, None),
                 Action::Transform(op, transform) => (op, Some(transform)),
-                Action::KeyScan(scan) => return self.list(&Listing::keys(&scan.pattern), out),
-                Action::Page(_, Op::Read(query)) => {
-                    let (Some(cursor), Some((_, Query::Scan { count, only, pattern, .. }))) =
-                        (parse_u64(args.at(1)), Query::decode(&query))
-                    else {
-                        return Err(NOT_ALLOWED);
-                    };
-                    return self.list(&Listing::page(cursor, count, only, pattern), out);
-                }
-                _ => return Err(NOT_ALLOWED),
+                action => return self.run_on_keyspace(action, &args, out),
             };
         let mut answer = Vec::new();
         self.store.execute(step_of(&op), &mut answer);
         let answer = transform.into_iter().fold(answer.into(), |answer, it| it.apply(answer));
         let mut writer = Writer::new(out, self.session.version);
         UNREPORTED.with(|counters| render::answer(Answer::decode(&answer), &mut writer, counters));
-        Ok(())
-    }
-
-    /// Replies to KEYS or SCAN. Until the result has been fetched, it has no keys.
-    fn list(&mut self, listing: &Listing, out: &mut Vec<u8>) -> Result<(), CommandError> {
-        if !self.session.server().may_read_excerpts(self.view) {
-            return Err(NOT_UPGRADED);
-        }
-        let result = self.listings.and_then(|listings| lock(listings).get(listing));
-        if result.is_none() {
-            self.store.mark_incomplete();
-        }
-        let mut writer = Writer::new(out, self.session.version);
-        let Listed { mut keys, next_cursor } = match result.transpose() {
-            Ok(listed) => listed.unwrap_or_default(),
-            Err(error) => {
-                UNREPORTED.with(|it| render::answer(Answer::decode(&error), &mut writer, it));
-                return Ok(());
-            }
-        };
-        let (_, only, pattern) = listing.options();
-        self.store.update_listing(
-            &mut keys,
-            only,
-            pattern,
-            next_cursor == 0,
-            listing.cursor().is_none(),
-        );
-        if listing.cursor().is_some() {
-            writer.array(2);
-            writer.bulk(next_cursor.to_string().as_bytes());
-        }
-        writer.array(keys.len());
-        keys.iter().for_each(|key| writer.bulk(key));
         Ok(())
     }
 }

@@ -52,9 +52,19 @@ pub(crate) struct ScanPage {
 impl ScanPage {
     /// The page that a cursor requests in a scan of all slots, or `None` for a foreign cursor.
     pub(crate) fn of_cluster(given: u64) -> Option<Self> {
-        let (scope, (slot, from)) = (Scope::new(SlotSet::all()), position(given));
+        Self::within(SlotSet::all(), given)
+    }
+
+    /// Like [`ScanPage::of_cluster`], for any scope.
+    pub(crate) fn within(slots: SlotSet, given: u64) -> Option<Self> {
+        let (slot, from) = if given == 0 { (slots.first()?, 0) } else { position(given) };
+        let scope = Scope::new(slots);
         let is_valid = given == 0 || cursor(scope.fingerprint, slot, from) == given;
         scope.page(slot, from).filter(|_| is_valid)
+    }
+
+    pub(crate) fn scope(&self) -> &SlotSet {
+        &self.scope
     }
 
     /// The cursor of the following page, given the last slot of the run and the place at which the

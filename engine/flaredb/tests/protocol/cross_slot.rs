@@ -5,6 +5,7 @@ mod blocking;
 mod collections;
 mod databases;
 mod groups;
+mod keyspace;
 mod limits;
 mod resend;
 mod round_trips;

@@ -393,8 +393,8 @@ fn a_page_of_fields_may_come_without_values() {
     host.unix_ms += 10;
     assert_eq!(client.text(&mut host, "HSCAN h 0 NOVALUES"), "['0' []]");
     client.text(&mut host, "MULTI");
-    let refused = client.text(&mut host, "HSCAN h 0 NOVALUES");
-    assert_eq!(refused, "-ERR Command not allowed inside a transaction");
+    client.send(&mut host, b"HSET h f 1\r\nHSCAN h 0 NOVALUES\r\nHSCAN h 0\r\n");
+    assert_eq!(client.text(&mut host, "EXEC"), "[:1 ['0' ['f']] ['0' ['f' '1']]]");
 }
 
 #[test]

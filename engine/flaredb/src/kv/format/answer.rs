@@ -320,6 +320,24 @@ pub(crate) fn names_of(answer: Bytes) -> Bytes {
     names.into()
 }
 
+/// In a transaction, this known reply precedes the step of an HSCAN with NOVALUES. It is not RESP.
+pub(crate) const NAMES_MARKER: &[u8] = b"names";
+
+/// Removes each marker from the reply to a transaction, and the values from the page after it.
+pub(crate) fn names_of_marked(reply: Bytes) -> Bytes {
+    let Some(Answer::Answers(all)) = Answer::decode(&reply) else { return reply };
+    let (mut all, mut out) = (all.iter().flatten(), Vec::with_capacity(reply.len()));
+    let mut answers = ArrayWriter::answers(&mut out);
+    while let Some(answer) = all.next() {
+        if Answer::decode(answer) == Some(Answer::Written(NAMES_MARKER)) {
+            answers.item(all.next().map(|page| names_of(reply.slice_ref(page))).as_deref());
+        } else {
+            answers.item(Some(answer));
+        }
+    }
+    out.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -31,6 +31,9 @@ const IS_SELECTED: u8 = 1 << 3;
 /// The arguments are the key and options of a SORT, which runs in place of a script.
 const SORT: u8 = 1 << 4;
 
+/// The arguments are a queued command, which runs in place of a script. It never leaves its node.
+const COMMAND: u8 = 1 << 5;
+
 /// Precedes the key count if the caller's name and rules precede the SHA-1. A version without
 /// users takes it for the key count, so it refuses the call as malformed.
 const RESTRICTED: u64 = u32::MAX as u64;
@@ -46,6 +49,7 @@ pub(crate) struct ScriptCall<'a> {
     pub(crate) is_resp3: bool,
     pub(crate) is_read_only: bool,
     pub(crate) is_sort: bool,
+    pub(crate) is_command: bool,
     pub(crate) has_databases: bool,
     pub(crate) database: Database,
     /// The name and the permissions of the user, unless it may do everything.
@@ -60,7 +64,8 @@ impl<'a> ScriptCall<'a> {
             | flag(self.is_read_only, READ_ONLY)
             | flag(self.has_databases, HAS_DATABASES)
             | flag(is_selected, IS_SELECTED)
-            | flag(self.is_sort, SORT);
+            | flag(self.is_sort, SORT)
+            | flag(self.is_command, COMMAND);
         let mut head = SmallVec::<[_; 4]>::from_iter([Byte(flags)]);
         head.extend(is_selected.then(|| Varint(self.database.number())));
         head.extend(self.caller.map(|_| Varint(RESTRICTED)));
@@ -89,6 +94,7 @@ impl<'a> ScriptCall<'a> {
             is_resp3: flags & RESP3 != 0,
             is_read_only: flags & READ_ONLY != 0,
             is_sort: flags & SORT != 0,
+            is_command: flags & COMMAND != 0,
             has_databases: flags & HAS_DATABASES != 0,
             database: Database::decode(database)?,
         })
@@ -98,6 +104,12 @@ impl<'a> ScriptCall<'a> {
 /// Whether a step is a bare script call.
 pub(crate) fn is_call(step: Step<'_>) -> bool {
     matches!(step, Step::Write([_, CALL, ..]))
+}
+
+/// Whether a step is the call of a queued command.
+pub(in crate::kv) fn is_command_call(step: Step<'_>) -> bool {
+    let Step::Write(entry) = step else { return false };
+    matches!(header(entry), Some((CALL, _, [flags, ..])) if flags & COMMAND != 0)
 }
 
 #[cfg(test)]

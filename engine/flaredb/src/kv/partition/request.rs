@@ -19,7 +19,7 @@ use crate::kv::format::entry::{
     CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, ONCE, Step, TRANSACTION,
 };
 use crate::kv::format::ordered::is_ordered;
-use crate::kv::format::script_call::{ScriptCall, is_call};
+use crate::kv::format::script_call::{ScriptCall, is_call, is_command_call};
 use crate::kv::format::{List, Query, Write};
 use crate::slots::{SlotList, slot_of};
 
@@ -184,6 +184,11 @@ impl<'a> Envelope<'a> {
 
     pub(crate) fn has_script(&self) -> bool {
         self.transaction.map_or_else(|| is_call(self.inner), |_| self.steps().any(is_call))
+    }
+
+    /// Whether it has a queued command that only the client's node can evaluate.
+    pub(crate) fn has_command_call(&self) -> bool {
+        self.transaction.is_some() && self.steps().any(is_command_call)
     }
 
     /// The SHA-1 digests of its scripts.

@@ -27,7 +27,7 @@ pub(super) const COMPARE: u64 = 1;
 /// The work of passing one name in a scan, besides the steps of its pattern, or one hash field.
 pub(super) const SCAN: u64 = 16;
 /// The work of reading or looking up one member in a union, intersection or difference.
-pub(super) const VISIT: u64 = 32;
+pub(in crate::kv) const VISIT: u64 = 32;
 /// The work of storing or removing one member, or one run of list elements.
 pub(super) const CHANGE: u64 = 64;
 /// The work of delivering, claiming or removing one pending entry, which is in two trees.

@@ -5,9 +5,7 @@ use engine::{Op, ProtocolContext, RequestError};
 use super::Connection;
 use super::routing::RouteCheck;
 use crate::command::session::Span;
-use crate::command::{
-    self, Action, Call, Category, CommandError, Once, Role, Spec, Transform, audit,
-};
+use crate::command::{self, Action, Call, Category, CommandError, Once, Role, Spec, audit};
 use crate::kv::{WATCH_VERSION, later};
 use crate::resp::Args;
 use crate::server::job::FanOut;
@@ -52,14 +50,15 @@ impl Connection {
         } else if once.is_some() {
             self.reject(&CommandError::NOT_ONCE, context);
         } else if own == Span::None
-            && spec.category != Category::Generic
+            && (spec.category != Category::Generic || spec.uses_keyspace(&args))
             && spec.role != Role::Script
         {
             self.defer_until_exec(spec, args.keep(), context);
         } else {
             let (now, micros, view) = (self.now, context.unix_micros(), context.view());
             let (session, mut out) = (&mut self.session, Vec::new());
-            let executed = Call { args, spec, now, micros, view, session, out: &mut out }.invoke();
+            let executed =
+                Call { args, spec, now, micros, view, session, out: &mut out }.invoke_queued();
             self.sample_keys(&self.trace, 0, micros);
             self.enqueue(own, executed, out, context);
         }
@@ -196,7 +195,7 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         // The handler of EXEC takes the transaction.
-        let steps = self.session.transaction.as_ref().map_or(0, |open| open.steps.len());
+        let exec = (spec.role == Role::Exec).then(|| self.describe_exec());
         let (now, micros, view) = (self.now, context.unix_micros(), context.view());
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
@@ -213,9 +212,6 @@ impl Connection {
         }
         self.trace.transform = match executed {
             Ok(Action::Transform(_, transform)) => Some(transform),
-            Ok(Action::Slot(_, Op::Write(_))) if spec.role == Role::Exec => {
-                Some(Transform::Executed)
-            }
             _ => None,
         };
         match executed {
@@ -223,6 +219,8 @@ impl Connection {
                 return self.submit_keyed(op, spec.values(args.len()), path, context);
             }
             Ok(Action::Slot(slot, op)) => {
+                self.trace.transform = exec.map(|(_, transform)| transform);
+                let steps = exec.map_or(0, |(steps, _)| steps);
                 self.select_at_commit(matches!(path, Path::Job));
                 self.submit_to_slot(slot, op, steps, path, context);
             }

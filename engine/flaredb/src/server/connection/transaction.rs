@@ -5,7 +5,7 @@ use engine::{Op, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::command::session::{Queued, Span, Transaction, Watched};
-use crate::command::{Action, Category, CommandError, CommandResult, Role, Spec};
+use crate::command::{Action, Category, CommandError, CommandResult, Role, Spec, Transform};
 use crate::database::Database;
 use crate::kv::Answer;
 use crate::kv::entry::Step;
@@ -34,9 +34,10 @@ enum Effect {
     Select(Database),
 }
 
-/// Whether a queued command is a script call.
+/// Whether a queued command is a script call, or is evaluated like one.
 pub(super) fn is_script(queued: &Queued) -> bool {
     matches!(queued, Queued::Step(step) if Step::decode(step).is_some_and(is_call))
+        || queued.uses_keyspace()
 }
 
 impl Connection {
@@ -50,7 +51,10 @@ impl Connection {
     ) {
         let step = match &executed {
             Ok(Action::Keyed(Op::Write(entry))) => Step::Write(entry),
-            Ok(Action::Keyed(Op::Read(query))) => Step::Read(query),
+            Ok(
+                Action::Keyed(Op::Read(query))
+                | Action::Transform(Op::Read(query), Transform::Names),
+            ) => Step::Read(query),
             Ok(Action::Replied) => Step::Known(&replied),
             Err(error) if error.is_unknown => return self.reject(error, context),
             // What is wrong with its arguments is told by EXEC, and hinders no other step.
@@ -66,10 +70,12 @@ impl Connection {
         transaction.span = transaction.span.join(span);
         let step = step.encode();
         let bytes = step.len();
-        self.queue_up(Queued::Step(step), bytes, context);
+        let is_names = matches!(executed, Ok(Action::Transform(..)));
+        let step = if is_names { Queued::Names(step) } else { Queued::Step(step) };
+        self.queue_up(step, bytes, context);
     }
 
-    /// Keeps a command that is about the connection or the server for EXEC.
+    /// Keeps a command that is about the connection, the server or the keyspace for EXEC.
     pub(super) fn defer_until_exec(
         &mut self,
         spec: &'static Spec,
@@ -115,6 +121,14 @@ impl Connection {
         }
         self.end_transaction();
         self.refuse(&CommandError::EXEC_ARITY, context);
+    }
+
+    /// Returns the number of queued commands, and the conversion of the reply to their EXEC.
+    #[cold]
+    pub(super) fn describe_exec(&self) -> (usize, Transform) {
+        let steps = self.session.transaction.as_ref().map_or(&[][..], |open| &open.steps);
+        let has_names = steps.iter().any(|step| matches!(step, Queued::Names(_)));
+        (steps.len(), if has_names { Transform::ExecutedWithNames } else { Transform::Executed })
     }
 
     /// The transaction is over and has done nothing.

@@ -1,13 +1,13 @@
-//! Fetches the result of a script's KEYS or SCAN call from the leaders of all groups.
+//! Fetches the result of a [`Listing`] from the leaders of its groups.
 
 use bytes::Bytes;
 use engine::{Op, RequestError};
 
-use super::{Cluster, FanOut, Next, Outcomes, Outgoing, without_redirect};
-use crate::command::KeyScan;
+use super::{Cluster, FanOut, Next, Outcomes, Outgoing, Request, without_redirect};
+use crate::command::{KeyScan, Merge};
+use crate::kv::databases::in_database;
 use crate::kv::{Answer, Query, failure};
-use crate::server::listings::{Listed, Listing};
-use crate::slots::SlotSet;
+use crate::server::listings::{Kind, Listed, Listing};
 use crate::state::scans::ScanPage;
 
 /// Runs a [`FanOut`] in rounds.
@@ -21,16 +21,30 @@ pub(super) struct ListingJob {
 
 impl ListingJob {
     pub(super) fn new(listing: Listing, Cluster { table, unix_ms, .. }: Cluster<'_>) -> Self {
-        let (count, only, pattern) = listing.options();
-        let mut fan_out = match listing.cursor().map(ScanPage::of_cluster) {
-            Some(page) => {
-                let page = page.unwrap_or_else(|| unreachable!("the command checked its cursor"));
+        let read = |database, query| Op::Read(in_database(database, query, unix_ms));
+        let slots = listing.slots();
+        let mut fan_out = match listing.kind().clone() {
+            Kind::Page { query, cursor } => {
+                let (Some(page), Some((_, Query::Scan { count, only, pattern, .. }))) =
+                    (ScanPage::within(slots, cursor), Query::decode(&query))
+                else {
+                    unreachable!("the command checked its cursor")
+                };
                 let query = Query::Scan { from: page.from, count, only, pattern }.encode(unix_ms);
                 FanOut::of_page(page, &Op::Read(query), table)
             }
-            None => {
-                let scan = KeyScan::matching(pattern.to_vec(), unix_ms);
-                FanOut::of_keys(scan, &SlotSet::all(), table)
+            Kind::Keys { pattern, limit } => {
+                let scan = KeyScan { limit, ..KeyScan::matching(pattern, unix_ms) };
+                FanOut::of_keys(scan, &slots, table)
+            }
+            Kind::Size(database) => {
+                let requests = Request::for_slots(&slots, &read(database, Query::Size), table);
+                FanOut::new(Merge::Sum, requests)
+            }
+            Kind::Random(database, from) => {
+                let ask =
+                    |((group, _), _)| Request::new(group, read(database, Query::Random(from)));
+                FanOut::new(Merge::Any(from), table.divide(&slots).into_iter().map(ask).collect())
             }
         };
         fan_out.forward_all();
@@ -76,6 +90,8 @@ impl ListingJob {
                     listed.keys.extend(items.iter().flatten().map(<[u8]>::to_vec));
                     listed.next_cursor = self.fan_out.next_cursor();
                 }
+                Answer::Bulk(key) => listed.keys.push(key.to_vec()),
+                Answer::Integer(size) => listed.size += size.unsigned_abs(),
                 Answer::Error(text) => {
                     return (self.listing, Err(failure(&String::from_utf8_lossy(text))));
                 }

@@ -6,7 +6,7 @@ use super::two_groups;
 use crate::common::{Client, Host, OTHER};
 
 /// Sends a command with `count` times `words`, in which `#` stands for a number.
-fn fill(host: &mut Host, client: &mut Client, command: &str, words: &str, count: usize) {
+pub(super) fn fill(host: &mut Host, client: &mut Client, command: &str, words: &str, count: usize) {
     for first in (0..count).step_by(2000) {
         let numbers = first..count.min(first + 2000);
         let words = numbers.map(|n| format!(" {}", words.replace('#', &n.to_string())));
@@ -17,7 +17,7 @@ fn fill(host: &mut Host, client: &mut Client, command: &str, words: &str, count:
 }
 
 /// Returns the reply to EXEC.
-fn exec(host: &mut Host, client: &mut Client, commands: &[&str]) -> String {
+pub(super) fn exec(host: &mut Host, client: &mut Client, commands: &[&str]) -> String {
     client.send(host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
     client.text(host, "EXEC")
 }

@@ -35,9 +35,10 @@ pub(crate) use self::request::{KeyLimit, Request};
 pub(super) use self::reservations::Reservations;
 pub(crate) use self::reservations::is_reserved;
 pub(crate) use self::scratch::{Evaluated, Scratch};
-pub(crate) use self::store::Store;
+pub(crate) use self::store::{Additions, Store};
 pub(crate) use crate::kv::format::script_call::{ScriptCall, is_call};
 pub(crate) use crate::kv::partition::excerpt::Claim;
+use crate::kv::partition::request::Envelope;
 pub(crate) use crate::kv::partition::verdict::{Message, Verdict};
 
 /// Runs scripts. The interpreter and the command handlers belong to higher layers.
@@ -69,6 +70,7 @@ pub(crate) trait Runner: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindS
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) view: &'a NodeView,
+    pub(crate) request: Envelope<'a>,
     /// Differs for each script.
     pub(crate) seed: u64,
     /// How long the earlier scripts of the request have run. Maintained by the runner.

@@ -39,8 +39,16 @@ impl KeyLimit {
         refusal: "ERR SORT may read 25000 keys across groups, or 100000 across slots; nothing was \
                   changed. Give the keys one hash tag",
     };
+    const COMMAND: Self = Self {
+        refusal: "ERR a transaction with RESTORE or a keyspace command may copy 25000 keys and \
+                  name 100000; nothing was changed. Send that command outside MULTI",
+        ..Self::SORT
+    };
 
     pub(crate) fn of(entry: &[u8]) -> Self {
+        if Envelope::of_entry(entry).has_command_call() {
+            return Self::COMMAND;
+        }
         let is_lua = |step| match step {
             Step::Write(call) => ScriptCall::decode(call).is_some_and(|call| !call.is_sort),
             _ => false,

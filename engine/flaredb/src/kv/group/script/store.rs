@@ -1,20 +1,22 @@
 //! The data that a request sees while it is evaluated, and the record of its effects.
 
+mod keyspace;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engine::NodeView;
 
+pub(crate) use self::keyspace::Additions;
+use self::keyspace::Keyspace;
 use super::effects::{Effects, HEAD_STEPS, Versions};
 use super::needs::Parts;
 use super::request::Request;
 use super::{Context, Runner, replay};
-use crate::database::Database;
 use crate::kv::format::answer::{ArrayWriter, changed, error, written};
 use crate::kv::format::entry::Step;
-use crate::kv::format::query::Only;
+use crate::kv::format::hash;
 use crate::kv::format::script_call::ScriptCall;
-use crate::kv::format::{Answer, Query, hash};
 use crate::kv::group::distributed::run_by_key;
 use crate::kv::group::memory;
 use crate::kv::partition::Partition;
@@ -22,7 +24,7 @@ use crate::kv::partition::checked::{TRANSACTION_TOO_LONG, is_too_long};
 use crate::kv::partition::checks::Checks;
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::Envelope;
-use crate::kv::partition::transaction::{ABSENT, GROWTH_MAX, is_same_version};
+use crate::kv::partition::transaction::{ABSENT, GROWTH_MAX};
 use crate::kv::partition::types::Error;
 use crate::kv::partition::verdict::{Message, Verdict, put_reference};
 use crate::kv::partition::work::{TRANSACTION_WORK_MAX, WorkMeter};
@@ -83,6 +85,7 @@ pub(crate) struct Store<'a> {
     /// The size of the answers to the writes.
     answer_bytes: usize,
     lookup_bytes: usize,
+    keyspace: Keyspace,
     /// The limit that the request has exceeded.
     failure: Option<&'static str>,
 }
@@ -107,6 +110,7 @@ impl<'a> Store<'a> {
             grown_bytes: 0,
             answer_bytes: 0,
             lookup_bytes: 0,
+            keyspace: Keyspace::default(),
             failure: None,
         }
     }
@@ -119,36 +123,6 @@ impl<'a> Store<'a> {
     /// Makes the request run again on copies, because the runner lacks something.
     pub(crate) fn mark_incomplete(&mut self) {
         self.lacks_keys = true;
-    }
-
-    /// Brings a list of keys up to date with the request's writes. Only the last page of a scan
-    /// gains keys. `is_whole` says that there is no other page.
-    pub(crate) fn update_listing(
-        &self,
-        keys: &mut Vec<Vec<u8>>,
-        only: Only,
-        pattern: &[u8],
-        is_last: bool,
-        is_whole: bool,
-    ) {
-        let (database, _) = Database::split(pattern);
-        let version = |name: &[u8]| self.used.get(&*database.qualify(name));
-        keys.retain(|name| {
-            version(name).is_none() || self.partition.live_record(&database.qualify(name)).is_some()
-        });
-        let mut answer = Vec::new();
-        // The store of a leader has all its keys, and its run is incomplete.
-        if is_last && matches!(self.scope, Scope::Copies(_)) {
-            let scan = Query::Scan { from: 0, count: u64::MAX, only, pattern };
-            self.partition.answer_now(&scan.encode(0), &mut answer);
-        }
-        let Some(Answer::Page { items, .. }) = Answer::decode(&answer) else { return };
-        // Another client may have created a key since it was listed.
-        let is_created =
-            |name: &&[u8]| version(name).is_some_and(|v| is_whole || is_same_version(&ABSENT, *v));
-        let mut created = BTreeSet::from_iter(items.iter().flatten().filter(is_created));
-        keys.iter().for_each(|key| _ = created.remove(&key[..]));
-        keys.extend(created.into_iter().map(<[u8]>::to_vec));
     }
 
     /// Returns the time, in Unix milliseconds. It stands still during a request.
@@ -374,7 +348,8 @@ impl<'a> Store<'a> {
         runner: &dyn Runner,
         view: &NodeView,
     ) -> Verdict {
-        let mut context = Context { view, seed: request.id, spent: Duration::ZERO };
+        let mut context =
+            Context { view, request: request.envelope(), seed: request.id, spent: Duration::ZERO };
         // The other commands of a transaction are subject to the memory limit, as without scripts.
         let is_refused = |step: Step<'_>| {
             let mut slots = Vec::new();

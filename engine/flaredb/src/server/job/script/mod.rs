@@ -104,7 +104,7 @@ pub(crate) struct ScriptJob {
     slots: BTreeSet<u16>,
     /// Most declared keys share the slot of the first, and the others may turn out to be unused.
     tries_first_slot: bool,
-    /// A leader has lacked some of its keys.
+    /// A leader has lacked some of its keys, or cannot evaluate it.
     needs_copies: bool,
     /// The distinct keys to copy: the declared ones, then those that the last run has used.
     keys: Vec<Vec<u8>>,
@@ -147,7 +147,7 @@ impl ScriptJob {
         Self {
             first_key: all.first().map(|key| key.to_vec()),
             tries_first_slot,
-            needs_copies: false,
+            needs_copies: request.has_command_call(),
             declared_keys: keys.len(),
             keys,
             needs: first_needs(server),
@@ -173,7 +173,7 @@ impl ScriptJob {
 
     /// A leader's evaluation would not cache the replies of delegates, so they need copies.
     pub(super) fn with_delegates(self, delegates: Delegates) -> Self {
-        Self { needs_copies: !delegates.is_empty(), delegates, ..self }
+        Self { needs_copies: self.needs_copies || !delegates.is_empty(), delegates, ..self }
     }
 
     pub(super) fn set_yields(&mut self, yields: bool) {
