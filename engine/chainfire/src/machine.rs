@@ -105,8 +105,10 @@ impl Machine {
     ) -> Result<(Vec<(i64, WatchUpdate)>, bool), AuthError> {
         let (updates, more) = self.watches.take(&self.store, stream);
         let ids = updates.iter().map(|(id, _)| *id).chain(self.watches.take_unchecked(stream));
-        for (key, end) in ids.filter_map(|id| self.watches.range((stream, id))) {
-            self.store.auth().rights(caller)?.read(key, end)?;
+        let mut ranges = ids.filter_map(|id| self.watches.range((stream, id))).peekable();
+        if ranges.peek().is_some() {
+            let rights = self.store.auth().rights(caller)?;
+            ranges.try_for_each(|(key, end)| rights.read(key, end))?;
         }
         Ok((updates, more))
     }

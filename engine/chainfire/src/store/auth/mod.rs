@@ -1,6 +1,7 @@
 //! Users, roles and tokens. The types are also the formats of log entries and snapshots, and have
 //! etcd's field numbers where it has such a message.
 
+mod coverage;
 mod error;
 mod rights;
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Decides whether a caller may make a request.
 
-use std::borrow::Cow;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::coverage::{Coverage, End};
 use super::{Auth, AuthError, Identity, Permission, ROOT, User, ensure};
 use crate::api::request_op::Request;
 use crate::api::{DeleteRangeRequest, PutRequest, TxnRequest};
@@ -32,23 +34,11 @@ pub(crate) struct Rights<'a> {
     /// `None` if a certificate names no user, or if authentication is disabled.
     user: Option<&'a User>,
     is_unrestricted: bool,
-}
-
-/// The exclusive end of a key range.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum End<'a> {
-    Before(Cow<'a, [u8]>),
-    Unbounded,
-}
-
-impl<'a> End<'a> {
-    fn of(key: &[u8], range_end: &'a [u8]) -> Self {
-        match range_end {
-            [] => Self::Before([key, &[0]].concat().into()),
-            [0] => Self::Unbounded,
-            end => Self::Before(end.into()),
-        }
-    }
+    has_scanned: Cell<bool>,
+    readable: OnceCell<Coverage<'a>>,
+    writable: OnceCell<Coverage<'a>>,
+    /// The leases whose keys have been found writable.
+    writable_leases: RefCell<BTreeSet<i64>>,
 }
 
 impl Auth {
@@ -56,7 +46,7 @@ impl Auth {
     pub(crate) fn rights<'a>(&'a self, caller: &'a Caller) -> Result<Rights<'a>, AuthError> {
         let identity = match caller {
             _ if !self.enabled => {
-                return Ok(Rights { auth: self, name: "", user: None, is_unrestricted: true });
+                return Ok(Rights::new(self, "", None, true));
             }
             Caller::Anonymous => return Err(AuthError::UserEmpty),
             Caller::InvalidToken => return Err(AuthError::InvalidToken),
@@ -66,11 +56,16 @@ impl Auth {
         let is_current = identity.generation == user.map(|user| user.generation);
         ensure(is_current || identity.generation.is_none(), AuthError::InvalidToken)?;
         let is_unrestricted = user.is_some_and(|user| user.has_role(ROOT));
-        Ok(Rights { auth: self, name: &identity.name, user, is_unrestricted })
+        Ok(Rights::new(self, &identity.name, user, is_unrestricted))
     }
 }
 
 impl<'a> Rights<'a> {
+    fn new(auth: &'a Auth, name: &'a str, user: Option<&'a User>, is_unrestricted: bool) -> Self {
+        let (has_scanned, readable, writable, writable_leases) = Default::default();
+        Self { auth, name, user, is_unrestricted, has_scanned, readable, writable, writable_leases }
+    }
+
     /// Requires the root role.
     pub(crate) fn root(&self) -> Result<(), AuthError> {
         let error = if self.user.is_some() { AuthError::Denied } else { AuthError::UserNotFound };
@@ -87,14 +82,17 @@ impl<'a> Rights<'a> {
         self.root().or_else(|error| ensure(self.user.is_some_and(|u| u.has_role(role)), error))
     }
 
-    /// Returns the farthest end of the permitted ranges that contain `key`.
-    fn reach(&self, kind: i32, key: &[u8]) -> Result<End<'a>, AuthError> {
-        let roles = self.user.iter().flat_map(|user| &user.roles);
+    fn permissions(&self, kind: i32) -> impl Iterator<Item = &'a Permission> {
+        let roles = self.user.into_iter().flat_map(|user| &user.roles);
         let all = roles.filter_map(|role| self.auth.roles.get(role)).flat_map(|r| &r.permissions);
-        let applies = |p: &&Permission| {
-            (p.kind == kind || p.kind == READ_WRITE) && is_within(key, &p.key, &p.range_end)
-        };
-        all.filter(applies).map(|p| End::of(&p.key, &p.range_end)).max().ok_or(AuthError::Denied)
+        all.filter(move |permission| [kind, READ_WRITE].contains(&permission.kind))
+    }
+
+    /// Returns how far the permitted keys continue from `key`.
+    fn reach(&self, kind: i32, key: &[u8]) -> Result<&End<'a>, AuthError> {
+        let coverage = if kind == READ { &self.readable } else { &self.writable };
+        let coverage = coverage.get_or_init(|| Coverage::of(self.permissions(kind)));
+        coverage.end_after(key).ok_or(AuthError::Denied)
     }
 
     /// Requires that the permissions together cover a range, whichever keys exist in it.
@@ -102,11 +100,15 @@ impl<'a> Rights<'a> {
         if self.is_unrestricted {
             return Ok(());
         }
-        let (end, mut covered) = (End::of(key, range_end), self.reach(kind, key)?);
-        while let (End::Before(next), true) = (&covered, covered < end) {
-            covered = self.reach(kind, next)?;
+        let end = End::of(key, range_end);
+        let covers = |it: &Permission| {
+            is_within(key, &it.key, &it.range_end) && end <= End::of(&it.key, &it.range_end)
+        };
+        // Most requests have one range within one permission, and need no index.
+        if !self.has_scanned.replace(true) && self.permissions(kind).any(covers) {
+            return Ok(());
         }
-        Ok(())
+        ensure(end <= *self.reach(kind, key)?, AuthError::Denied)
     }
 
     pub(crate) fn read(&self, key: &[u8], range_end: &[u8]) -> Result<(), AuthError> {
@@ -121,14 +123,18 @@ impl<'a> Rights<'a> {
         let mut next = keys.first();
         while let Some(key) = next {
             let End::Before(end) = self.reach(kind, key)? else { break };
-            next = keys.range::<[u8], _>((Bound::Included(&*end), Bound::Unbounded)).next();
+            next = keys.range::<[u8], _>((Bound::Included(&**end), Bound::Unbounded)).next();
         }
         Ok(())
     }
 
     fn put(&self, store: &Store, put: &PutRequest) -> Result<(), AuthError> {
         self.range(WRITE, &put.key, &[])?;
-        self.lease(WRITE, store.leases().get(&put.lease))?;
+        let lease = store.leases().get(&put.lease);
+        if lease.is_some() && !self.writable_leases.borrow().contains(&put.lease) {
+            self.lease(WRITE, lease)?;
+            self.writable_leases.borrow_mut().insert(put.lease);
+        }
         if put.prev_kv { self.read(&put.key, &[]) } else { Ok(()) }
     }
 

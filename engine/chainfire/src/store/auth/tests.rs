@@ -276,3 +276,19 @@ fn formats_are_as_recorded_and_unknown_to_earlier_versions() {
     }
     assert!(log.restore().iter().all(|chunk| <()>::decode(&chunk[..]).is_ok()));
 }
+
+/// A scan of all permissions for each step would take 10^12 comparisons here.
+#[test]
+fn many_permissions_are_indexed_once_for_a_request() {
+    let (mut log, key) = (Log::enabled(), |n: u32| format!("{n:05}"));
+    log.change(AuthChange::GrantRole(member("u", "x"))).unwrap();
+    let adjacent =
+        (0..10_000).filter_map(|n| permission("x", READ, &key(n), &key(n + 1)).permission);
+    log.0.auth.roles.get_mut("x").unwrap().permissions = adjacent.collect();
+    let caller = caller("u", None);
+    let rights = log.0.auth.rights(&caller).unwrap();
+    for _ in 0..10_000 {
+        assert_eq!(rights.read(b"00000", b"10000"), Ok(()));
+    }
+    assert_eq!(rights.read(b"00000", b"10000\0"), Err(AuthError::Denied));
+}
