@@ -5,6 +5,7 @@
 
 mod change;
 pub(crate) mod log;
+mod matcher;
 pub(crate) mod replication;
 mod selector;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) use self::change::{Change, ChangeResult};
+pub(crate) use self::matcher::Matcher;
 pub(crate) use self::selector::{KeyAccess, Selector};
 pub(crate) use self::user::{PasswordHash, Permissions, User};
 use crate::kv::users::Table;

@@ -1,6 +1,6 @@
 //! A selector: the commands, keys and channels that one set of rules allows.
 
-use crate::kv::glob;
+use super::Matcher;
 use crate::spec::acl::{Categories, category};
 
 pub(super) const SYNTAX: &str = "Syntax error";
@@ -55,6 +55,10 @@ impl Selector {
         rule.map_or(self.allows_others, |rule| rule.allows)
     }
 
+    pub(crate) fn command_rules(&self) -> usize {
+        self.commands.len()
+    }
+
     pub(crate) fn allows_all_keys(&self) -> bool {
         matches!(&self.keys[..], [(pattern, FULL)] if pattern == b"*")
     }
@@ -63,9 +67,11 @@ impl Selector {
         self.keys.iter().any(|(pattern, has)| has.reads && pattern == b"*")
     }
 
-    pub(crate) fn allows_key(&self, key: &[u8], wanted: KeyAccess) -> bool {
-        self.keys.iter().any(|(pattern, has)| {
-            has.reads >= wanted.reads && has.writes >= wanted.writes && glob::matches(pattern, key)
+    pub(crate) fn allows_key(&self, key: &[u8], wanted: KeyAccess, matcher: &mut Matcher) -> bool {
+        matcher.any(&self.keys, |matcher, (pattern, has)| {
+            has.reads >= wanted.reads
+                && has.writes >= wanted.writes
+                && matcher.matches(pattern, key)
         })
     }
 
@@ -74,9 +80,16 @@ impl Selector {
     }
 
     /// A subscription's pattern is allowed only if a rule has the same one.
-    pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        let matches = |own: &[u8]| if is_pattern { own == name } else { glob::matches(own, name) };
-        self.allows_all_channels() || self.channels.iter().any(|own| matches(own))
+    pub(crate) fn allows_channel(
+        &self,
+        name: &[u8],
+        is_pattern: bool,
+        matcher: &mut Matcher,
+    ) -> bool {
+        let matches = |matcher: &mut Matcher, own: &Vec<u8>| {
+            if is_pattern { own == name } else { matcher.matches(own, name) }
+        };
+        self.allows_all_channels() || matcher.any(&self.channels, matches)
     }
 
     pub(super) fn allows_everything(&self) -> bool {

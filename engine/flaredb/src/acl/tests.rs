@@ -64,6 +64,20 @@ fn a_change_beyond_a_limit_has_no_effect() {
     assert_eq!(results, [true, true, false, true]);
 }
 
+#[test]
+fn the_limits_of_a_user_are_inclusive() {
+    let implied = "off ~ resetchannels -@all";
+    for excess in [0, 1] {
+        for line in [
+            "n".repeat(1024 + excess),
+            format!("u ~{}", "k".repeat((64 << 10) - implied.len() + excess)),
+            format!("u{}", String::from_iter((3..4095 + excess).map(|n| format!(" ~{n}")))),
+        ] {
+            assert_eq!(set(&mut Table::default(), &line, None).is_ok(), excess == 0, "{line:.9}");
+        }
+    }
+}
+
 const RULES: &str = "on off nopass resetpass configpass >a >b <a reset ~* ~a* %R~* %W~* %R~b %W~b \
     %~b ~) resetkeys &* &a &b* resetchannels +@all -@all +@read -@read +@fast +get -get +client \
     -client +client|id -client|id +get|a ( ) (+get ~c) () clearselectors";

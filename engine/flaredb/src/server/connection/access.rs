@@ -10,8 +10,8 @@ use engine::{ProtocolContext, Ticket};
 use super::transaction::is_script;
 use super::{Connection, State};
 use crate::acl::replication::Proposal;
-use crate::acl::{Change, Standing, User, Users};
-use crate::command::permissions::{check, needs_confirmation};
+use crate::acl::{Change, Matcher, Standing, User, Users};
+use crate::command::permissions::{check, check_with, needs_confirmation};
 use crate::command::{CommandError, Role, Spec, audit};
 use crate::resp::{Args, KeptArgs, Writer};
 use crate::server::render;
@@ -22,6 +22,8 @@ use crate::state::users::Input;
 /// After a command was refused for lack of confirmed users, the rest of its pipeline is refused
 /// too, so that it cannot overtake the retry. This bounds that time.
 const HOLD_MS: u64 = 1000;
+/// A pipeline yields the core after this many steps of permission checks: a few milliseconds.
+const STEPS_PER_TURN: u64 = 1 << 20;
 
 const UNCONFIRMED: CommandError = CommandError::of(
     "CLUSTERDOWN this node has not confirmed the cluster's users; it needs its peers, and the \
@@ -44,6 +46,8 @@ pub(super) struct Access {
     monitor: Option<Arc<User>>,
     /// When a command was last refused for lack of confirmed users.
     refused_ms: u64,
+    /// The steps of its permission checks since it last yielded.
+    steps: u64,
     /// The connection has lost a permission that it was using, and does nothing more.
     is_revoked: bool,
 }
@@ -105,8 +109,12 @@ impl Connection {
         let Some(permissions) = self.session.user().map(|user| user.permissions()) else {
             return blocked.is_none() && !self.is_subscribed();
         };
+        let matcher = &mut Matcher::default();
         let is_allowed = |(name, is_pattern)| {
-            permissions.selectors().iter().any(|it| it.allows_channel(name, is_pattern))
+            permissions
+                .selectors()
+                .iter()
+                .any(|it| matcher.charge(1) && it.allows_channel(name, is_pattern, matcher))
         };
         blocked.is_none_or(|(spec, args)| check(permissions, spec, &args.args()).is_ok())
             && self.pubsub.subscriptions().all(is_allowed)
@@ -133,7 +141,15 @@ impl Connection {
         args: &Args<'_>,
         context: &mut ProtocolContext<'_>,
     ) -> bool {
-        let error = match self.check_command(spec, args, context) {
+        if self.access.steps > STEPS_PER_TURN {
+            self.access.steps = 0;
+            self.order.drain();
+            return false;
+        }
+        let matcher = &mut Matcher::default();
+        let checked = self.check_command(spec, args, matcher, context);
+        self.access.steps += matcher.steps();
+        let error = match checked {
             Ok(true) => {
                 self.session.transaction.iter_mut().for_each(|open| open.keep(spec, args));
                 return true;
@@ -155,6 +171,7 @@ impl Connection {
         &mut self,
         spec: &Spec,
         args: &Args<'_>,
+        matcher: &mut Matcher,
         context: &mut ProtocolContext<'_>,
     ) -> Result<bool, CommandError> {
         // A repair must work without a quorum, but a node that has one is about to be confirmed.
@@ -176,8 +193,8 @@ impl Connection {
             }
             return Err(UNCONFIRMED);
         }
-        let check = |spec: &Spec, args: &Args<'_>| {
-            let result = check(user.permissions(), spec, args);
+        let mut check = |spec: &Spec, args: &Args<'_>| {
+            let result = check_with(matcher, user.permissions(), spec, args);
             result.map_err(|denial| denial.report(&self.session, spec, args, self.now))
         };
         check(spec, args)?;
