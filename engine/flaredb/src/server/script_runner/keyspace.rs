@@ -119,12 +119,13 @@ impl Host<'_, '_> {
         let (database, _) = Database::split(pattern);
         let Listed { mut keys, next_cursor, .. } =
             self.fetch(database, &Listing::page(cursor, count, only, pattern, slots))?;
-        let additions = match (cursor, next_cursor) {
-            _ if self.store.has_flushed(database, slots) => Additions::Used,
-            (_, 0) => Additions::Created,
-            // The client continues the scan after the transaction, perhaps behind these keys.
-            (0, _) if self.is_queued => Additions::Created,
-            _ => Additions::None,
+        // A client continues its scan after the transaction, perhaps behind the new keys.
+        let additions = if next_cursor != 0 && !(self.is_queued && cursor == 0) {
+            Additions::None
+        } else if only != Only::All || self.store.has_flushed(database, slots) {
+            Additions::Used
+        } else {
+            Additions::Created
         };
         self.store.update_listing(&mut keys, (only, pattern), slots, additions);
         writer.array(2);

@@ -25,6 +25,7 @@ fn keyspace_commands_see_the_earlier_writes_of_their_transaction_and_no_later_on
         ("DBSIZE; MSET a 2 c 2; DBSIZE; DEL a b; DBSIZE; SET d 1", "[:2 OK :3 :2 :1 OK]", 2),
         ("RENAME a c; KEYS [ac]; DEL c; KEYS *; SET d 1", "[OK ['c'] :1 ['b'] OK]", 2),
         ("DEL a; RPUSH a x; SCAN 0 TYPE string; LPOP a; DBSIZE", "[:1 :1 ['0' ['b']] 'x' :1]", 1),
+        ("DEL a; SADD a x; SCAN 0 TYPE set", "[:1 :1 ['0' ['a']]]", 2),
         ("SADD c x; SCAN 0 TYPE set; SCAN x", "[:1 ['0' ['c']] -ERR invalid cursor]", 3),
         ("DEL a; RANDOMKEY; DEL b; RANDOMKEY; SET c 1; RANDOMKEY", "[:1 'b' :1 nil OK 'c']", 1),
         ("FLUSHDB; SET a 1", "[OK OK]", 1),

@@ -28,13 +28,13 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
         assert!(is_error(&call(&mut client, "FLARE.ONCE 1 1 1 FLUSHDB"), "can only wrap"));
         assert_eq!(call(&mut client, "FLARE.ONCE 1 1 1 KEYS *").list().len(), 1);
         for end in ["EXEC", "DISCARD"] {
-            pipeline(&mut client, &["MULTI", "SCRIPT FLUSH SYNC", end]);
+            pipeline(&mut client, &["MULTI", "SCRIPT FLUSH SYNC", "FLUSHALL SYNC", end]);
         }
         for refused in [
             &["FLUSHALL NOW"][..],
             &["CONFIG SET requirepass new-secret"],
             &["FLARE.ONCE 1 2 2 FLUSHALL"],
-            &["MULTI", "FLUSHALL", "EXEC"],
+            &["MULTI", "FLUSHALL", "GET", "EXEC"],
         ] {
             assert!(is_error(pipeline(&mut client, refused).last().unwrap(), ""), "{refused:?}");
         }
@@ -45,7 +45,8 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
 
         let (log, end) = (cluster.process(1).output(), format!(" user=\"u\" client={own} db=0"));
         let logged = log.lines().filter_map(|it| it.split_once("command=")?.1.strip_suffix(&end));
-        let expected = direct.iter().chain(&["ACL SETUSER v", "SCRIPT FLUSH SYNC"]);
+        let expected =
+            direct.iter().chain(&["ACL SETUSER v", "SCRIPT FLUSH SYNC", "FLUSHALL SYNC"]);
         assert_eq!(Vec::from_iter(logged), Vec::from_iter(expected.map(|it| format!("{it:?}"))));
         assert!(!log.contains("-secret"));
     }

@@ -41,7 +41,7 @@ pub(crate) enum Additions {
     None,
     /// Those that it has created. The others are on their own pages of the scan.
     Created,
-    /// All that it has used. Another client may have created one since the listing.
+    /// All that it has used. One may have been absent at the listing, or of another type.
     Used,
 }
 
