@@ -1,5 +1,7 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. A transaction is submitted as one write.
 
+use std::collections::BTreeSet;
+
 use engine::Op;
 
 use super::keys::check_slots_known;
@@ -7,7 +9,7 @@ use super::{Action, Call, CommandError, CommandResult, Role, Spec, audit};
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
-use crate::kv::work::{TRANSACTION_WORK_MAX, may_work_long, metered};
+use crate::kv::work::{TRANSACTION_WORK_MAX, WorkLimit, may_work_long, metered};
 use crate::kv::{NAMES_MARKER, WATCH_VERSION, query};
 use crate::resp::{Args, Writer};
 use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
@@ -87,8 +89,9 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
     let server = call.server();
-    if may_work_long(&entry) && server.supports_0_1_1(call.view) {
-        entry = metered(&entry, TRANSACTION_WORK_MAX);
+    let limit = WorkLimit::new(TRANSACTION_WORK_MAX, server.command_version(call.view));
+    if let Some(limit) = limit.filter(|_| may_work_long(&entry)) {
+        entry = metered(&entry, limit);
     } else if may_reply_long(Step::Write(&entry)) && server.supports_0_1_1(call.view) {
         entry = checked(entry);
     }
@@ -158,12 +161,14 @@ fn watch(call: &mut Call<'_>) -> CommandResult {
         call.session.watched.is_refused = true;
         return Err(CommandError::MANY_WATCHED);
     }
-    let keys = call.args.from(1).map(<[u8]>::to_vec).collect();
+    // A version is a hash of the whole value.
+    let mut seen = BTreeSet::new();
+    let keys = Vec::from_iter(call.args.from(1).filter(|key| seen.insert(*key)));
     let query = match call.server().node_without(WATCH_VERSION, call.view) {
-        None => query::watch(call.now, call.args.from(1)),
-        Some(_) => query::versions(call.now, call.args.from(1)),
+        None => query::watch(call.now, keys.iter().copied()),
+        Some(_) => query::versions(call.now, keys.iter().copied()),
     };
-    Ok(Action::Watch(keys, Op::Read(query)))
+    Ok(Action::Watch(keys.into_iter().map(<[u8]>::to_vec).collect(), Op::Read(query)))
 }
 
 fn unwatch(call: &mut Call<'_>) -> CommandResult {

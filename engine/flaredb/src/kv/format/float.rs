@@ -12,7 +12,7 @@ const SCALE: u128 = 10u128.pow(DECIMALS as u32);
 const DIGIT_BITS: i32 = 64;
 const BIAS: i32 = 16_383;
 /// No number has so many digits before the point.
-const DIGITS_MAX: usize = 5000;
+pub(in crate::kv) const DIGITS_MAX: usize = 5000;
 
 /// A float.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -23,6 +23,8 @@ impl Float {
 
     /// The number that these bytes spell, as strictly as Redis reads it; infinity is one.
     pub(in crate::kv) fn parse(bytes: &[u8]) -> Option<Self> {
+        // One byte may be the sign.
+        let bytes = Some(bytes).filter(|bytes| bytes.len() <= DIGITS_MAX + 1)?;
         let text = std::str::from_utf8(bytes).ok()?;
         let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
         if ["inf", "infinity"].iter().any(|word| digits.eq_ignore_ascii_case(word)) {

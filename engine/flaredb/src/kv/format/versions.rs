@@ -55,3 +55,6 @@ pub(crate) const WATCH_VERSION: u8 = 14;
 
 /// The command version that introduced extended begin entries.
 pub(crate) const EXTENDED_BEGIN_VERSION: u8 = 14;
+
+/// The command version that introduced the second form of metered transactions.
+pub(in crate::kv) const METERED_V2_VERSION: u8 = 14;

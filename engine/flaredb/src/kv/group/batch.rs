@@ -20,7 +20,9 @@ use crate::kv::partition::checked::{checked, may_reply_long};
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::{Decoded, Envelope, step_of};
 use crate::kv::partition::verdict::Verdict;
-use crate::kv::partition::work::{BATCH_WORK_MAX, is_slow, metered};
+use crate::kv::partition::work::{
+    BATCH_WORK_MAX, WorkLimit, has_variable_work, may_work_long, metered,
+};
 
 /// The limits of a batch. Within them, its replies exceed no limit unless they return stored data.
 const KEYS_MAX: usize = 2048;
@@ -54,7 +56,7 @@ impl Shape {
             return Some(Self { scripts: 1, writes: true, ..shape });
         }
         for step in request.steps() {
-            shape.is_slow |= is_slow(Decoded::of(step).filter(|it| is_independent(*it))?);
+            shape.is_slow |= has_variable_work(Decoded::of(step).filter(|it| is_independent(*it))?);
             shape.writes |= matches!(step, Step::Write(_));
             shape.may_reply_long |= may_reply_long(step);
         }
@@ -128,7 +130,7 @@ pub(crate) fn merge<'a>(
     requests: impl Iterator<Item = &'a Op>,
     shape: Shape,
     stamp: u64,
-    supports_metered: bool,
+    command_version: u8,
 ) -> (Bytes, Layout) {
     let (mut steps, mut blocks) = (Vec::new(), Vec::with_capacity(shape.requests));
     for op in requests {
@@ -141,8 +143,9 @@ pub(crate) fn merge<'a>(
     }
     let entry = entry::transaction(stamp, std::iter::empty(), steps.iter().map(|step| &step[..]));
     let layout = Layout { blocks, writes: shape.writes };
-    if shape.is_slow && supports_metered {
-        return (metered(&entry, BATCH_WORK_MAX), layout);
+    let limit = WorkLimit::new(BATCH_WORK_MAX, command_version);
+    if let Some(limit) = limit.filter(|_| shape.is_slow && may_work_long(&entry)) {
+        return (metered(&entry, limit), layout);
     }
     (if shape.needs_check() { checked(entry) } else { entry }, layout)
 }

@@ -70,7 +70,8 @@ impl Partition {
             changed(out);
             return Ok(());
         }
-        let mut meter = WorkMeter::new(work_limit(entry).or(Some(TRANSACTION_WORK_MAX)));
+        let units = work_limit(entry).map_or(TRANSACTION_WORK_MAX, |limit| limit.units());
+        let mut meter = WorkMeter::unlogged(units);
         let (mut answers, mut buffer) = (ArrayWriter::answers(out), Vec::new());
         for step in request.steps() {
             meter.begin(self, step)?;

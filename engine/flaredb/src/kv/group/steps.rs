@@ -6,8 +6,8 @@ use engine::{ApplyBatch, ReadProgress};
 use super::Kv;
 use crate::kv::format::codec::header;
 use crate::kv::format::entry::{
-    self, CHECKED_ONCE, CHECKED_TRANSACTION, COLLECTION, METERED_TRANSACTION, ONCE, TRANSACTION,
-    Write,
+    self, CHECKED_ONCE, CHECKED_TRANSACTION, COLLECTION, METERED_TRANSACTION, METERED_V2, ONCE,
+    TRANSACTION, Write,
 };
 use crate::kv::format::query;
 use crate::kv::partition::keys::Keys;
@@ -46,9 +46,17 @@ impl Kv {
             Some(&COLLECTION) => Operation::may_run_in_steps(data),
             Some(&(ONCE | CHECKED_ONCE)) => matches!(
                 Write::peek_inner(data),
-                [_, COLLECTION | TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION, ..]
+                [
+                    _,
+                    COLLECTION
+                        | TRANSACTION
+                        | CHECKED_TRANSACTION
+                        | METERED_TRANSACTION
+                        | METERED_V2,
+                    ..
+                ]
             ),
-            Some(&METERED_TRANSACTION) => true,
+            Some(&(METERED_TRANSACTION | METERED_V2)) => true,
             _ => false,
         };
         if may_remove {

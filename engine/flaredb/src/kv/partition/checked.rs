@@ -14,11 +14,11 @@ use super::read::{ANSWER_BYTES_MAX, TOO_LONG};
 use super::request::Decoded;
 use super::sessions::{self, Numbered};
 use super::transaction::{GROWTH_MAX, TOO_LARGE, is_write};
-use super::work::{WorkMeter, work_limit};
+use super::work::{WorkLimit, WorkMeter, work_limit};
 use crate::kv::format::answer::{ArrayWriter, changed, error, is_error};
 use crate::kv::format::entry::{
-    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, METERED_TRANSACTION, ONCE, SetAnswer, Step,
-    TRANSACTION,
+    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, METERED_TRANSACTION, METERED_V2, ONCE,
+    SetAnswer, Step, TRANSACTION,
 };
 use crate::kv::format::{List, Query, Write};
 use crate::spec::{FAST, RETURNS};
@@ -51,7 +51,9 @@ impl ReplyLimit {
     /// The limit of a checked entry.
     pub(in crate::kv) fn of(entry: &[u8]) -> Option<Self> {
         match entry.get(1) {
-            Some(&(CHECKED_TRANSACTION | METERED_TRANSACTION)) => Some(Self::TRANSACTION),
+            Some(&(CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2)) => {
+                Some(Self::TRANSACTION)
+            }
             Some(&CHECKED_ONCE) => Some(Self::SESSION),
             _ => None,
         }
@@ -119,7 +121,7 @@ impl Partition {
     pub(super) fn write_checked(
         &mut self,
         write: Write<'_>,
-        work_max: Option<u32>,
+        work_max: Option<WorkLimit>,
         reply: &mut Vec<u8>,
     ) {
         match write {
@@ -183,7 +185,7 @@ impl Partition {
         &mut self,
         watched: List<'_>,
         steps: List<'_>,
-        (limit, work_max): (ReplyLimit, Option<u32>),
+        (limit, work_max): (ReplyLimit, Option<WorkLimit>),
         reply: &mut Vec<u8>,
     ) -> Tried {
         if self.has_changed(watched) {

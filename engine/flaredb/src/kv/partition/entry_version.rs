@@ -32,7 +32,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::USERS, query::EXCERPT),
     (entry::GROUPS_MAIL, query::EXCERPT),
     (entry::DATABASES_MAIL, query::IN_DATABASE),
-    (entry::EXTENDED_BEGIN, query::WATCH),
+    (entry::METERED_V2, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -53,7 +53,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
     let own = since(*version, *operation, |last| last.0);
     let inner = match *operation {
         entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest, false),
-        entry::METERED_TRANSACTION => of_steps(rest, true),
+        entry::METERED_TRANSACTION | entry::METERED_V2 => of_steps(rest, true),
         entry::ONCE | entry::CHECKED_ONCE => {
             header(bytes).map(|_| of_entry(Write::peek_inner(bytes)))
         }

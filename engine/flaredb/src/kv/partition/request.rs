@@ -13,10 +13,10 @@ use super::keys::Keys;
 use super::sessions::Numbered;
 use super::types::Operation;
 use super::verdict::is_verdict;
-use super::work::work_limit;
+use super::work::{WorkLimit, work_limit};
 use crate::database::Database;
 use crate::kv::format::entry::{
-    CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, ONCE, Step, TRANSACTION,
+    CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, METERED_V2, ONCE, Step, TRANSACTION,
 };
 use crate::kv::format::ordered::is_ordered;
 use crate::kv::format::script_call::{ScriptCall, is_call, is_command_call};
@@ -29,7 +29,7 @@ pub(in crate::kv) enum Mutation<'a> {
     Write(Write<'a>),
     /// A transaction or a session's write in the form of [`super::checked`], and its limit if it is
     /// [metered](super::work).
-    Checked(Write<'a>, Option<u32>),
+    Checked(Write<'a>, Option<WorkLimit>),
     /// A hash write in the form of [`super::field_order`].
     Ordered(Write<'a>),
     Collection(Operation<'a>),
@@ -123,8 +123,11 @@ impl<'a> Envelope<'a> {
     /// Returns `None` unless `entry` is a transaction without a session.
     #[inline]
     pub(in crate::kv) fn of_transaction(entry: &'a [u8]) -> Option<Self> {
-        matches!(entry, [_, TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION, ..])
-            .then(|| Self::of_entry(entry))
+        matches!(
+            entry,
+            [_, TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2, ..]
+        )
+        .then(|| Self::of_entry(entry))
     }
 
     pub(crate) fn of_op(op: &'a Op) -> Self {
@@ -138,7 +141,8 @@ impl<'a> Envelope<'a> {
             Step::Write(
                 entry @ [
                     _,
-                    ONCE | CHECKED_ONCE | TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION,
+                    ONCE | CHECKED_ONCE | TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION
+                    | METERED_V2,
                     ..,
                 ],
             ) => Some(Write::decode(entry)?.1),

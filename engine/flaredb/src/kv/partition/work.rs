@@ -4,16 +4,24 @@
 //! a step is due after the limit is exceeded, the transaction is rolled back. Its operands are the
 //! limit as a varint, and then those of a plain transaction. It needs command version 8.
 //!
+//! The second form, of command version 14, counts more commands. It also refuses a step whose
+//! [`estimate`] would exceed the limit.
+//!
 //! Work is counted from replicated sizes, and never from time. The counts decide the outcome
 //! of log entries, so changing one needs a new command version. A unit takes 10 to 40 ns.
 
+mod estimate;
+
 use bytes::Bytes;
 
+use self::estimate::Estimator;
 use super::Partition;
 use super::request::{Decoded, Envelope};
 use super::transaction::GROWTH_MAX;
+use super::types::Family;
 use crate::kv::format::codec::{Operand, Reader, encode, header};
-use crate::kv::format::entry::{METERED_TRANSACTION, Step};
+use crate::kv::format::entry::{METERED_TRANSACTION, METERED_V2, Step};
+use crate::kv::format::versions::{METERED_V2_VERSION, RELEASE_0_1_1, WORK_VERSION};
 use crate::kv::format::{Query, Write};
 use crate::spec::{ALL_GROUPS, FAST, RETURNS};
 
@@ -35,8 +43,8 @@ pub(super) const PENDING_CHANGE: u64 = 4 * CHANGE;
 /// Copying, hashing or comparing this many bytes is one unit.
 const BYTES_PER_UNIT: usize = 64;
 
-/// A transaction with up to this many steps that copy a stored value needs no limit.
-const UNMETERED_COPIES: usize = 2048;
+/// This many steps need no limit even if each copies a value of 64 MiB.
+const UNMETERED_STEPS: usize = 64;
 /// The most fields that HRANDFIELD visits besides those that it returns.
 const SAMPLED_FIELDS_MAX: u64 = 10_000;
 
@@ -51,7 +59,7 @@ pub(super) fn of_bytes(bytes: usize) -> u64 {
 }
 
 /// Whether the work of a command can grow with the number of elements of its keys.
-pub(in crate::kv) fn is_slow(command: Decoded<'_>) -> bool {
+fn is_slow(command: Decoded<'_>) -> bool {
     match command {
         Decoded::Collection(it) => {
             !it.command().has(FAST) || it.command().has(RETURNS | ALL_GROUPS) || it.sees_groups()
@@ -84,33 +92,102 @@ fn copies_value(command: Decoded<'_>) -> bool {
     )
 }
 
+/// How much a command that is not slow counts towards [`UNMETERED_STEPS`].
+#[inline]
+fn weight(command: Decoded<'_>) -> usize {
+    match command {
+        Decoded::Collection(it) if it.id().family() == Family::HyperLogLog => it.args().len(),
+        // Removals make a later write rebuild the order of the fields.
+        Decoded::Write(
+            Write::AddFloat { .. } | Write::HashAddFloat { .. } | Write::HashRemove { .. },
+        )
+        | Decoded::Query(Query::Fact { .. }) => 1,
+        _ => copies_value(command).into(),
+    }
+}
+
+/// Whether the work of a command depends on stored data that it does not return.
+#[inline]
+pub(in crate::kv) fn has_variable_work(command: Decoded<'_>) -> bool {
+    !matches!(command, Decoded::Write(Write::Set { .. }) | Decoded::Query(Query::Get(_)))
+        && (is_slow(command) || weight(command) > 0)
+}
+
 /// Whether a transaction could stall its core without a limit.
 pub(crate) fn may_work_long(entry: &[u8]) -> bool {
     let mut commands = Envelope::of_entry(entry).steps().filter_map(Decoded::of);
-    let mut copies = 0;
+    let mut steps = 0;
     commands.any(|command| {
-        copies += usize::from(copies_value(command));
-        is_slow(command) || copies > UNMETERED_COPIES
+        steps += weight(command);
+        is_slow(command) || steps > UNMETERED_STEPS
     })
 }
 
+/// Whether so many encoded steps change an expiry that they need a limit.
+pub(in crate::kv) fn has_many_expiries(steps: &[Vec<u8>]) -> bool {
+    let commands = steps.iter().filter_map(|step| Decoded::of(Step::decode(step)?));
+    let mut expiries = commands
+        .filter(|it| matches!(it, Decoded::Write(Write::Expire { .. } | Write::Persist(_))));
+    steps.len() > UNMETERED_STEPS && expiries.nth(UNMETERED_STEPS).is_some()
+}
+
+/// The limit of a metered transaction, and the counts to which it applies.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WorkLimit {
+    units: u32,
+    is_v2: bool,
+}
+
+impl WorkLimit {
+    /// Returns the latest form for a cluster at this command version, if it has one.
+    pub(crate) fn new(units: u32, version: u8) -> Option<Self> {
+        (version >= RELEASE_0_1_1).then_some(Self { units, is_v2: version >= METERED_V2_VERSION })
+    }
+
+    pub(crate) fn v1(units: u32) -> Self {
+        Self { units, is_v2: false }
+    }
+
+    pub(in crate::kv) fn units(self) -> u32 {
+        self.units
+    }
+
+    pub(in crate::kv) fn version(self) -> u8 {
+        if self.is_v2 { METERED_V2_VERSION } else { WORK_VERSION }
+    }
+
+    /// Returns the units, with bit 32 set for the second form.
+    pub(in crate::kv) fn to_word(self) -> u64 {
+        u64::from(self.is_v2) << 32 | u64::from(self.units)
+    }
+
+    pub(in crate::kv) fn from_word(word: u64) -> Option<Self> {
+        (word >> 33 == 0).then_some(Self { units: word as u32, is_v2: word >> 32 == 1 })
+    }
+}
+
 /// Returns the metered form of a plain transaction. Every node must support it.
-pub(crate) fn metered(entry: &[u8], work_max: u32) -> Bytes {
+pub(crate) fn metered(entry: &[u8], limit: WorkLimit) -> Bytes {
     let (_, stamp, operands) = header(entry).unwrap_or_default();
-    encode(METERED_TRANSACTION, stamp, &[Operand::Varint(work_max.into()), Operand::Raw(operands)])
+    let operation = if limit.is_v2 { METERED_V2 } else { METERED_TRANSACTION };
+    encode(operation, stamp, &[Operand::Varint(limit.units.into()), Operand::Raw(operands)])
 }
 
 /// Returns the limit of a metered transaction.
 #[inline]
-pub(in crate::kv) fn work_limit(entry: &[u8]) -> Option<u32> {
-    let (_, _, operands) = header(entry).filter(|header| header.0 == METERED_TRANSACTION)?;
-    Reader(operands).varint()?.try_into().ok()
+pub(in crate::kv) fn work_limit(entry: &[u8]) -> Option<WorkLimit> {
+    let (operation @ (METERED_TRANSACTION | METERED_V2), _, operands) = header(entry)? else {
+        return None;
+    };
+    let units = Reader(operands).varint()?.try_into().ok()?;
+    Some(WorkLimit { units, is_v2: operation == METERED_V2 })
 }
 
 /// Adds up the work of the steps of one transaction. Without a limit it does nothing.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct WorkMeter {
-    work_max: Option<u32>,
+    work_max: Option<WorkLimit>,
+    estimator: Estimator,
     work: u64,
     grown_bytes: usize,
     /// The partition's count of work and its size before the current step.
@@ -118,8 +195,13 @@ pub(in crate::kv) struct WorkMeter {
 }
 
 impl WorkMeter {
-    pub(in crate::kv) fn new(work_max: Option<u32>) -> Self {
+    pub(in crate::kv) fn new(work_max: Option<WorkLimit>) -> Self {
         Self { work_max, ..Self::default() }
+    }
+
+    /// For reads and evaluations, whose counts are not replicated.
+    pub(in crate::kv) fn unlogged(units: u32) -> Self {
+        Self::new(Some(WorkLimit { units, is_v2: true }))
     }
 
     /// Starts a step.
@@ -131,21 +213,30 @@ impl WorkMeter {
         of: &Partition,
         step: Step<'_>,
     ) -> Result<(), &'static str> {
-        let Some(work_max) = self.work_max else { return Ok(()) };
+        let Some(WorkLimit { units, is_v2 }) = self.work_max else { return Ok(()) };
         let has_grown = self.grown_bytes > GROWTH_MAX && matches!(step, Step::Write(_));
-        if self.work > work_max.into() || has_grown {
+        let estimate = Decoded::of(step).map_or(0, |command| match is_v2 {
+            true => self.estimator.work(of, command),
+            false => of.work_on_stored(command),
+        });
+        let due = if is_v2 { self.work + estimate } else { self.work };
+        if due > units.into() || has_grown {
             return Err(TOO_MUCH_WORK);
         }
-        self.work += Decoded::of(step).map_or(0, |command| of.work_on_stored(command));
+        self.work += estimate;
         self.before = (of.work.read(), of.bytes());
         Ok(())
     }
 
     /// Ends the step. Each byte of a slow command's answer is one unit.
     pub(in crate::kv) fn end(&mut self, of: &Partition, step: Step<'_>, answer_bytes: usize) {
-        if self.work_max.is_some() {
-            let answer_bytes = Decoded::of(step).filter(|it| is_slow(*it)).map(|_| answer_bytes);
-            self.work += of.work.read() - self.before.0 + answer_bytes.unwrap_or(0) as u64;
+        if let Some(WorkLimit { is_v2, .. }) = self.work_max {
+            self.work += match Decoded::of(step) {
+                Some(command) if is_slow(command) => answer_bytes as u64,
+                Some(command) if is_v2 => estimate::of_answer(command, answer_bytes as u64),
+                _ => 0,
+            };
+            self.work += of.work.read() - self.before.0;
             self.grown_bytes += of.bytes().saturating_sub(self.before.1);
         }
     }

@@ -235,9 +235,8 @@ impl Connection {
             (only.op.clone(), None)
         } else {
             self.now = later(self.now, context.unix_ms());
-            let supports_metered = self.server.supports_0_1_1(context.view());
-            let (entry, layout) =
-                merge(commands.iter().map(|it| &it.op), shape, self.now, supports_metered);
+            let version = self.server.command_version(context.view());
+            let (entry, layout) = merge(commands.iter().map(|it| &it.op), shape, self.now, version);
             slots.sort_unstable();
             slots.dedup();
             (Op::Write(entry), Some(layout))

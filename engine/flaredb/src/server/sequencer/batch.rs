@@ -84,9 +84,9 @@ impl Sequencer {
             [only] if only.is_local() => (only.run.clone(), None),
             all => {
                 let shape = all.iter().fold(Shape::default(), |sum, it| sum + it.run.shape);
-                let supports_metered = self.server.supports_0_1_1(context.view());
+                let version = self.server.command_version(context.view());
                 let ops = all.iter().map(|it| &it.run.op);
-                let (entry, layout) = merge(ops, shape, context.unix_ms(), supports_metered);
+                let (entry, layout) = merge(ops, shape, context.unix_ms(), version);
                 (Run { op: Op::Write(entry), slots: slots_of(all), shape }, Some(layout))
             }
         };
@@ -214,7 +214,8 @@ mod tests {
     #[test]
     fn only_an_unknown_outcome_is_shared() {
         let op = Op::Write(Write::Take(b"k").encode(0));
-        let (_, layout) = merge([&op, &op].into_iter(), Shape::default(), 0, true);
+        let (_, layout) =
+            merge([&op, &op].into_iter(), Shape::default(), 0, crate::kv::COMMAND_VERSION);
         assert_eq!(divide(Some(&layout), Err(LOST)), [Some(Err(LOST)), Some(Err(LOST))]);
         for outcome in
             [Err(RequestError::NoLeader), Err(RequestError::TooLarge), Ok(failure("OOM"))]

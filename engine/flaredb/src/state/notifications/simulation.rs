@@ -13,7 +13,7 @@ use crate::config::settings::Settings;
 use crate::kv::entry::{Step, transaction};
 use crate::kv::events::Classes;
 use crate::kv::types::Operation;
-use crate::kv::work::metered;
+use crate::kv::work::{WorkLimit, metered};
 use crate::kv::{Kv, hash};
 use crate::plant::PubSubPlant as Plant;
 use crate::resp::reply::Reply;
@@ -64,7 +64,7 @@ fn write(key: &str, is_rolled_back: bool) -> Bytes {
     let range = Operation::encode_named("lrange", &[key.as_bytes(), b"0", b"-1"]);
     let steps = [Step::Write(&push), Step::Read(&range), Step::Write(&push)].map(|it| it.encode());
     let entry = transaction(0, std::iter::empty(), steps.iter().map(Vec::as_slice));
-    if is_rolled_back { metered(&entry, 0) } else { push }
+    if is_rolled_back { metered(&entry, WorkLimit::v1(0)) } else { push }
 }
 
 fn run(seed: u64) -> Result<(), &'static str> {

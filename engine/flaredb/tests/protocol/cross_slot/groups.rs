@@ -133,7 +133,7 @@ fn a_transaction_that_trims_past_many_pending_entries_has_the_work_limit() {
     let (mut host, mut client) = with_groups();
     for command in ["XADD foo ACKED MAXLEN 9 * f v", "XDELEX foo ACKED IDS 1 1"] {
         client.send(&mut host, format!("MULTI\r\n{command}\r\nEXEC\r\n").as_bytes());
-        assert_eq!(host.logs[1].last().unwrap().1[1], 39, "a metered transaction");
+        assert_eq!(host.logs[1].last().unwrap().1[1], 54, "a metered transaction");
     }
 }
 

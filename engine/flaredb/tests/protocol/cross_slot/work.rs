@@ -254,3 +254,69 @@ fn the_formats_and_work_counts_of_version_8_do_not_change() {
     }
     assert_eq!(crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&bytes), 0x5806_4052);
 }
+
+#[test]
+fn many_small_changes_to_a_sketch_or_a_long_bitmap_are_within_the_work_limit() {
+    let (mut host, mut client) = two_groups();
+    client.text(&mut host, "SETBIT bar 8000000 1");
+    for (command, count) in [("PFADD foo #", 25_000), ("SETBIT bar # 1", 10_000)] {
+        let all = Vec::from_iter((0..count).map(|n| command.replace('#', &n.to_string())));
+        let reply = exec(&mut host, &mut client, &Vec::from_iter(all.iter().map(String::as_str)));
+        assert!(reply.starts_with("[:"), "{reply}");
+    }
+}
+
+#[test]
+fn the_expiry_changes_of_a_script_on_copies_have_the_work_limit() {
+    let (mut host, mut client) = two_groups();
+    host.server.disable_script_time_limits();
+    client.text(&mut host, "SETRANGE foo 1000000 x");
+    let script =
+        b"redis.call('set', KEYS[1], 1) for i = 1, 7000 do redis.call('persist', KEYS[2]) end";
+    let reply = client.raw(&mut host, &[b"EVAL", script, b"2", b"bar", b"foo"]);
+    assert!(reply.starts_with(b"-ERR the transaction exceeds the limit on work"));
+}
+
+/// Like the test of version 8, with a limit of 10,000, in one slot and across groups.
+#[test]
+fn the_formats_and_work_counts_of_version_14_do_not_change() {
+    let (mut host, mut client) = two_groups();
+    let long = "x".repeat(64_000);
+    fill(&mut host, &mut client, "PFADD {foo}p", "#", 500);
+    fill(&mut host, &mut client, "HSET {foo}h", "# v", 100);
+    client.text(&mut host, &format!("HSET {{foo}}n {long} {long}"));
+    client.text(&mut host, &format!("MSET {{foo}}t {long} {{foo}}f 1e300"));
+    let mut most_steps = |first: &str, command: &str| {
+        let is_served = |count: &usize| {
+            let commands = [vec![first], vec![command; *count]].concat();
+            client.send(&mut host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
+            client.feed(&host, b"EXEC\r\n");
+            let Some((_, Op::Write(entry), _)) = client.requests.front_mut() else { panic!() };
+            let at = entry.windows(4).position(|it| it == [0x80, 0xc2, 0xd7, 0x2f]).unwrap();
+            assert_eq!(
+                (entry[at - 9], host.groups[0].command_version(&entry[at - 10..])),
+                (54, 14)
+            );
+            *entry = [&entry[..at], &[0x90, 0xce, 0x80, 0], &entry[at + 4..]].concat().into();
+            client.send(&mut host, b"").starts_with(b"*")
+        };
+        (1..40).take_while(is_served).count()
+    };
+    let commands = [
+        "PFADD {foo}p 1 2 3 4 5 6 7 8 9",
+        "PFCOUNT {foo}p",
+        "PFMERGE {foo}e",
+        "BITCOUNT {foo}t",
+        "SETRANGE {foo}t 0 x",
+        "INCRBYFLOAT {foo}f 1",
+        "MEMORY USAGE {foo}h SAMPLES 0",
+        "HSCAN {foo}n 0 MATCH y",
+        "COPY {foo}n {foo}d REPLACE",
+    ];
+    let counts =
+        ["LTRIM foo 0 0", "LTRIM bar 0 0"].map(|first| commands.map(|it| most_steps(first, it)));
+    assert_eq!(counts, [[17, 6, 6, 10, 9, 10, 24, 9, 4], [17, 6, 6, 10, 10, 10, 25, 9, 4]]);
+    let limit = [0x87, 0x10, 0x27, 0, 0, 1, 0, 0, 0];
+    let mut mail = host.logs[1].iter().filter(|(_, entry)| entry.windows(9).any(|it| it == limit));
+    assert_eq!(mail.next().map(|(_, entry)| entry[1]), Some(52), "mail of version 14");
+}

@@ -3,8 +3,9 @@
 use super::{
     ADD, ADD_FLOAT, ADVANCE, APPEND, CHECKED_ONCE, CHECKED_TRANSACTION, CLEAR, COPY, DELETE,
     DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
-    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, METERED_TRANSACTION, ONCE,
-    PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE, TRANSACTION, Write,
+    HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, Life, METERED_TRANSACTION,
+    METERED_V2, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE, SetAnswer, TAKE,
+    TRANSACTION, Write,
 };
 use crate::kv::format::codec::{Reader, header};
 use crate::kv::format::ordered::plain_operation;
@@ -155,8 +156,8 @@ impl<'a> Write<'a> {
                 Self::Once { session, write, first: reader.varint()?, entry: reader.rest() }
             }
             FORGET => Self::Forget(reader.varint()?),
-            TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION => {
-                if operation == METERED_TRANSACTION {
+            TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2 => {
+                if matches!(operation, METERED_TRANSACTION | METERED_V2) {
                     u32::try_from(reader.varint()?).ok()?;
                 }
                 let watched = Reader(reader.bytes()?).list()?;

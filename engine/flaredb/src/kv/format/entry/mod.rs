@@ -81,6 +81,8 @@ pub(in crate::kv) const DATABASES_MAIL: u8 = 51;
 pub(in crate::kv) const WATCH_MAIL: u8 = 52;
 /// A begin entry with [options](super::begin_options).
 pub(in crate::kv) const EXTENDED_BEGIN: u8 = 53;
+/// `METERED_TRANSACTION` with the work counts of command version 14.
+pub(in crate::kv) const METERED_V2: u8 = 54;
 
 /// A write, borrowed from the entry's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

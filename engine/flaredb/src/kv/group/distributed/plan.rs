@@ -29,7 +29,7 @@ use crate::kv::partition::sessions::Numbered;
 use crate::kv::partition::transaction::{ABSENT, TAKEN};
 use crate::kv::partition::types::Operation;
 use crate::kv::partition::verdict::{is_verdict, is_whole_reply};
-use crate::kv::partition::work::work_limit;
+use crate::kv::partition::work::{WorkLimit, work_limit};
 use crate::plant::{CollectionPlant, Plant};
 use crate::slots::slot_of;
 
@@ -58,7 +58,7 @@ pub(crate) struct Plan<'a> {
     /// Set if the request is checked and its reply may be long. Its steps are then tried first.
     pub(super) limit: Option<ReplyLimit>,
     /// Set if the request is metered. Each group then measures the work of its trials.
-    pub(super) work_max: Option<u32>,
+    pub(super) work_max: Option<WorkLimit>,
     /// It has an excerpt query or a check, so its messages need command version 7.
     pub(super) needs_excerpts: bool,
     pub(super) flags: CopyFlags,

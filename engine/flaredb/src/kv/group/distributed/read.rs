@@ -29,7 +29,9 @@ use crate::kv::format::entry::Step;
 use crate::kv::format::{Answer, query};
 use crate::kv::group::Kv;
 use crate::kv::partition::keys::Keys;
-use crate::kv::partition::work::{BATCH_WORK_MAX, TOO_MUCH_WORK, TRANSACTION_WORK_MAX, WorkMeter};
+use crate::kv::partition::work::{
+    BATCH_WORK_MAX, TOO_MUCH_WORK, TRANSACTION_WORK_MAX, WorkLimit, WorkMeter,
+};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
@@ -153,7 +155,7 @@ impl Kv {
         let (head, mut version, mut answer) = (out.len(), Index(0), Vec::new());
         out.extend_from_slice(&[0; 8]);
         let mut answers = ArrayWriter::answers(out);
-        let (mut read_bytes, mut answer_bytes, mut meter) = (0, 0, WorkMeter::new(Some(work_max)));
+        let (mut read_bytes, mut answer_bytes, mut meter) = (0, 0, WorkMeter::unlogged(work_max));
         for query in Reader(queries).list().ok_or(NoAnswers::NeedsLocks)?.iter() {
             let key = Keys::of_read(query).first().ok_or(NoAnswers::NeedsLocks)?;
             let slot = slot_of(key);
@@ -227,7 +229,13 @@ impl ReadRound {
         let limited = queries.iter().zip(&budget.limits);
         limited
             .map(|(all, limit)| {
-                encode_read(stamp, *limit, plan.work_max, may_be_stale, all.iter().copied())
+                encode_read(
+                    stamp,
+                    *limit,
+                    plan.work_max.map(WorkLimit::units),
+                    may_be_stale,
+                    all.iter().copied(),
+                )
             })
             .collect()
     }

@@ -27,14 +27,14 @@ use crate::kv::partition::entry_version;
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::Decoded;
 use crate::kv::partition::transaction::{ABSENT, is_write};
-use crate::kv::partition::work::WorkMeter;
+use crate::kv::partition::work::{WorkLimit, WorkMeter};
 use crate::plant::Plant;
 use crate::slots::slot_of;
 
 const TRY: u8 = 0x84;
 /// A further key of a pop. It is skipped if an earlier one in this group exists.
 const TRY_OTHERWISE: u8 = 0x85;
-/// Followed by the limit (8 bytes, little-endian).
+/// Followed by [the limit](WorkLimit::to_word) (8 bytes, little-endian).
 const WORK_LIMIT: u8 = 0x87;
 /// Likewise, with the bytes of the answers that the vote may have.
 const ANSWER_LIMIT: u8 = 0x88;
@@ -60,19 +60,20 @@ pub(super) fn is_trial(item: &[u8]) -> bool {
 /// The limits in a part's input.
 #[derive(Debug, Default)]
 pub(super) struct TrialLimits {
-    work: Option<u32>,
+    work: Option<WorkLimit>,
     answer_bytes: Option<u32>,
 }
 
 impl TrialLimits {
     /// Reads an item of the input. Returns `None` if it is not a limit.
     pub(super) fn read(&mut self, item: &[u8]) -> Option<()> {
-        let (field, value) = match item.split_first()? {
-            (&WORK_LIMIT, value) => (&mut self.work, value),
-            (&ANSWER_LIMIT, value) => (&mut self.answer_bytes, value),
+        let (kind, value) = item.split_first()?;
+        let value = u64::from_le_bytes(value.try_into().ok()?);
+        match *kind {
+            WORK_LIMIT => self.work = Some(WorkLimit::from_word(value)?),
+            ANSWER_LIMIT => self.answer_bytes = Some(value.try_into().ok()?),
             _ => return None,
-        };
-        *field = Some(u64::from_le_bytes(value.try_into().ok()?).try_into().ok()?);
+        }
         Some(())
     }
 }
@@ -115,7 +116,7 @@ impl<'a> Plan<'a> {
     /// The command version that its messages need, if that is 8 or later.
     pub(super) fn work_version(&self) -> Option<u8> {
         let versions = self.steps.iter().map(|step| entry_version::of_step(&step.encoded));
-        versions.chain(self.work_max.map(|_| WORK_VERSION)).max().filter(|it| *it >= WORK_VERSION)
+        versions.chain(self.work_max.map(WorkLimit::version)).max().filter(|it| *it >= WORK_VERSION)
     }
 
     /// Whether answers in the votes would let the coordinator reply sooner.
@@ -133,7 +134,8 @@ impl<'a> Plan<'a> {
     pub(super) fn trial_limits(&self) -> Vec<(&'a [u8], Vec<u8>)> {
         let answer_bytes = GROUP_ANSWER_BYTES_MAX.min(ANSWER_BYTES_MAX / self.groups().len());
         let answers = self.votes_with_answers.then_some((ANSWER_LIMIT, answer_bytes as u64));
-        let limits = self.work_max.map(|max| (WORK_LIMIT, max.into())).into_iter().chain(answers);
+        let limits =
+            self.work_max.map(|max| (WORK_LIMIT, max.to_word())).into_iter().chain(answers);
         let items =
             limits.map(|(kind, limit): (u8, u64)| [&[kind], &limit.to_le_bytes()[..]].concat());
         let mut parts = BTreeSet::new();

@@ -10,7 +10,9 @@ use crate::kv::format::query;
 use crate::kv::partition::checked::{checked, is_checked};
 use crate::kv::partition::checks::Checks;
 use crate::kv::partition::verdict::Verdict;
-use crate::kv::partition::work::{metered, work_limit};
+use crate::kv::partition::work::{
+    TRANSACTION_WORK_MAX, WorkLimit, has_many_expiries, metered, work_limit,
+};
 use crate::plant::ScriptPlant;
 use crate::slots::slot_of;
 
@@ -59,6 +61,10 @@ impl Effects {
         let entry = entry::transaction(stamp, watched, steps.map(Vec::as_slice));
         // The work of the commands that run at the commit has not been measured.
         let work_max = work_limit(request.envelope().inner_bytes()).filter(|_| self.is_copy);
+        // Nor has that of changing the expiry of a string, whose excerpt has no value.
+        let is_unmeasured = || self.checks.is_some() && has_many_expiries(&self.writes);
+        let work_max =
+            work_max.or_else(|| is_unmeasured().then_some(WorkLimit::v1(TRANSACTION_WORK_MAX)));
         let entry = work_max.map(|work_max| metered(&entry, work_max)).unwrap_or(entry);
         let once = request.envelope().once();
         Some(match once.filter(|_| !matches!(verdict, Verdict::NeedsKeys(_))) {

@@ -362,7 +362,7 @@ impl<'a> Store<'a> {
         if envelope.steps().any(is_refused) {
             return Verdict::aborted(memory::OUT_OF_MEMORY);
         }
-        let (mut aborted, mut meter) = (None, WorkMeter::new(Some(TRANSACTION_WORK_MAX)));
+        let (mut aborted, mut meter) = (None, WorkMeter::unlogged(TRANSACTION_WORK_MAX));
         let mut run = |store: &mut Self, step: Step<'_>, answer: &mut Vec<u8>| match step {
             _ if aborted.is_some() || store.failure.is_some() => {}
             Step::Write(call) if crate::kv::format::script_call::is_call(step) => {

@@ -17,6 +17,9 @@ struct Match {
 
 /// Returns the parts of the subsequence, from last to first. Ties are broken as in Redis.
 fn matches(first: &[u8], second: &[u8]) -> Vec<Match> {
+    if first.is_empty() || second.is_empty() {
+        return Vec::new();
+    }
     let width = second.len();
     // For each pair of prefixes, whether it is better to shorten the first.
     let mut shortens_first = vec![0u64; (first.len() * width).div_ceil(64)];

@@ -3,7 +3,7 @@
 use super::*;
 use crate::kv::format::entry::{Step, transaction};
 use crate::kv::partition::types::Operation;
-use crate::kv::partition::work::metered;
+use crate::kv::partition::work::{WorkLimit, metered};
 
 fn bulk(line: &str, stamp: u64) -> Bytes {
     let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
@@ -71,7 +71,7 @@ fn a_preparation_is_dropped_if_its_key_changes_or_expires() {
         for work_max in [u32::MAX, 1000] {
             let steps = [first, removal].map(|line| Step::Write(&bulk(line, 1)).encode());
             let plain = transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice));
-            let entry = &metered(&plain, work_max);
+            let entry = &metered(&plain, WorkLimit::v1(work_max));
             apply_both(&snapshot, &Write::Once { session: 1, write: 1, first: 1, entry }.encode(1));
         }
     }

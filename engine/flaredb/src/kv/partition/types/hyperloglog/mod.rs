@@ -5,8 +5,8 @@
 mod sketch;
 mod sparse;
 
-use self::sketch::{REGISTERS, Registers, Sketch};
-use super::{Args, Command, Db, DbMut, Error, EventRule, Id, Reply, Result};
+use self::sketch::{REGISTERS, Registers, SPARSE_BYTES_MAX, Sketch};
+use super::{Args, Command, Db, DbMut, Error, EventRule, Id, Operation, Reply, Result};
 use crate::kv::partition::work;
 use crate::spec::{ADMIN, DENY_OOM, FAST, ImportRule, Keys, Meta, RETURNS};
 
@@ -44,6 +44,24 @@ pub(super) const COMMANDS: &[Command] = &[
 pub(crate) fn registers_of(bytes: &[u8]) -> Option<Vec<u8>> {
     let (sketch, mut registers) = (Sketch::new(bytes).ok()?, [0; REGISTERS]);
     sketch.merge_into(&mut registers).ok().map(|()| registers.to_vec())
+}
+
+/// Returns the work of a command besides that which it reports.
+pub(in crate::kv) fn work_of(db: &Db<'_>, operation: &Operation<'_>) -> u64 {
+    let sparse = |key| match get(db, key) {
+        Ok(Some(sketch)) if !sketch.is_dense() => sketch.bytes(),
+        _ => &[],
+    };
+    let first = operation.keys().next().map_or(&[][..], sparse);
+    let searches = |count: usize| count.min(REGISTERS) as u64 * sparse::search_work(first);
+    let copy = work::of_bytes(first.len());
+    let runs = operation.keys().map(|key| sparse(key).len().min(REGISTERS) as u64 / 8);
+    match operation.command().name {
+        "pfadd" => copy + searches(operation.args().len() - 2),
+        // It reports the searches in a sketch of the usual size. Only SET creates a longer one.
+        "pfmerge" if first.len() > SPARSE_BYTES_MAX => searches(REGISTERS) + runs.sum::<u64>(),
+        _ => 2 * SKETCH_WORK + runs.sum::<u64>(),
+    }
 }
 
 fn get<'a>(db: &Db<'a>, key: &[u8]) -> Result<Option<Sketch<'a>>> {

@@ -18,7 +18,7 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
 /// Redis's default for `hll-sparse-max-bytes`.
-const SPARSE_BYTES_MAX: usize = 3000;
+pub(super) const SPARSE_BYTES_MAX: usize = 3000;
 
 const NOT_A_SKETCH: Error = Error::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
 pub(super) const CORRUPT: Error = Error::new("INVALIDOBJ Corrupted HLL object detected");

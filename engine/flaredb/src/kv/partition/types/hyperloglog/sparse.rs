@@ -17,6 +17,9 @@ const VALUE_MAX: u8 = 32;
 const VALUE_RUN_MAX: usize = 4;
 /// After a change, this many attempts are made to join runs. Redis's bytes depend on it.
 const JOIN_ATTEMPTS: usize = 5;
+/// A search passes this many runs at once if each has one byte.
+const CHUNK_BYTES: usize = 16;
+const LOW_BITS: u128 = u128::MAX / 0xff;
 
 #[derive(Clone, Copy)]
 struct Run {
@@ -60,6 +63,31 @@ pub(super) fn merge_into(mut body: &[u8], registers: &mut Registers) -> Result<(
     if start == REGISTERS { Ok(()) } else { Err(CORRUPT) }
 }
 
+/// Whether one of these bytes may start a run of two bytes.
+#[inline]
+fn has_long_run(word: u128) -> bool {
+    word >> 6 & !(word >> 7) & LOW_BITS != 0
+}
+
+/// Returns the number of registers in a chunk that has only runs of one byte.
+#[inline]
+fn registers_in(chunk: &[u8; CHUNK_BYTES]) -> Option<usize> {
+    let word = u128::from_le_bytes(*chunk);
+    // A run of values has two bits of length, and one of zeros has six.
+    let lengths = word & ((LOW_BITS * 0x3f) ^ ((word >> 7 & LOW_BITS) * 0x3c));
+    let bytes = lengths as u64 + (lengths >> 64) as u64;
+    let pairs = (bytes + (bytes >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let sum = pairs.wrapping_mul(0x0001_0001_0001_0001) >> 48;
+    (!has_long_run(word)).then_some(sum as usize + CHUNK_BYTES)
+}
+
+/// The [work](crate::kv::work) of finding one register in a sparse sketch.
+pub(super) fn search_work(bytes: &[u8]) -> u64 {
+    let chunks = bytes.chunks(CHUNK_BYTES).take(2 * REGISTERS / CHUNK_BYTES);
+    let words = chunks.clone().filter_map(|it| it.first_chunk().copied().map(u128::from_le_bytes));
+    (4 + chunks.len() / 8 + words.filter(|word| has_long_run(*word)).count()) as u64
+}
+
 /// Raises one register in the runs from `body` on. Returns whether it was lower, or `None` if the
 /// result needs the dense encoding.
 pub(super) fn raise(
@@ -74,8 +102,16 @@ pub(super) fn raise(
     } else if value > VALUE_MAX {
         return Ok(None);
     }
-    let (mut previous, mut at, mut start) = (body, body, 0);
+    let (mut previous, mut at, mut start, mut chunk_end) = (body, body, 0, body);
     let (run, size) = loop {
+        if at >= chunk_end {
+            chunk_end = at + CHUNK_BYTES;
+            let len = bytes[at..].first_chunk().and_then(registers_in);
+            if let Some(len) = len.filter(|len| start + len <= index) {
+                (previous, at, start) = (chunk_end - 1, chunk_end, start + len);
+                continue;
+            }
+        }
         let (run, size) = Run::decode(&bytes[at..]).ok_or(CORRUPT)?;
         if index < start + run.len {
             break (run, size);
@@ -105,6 +141,22 @@ fn join_runs(bytes: &mut Vec<u8>, mut at: usize) {
                 bytes.splice(at..at + 2, Run { len: run.len + next.len, ..run }.encode());
             }
             _ => at += size,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_chunk_has_the_registers_of_its_runs(bytes: [u8; CHUNK_BYTES], longest: u8) {
+            let short = bytes.map(|it| if it < longest { 0x3f } else { it & (it >> 1 | 0xbf) });
+            for chunk in [bytes, short] {
+                let lengths = chunk.iter().map(|byte| Some(Run::decode(&[*byte])?.0.len));
+                assert_eq!(registers_in(&chunk), lengths.sum());
+            }
         }
     }
 }
