@@ -2,6 +2,7 @@
 
 mod batches;
 mod blocking;
+mod boundaries;
 mod collections;
 mod databases;
 mod groups;

@@ -78,6 +78,23 @@ fn patterns_and_subscriptions_have_bounded_cost() {
 }
 
 #[test]
+fn the_limits_of_subscriptions_are_inclusive() {
+    for excess in [0, 1] {
+        for (kind, len) in [(Kind::Pattern, 1024), (Kind::Channel, (32 << 20) - 256)] {
+            assert_eq!(
+                try_subscribe(&node(), 1, kind, &vec![0; len + excess]).is_some(),
+                excess == 0
+            );
+        }
+        // This takes 17 steps for each byte of the channel, less 254.
+        let (node, pattern) = (node(), format!("*{}b", "a".repeat(16)));
+        let subscriber = subscribe(&node, 1, Kind::Pattern, pattern.as_bytes());
+        publish(&node, &vec![b'a'; 4096 + 254 + excess], b"");
+        assert_eq!(subscriber.eviction().is_none(), excess == 0);
+    }
+}
+
+#[test]
 fn a_silent_peer_delays_only_one_survey() {
     let (node, waker) = (node(), ConnectionWaker::default());
     let count = Message::new(Operation::Count, Kind::Channel, [&b"c"[..]]);

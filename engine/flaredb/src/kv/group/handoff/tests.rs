@@ -5,6 +5,7 @@ mod checked;
 mod collections;
 mod combined;
 mod databases;
+mod limits;
 #[path = "../../../../tests/common/mail.rs"]
 mod mail;
 mod model;

@@ -103,3 +103,21 @@ impl Meter {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_are_inclusive() {
+        let (meter, pop) = (Meter::new(Limits::BULK), Meter::new(Limits::ORIGINAL));
+        for (members, bytes) in [(0, 0), (1, 0), (0, 1)] {
+            let results = [
+                meter.check_visits(4_000_000 + members, (256 << 20) + bytes as u64),
+                meter.check_changes(2_000_000 + members, (256 << 20) + bytes),
+                pop.check_changes(100_000 + members, (64 << 20) + bytes),
+            ];
+            assert_eq!(results.map(|it| it.is_ok()), [(members, bytes) == (0, 0); 3]);
+        }
+    }
+}
