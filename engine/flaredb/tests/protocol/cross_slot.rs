@@ -2,9 +2,11 @@
 
 mod batches;
 mod blocking;
+mod boundaries;
 mod collections;
 mod databases;
 mod groups;
+mod keyspace;
 mod limits;
 mod resend;
 mod round_trips;

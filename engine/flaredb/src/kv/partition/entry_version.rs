@@ -53,7 +53,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
     let own = since(*version, *operation, |last| last.0);
     let inner = match *operation {
         entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest, false),
-        entry::METERED_TRANSACTION => of_steps(rest, true),
+        entry::METERED_TRANSACTION | entry::METERED_V2 => of_steps(rest, true),
         entry::ONCE | entry::CHECKED_ONCE => {
             header(bytes).map(|_| of_entry(Write::peek_inner(bytes)))
         }

@@ -81,10 +81,12 @@ pub(in crate::kv) const DATABASES_MAIL: u8 = 51;
 pub(in crate::kv) const WATCH_MAIL: u8 = 52;
 /// A begin entry with [options](super::begin_options).
 pub(in crate::kv) const EXTENDED_BEGIN: u8 = 53;
+/// `METERED_TRANSACTION` with the work counts of command version 14.
+pub(in crate::kv) const METERED_V2: u8 = 54;
 /// A part of an entry that the engine has [staged](engine::Staging). It has no timestamp.
-pub(in crate::kv) const PART: u8 = 54;
+pub(in crate::kv) const PART: u8 = 55;
 /// `COPY` with higher limits. It decodes to the same `Write`.
-pub(in crate::kv) const LARGE_COPY: u8 = 55;
+pub(in crate::kv) const LARGE_COPY: u8 = 56;
 
 /// The largest entry before command version 14. No earlier state has a longer string.
 pub(crate) const UNSTAGED_BYTES_MAX: usize = 4 << 20;

@@ -36,7 +36,7 @@ pub(crate) struct KeyLimit {
 }
 
 impl KeyLimit {
-    pub(crate) const REFUSAL: &str = "ERR a script or SORT may use 100000 keys across groups, and \
+    pub(crate) const REFUSAL: &str = "ERR the request may use 100000 keys across groups, and \
         name 400000 across slots; nothing was changed. Give the keys one hash tag";
 }
 
