@@ -238,7 +238,7 @@ impl Host<'_, '_> {
     fn execute(&mut self, words: &[&[u8]], out: &mut Vec<u8>) -> Result<(), CommandError> {
         // A string may be passed many times, so the interpreter's memory limit does not bound this.
         let limits = self.session.server().limits();
-        if words.iter().any(|word| word.len() > limits.bulk_bytes_max) {
+        if !self.is_queued && words.iter().any(|word| word.len() > limits.bulk_bytes_max) {
             return Err(CommandError::LONG_VALUE);
         } else if words.iter().map(|word| word.len()).sum::<usize>() > limits.command_bytes_max {
             return Err(LONG_COMMAND);

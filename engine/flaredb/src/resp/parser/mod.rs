@@ -235,6 +235,13 @@ impl Parser {
         self.at + self.bulk.unwrap_or(0)
     }
 
+    /// Whether the next argument is the payload of a RESTORE, which may hold many values.
+    #[cold]
+    fn is_at_payload(&self, input: &[u8]) -> bool {
+        let args = self.args(input);
+        args.len() == 3 && args.at(0).eq_ignore_ascii_case(b"restore")
+    }
+
     fn start(&mut self) {
         self.places.clear();
         self.places.shrink_to(PLACES_KEPT);
@@ -301,7 +308,7 @@ impl Parser {
             return Ok(None);
         };
         let length = usize::try_from(length).map_err(|_| ProtocolError::BulkLength)?;
-        if length > limits.bulk_bytes_max {
+        if length > limits.bulk_bytes_max && (stranger || !self.is_at_payload(input)) {
             return Err(match stranger {
                 true => ProtocolError::StrangerBulkLength,
                 false => ProtocolError::ValueLength(limits.bulk_bytes_max),

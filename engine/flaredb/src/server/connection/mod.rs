@@ -424,6 +424,10 @@ impl Protocol for Connection {
         }
         self.parser = parser;
         self.start_forwarded(context);
+        if self.waiting_bytes > 0 {
+            // A script without keys ends at once, so no outcome would send a long reply.
+            self.flush(context);
+        }
         if commands > 0 {
             self.mark_active(commands, context);
         }
