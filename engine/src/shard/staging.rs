@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogId, Storage, Tick};
+use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
 
 use super::replica::Parked;
 use super::{Effects, Shard};
@@ -53,13 +53,24 @@ impl StagedWrites {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Whether every node is known to support parts, for a group that this shard leads.
+    /// The command version of parts, if this shard leads the group and it has staging.
+    fn staging_version(&self, group: GroupId) -> Option<u8> {
+        self.ask_leader(group, |machine| {
+            Some(machine.command_version(&machine.staging()?.parts([0], 0, 0).next()?))
+        })
+    }
+
+    /// Whether every node is known to support the parts of that group.
     pub(super) fn supports_staging(&self, group: GroupId) -> bool {
         let known = self.limits.command_version.min(self.view.lowest_peer_command_version());
-        let version = self.ask_leader(group, |machine| {
-            Some(machine.command_version(&machine.staging()?.parts([0], 0, 0).next()?))
-        });
-        version.is_some_and(|version| version <= known)
+        self.staging_version(group).is_some_and(|version| version <= known)
+    }
+
+    /// Returns a node that is known not to. It need not be a member: mail can take the data there.
+    fn node_without_staging(&self, group: GroupId) -> Option<NodeId> {
+        let version = self.staging_version(group)?;
+        let lacks = |node: &NodeId| self.view.command_version(*node).is_some_and(|it| it < version);
+        self.view.nodes().iter().map(|node| node.id).filter(|id| *id != self.node).find(lacks)
     }
 
     /// Begins to stage `command` for a request. Returns the request if the command should be
@@ -82,7 +93,8 @@ impl<S: Storage> Shard<S> {
         });
         let Some(parts) = parts else { return Some((op, reply_to)) };
         let mut parts: Parts = Iterator::peekable(Box::new(parts));
-        match parts.peek().and_then(|first| self.version_refusal(group, first, &reply_to)) {
+        let outdated = self.node_without_staging(group).map(|node| RequestError::TooNew { node });
+        match outdated.or_else(|| self.version_refusal(group, parts.peek()?, &reply_to)) {
             Some(error) => self.reject(group, reply_to, error, io),
             None => {
                 let request = Parked { until: self.after_timeouts(STALL_TIMEOUTS), op, reply_to };

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use engine::Op;
 
+use super::sizes::is_readable_entry;
 use super::{
     Action, Call, CommandError, CommandResult, FIELD_DEADLINE_MAX, Spec, Transform, collections,
 };
@@ -82,8 +83,10 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
             }
             // Each deadline is a step that names the key: known before they take the memory.
             let expiring = fields.iter().filter(|field| field.deadline.is_some()).count();
-            if expiring * key.len() > Transaction::BYTES_MAX {
-                return Err(CommandError::LONG_TRANSACTION);
+            if expiring * key.len() > Transaction::BYTES_MAX
+                || 2 * fields.len() > Transaction::ARGUMENTS_MAX
+            {
+                return Err(CommandError::LONG_RESTORE);
             }
             let pairs = fields.iter().flat_map(|field| [&field.name[..], &field.value]);
             steps.push(call.ordered(hash_set(now, key, pairs, HashSet::Status)));
@@ -107,6 +110,9 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
         steps.push(Write::Expire { key, life, when: ExpireIf::default() }.encode(now));
     }
     let steps: Vec<Vec<u8>> = steps.iter().map(|step| Step::Write(step).encode()).collect();
+    if steps.iter().map(Vec::len).sum::<usize>() > Transaction::BYTES_MAX {
+        return Err(CommandError::LONG_RESTORE);
+    }
     let absent = [key, &ABSENT];
     let watched = if replace { &absent[..0] } else { &absent };
     let entry = transaction(now, watched.iter().copied(), steps.iter().map(Vec::as_slice));
@@ -127,7 +133,9 @@ fn add_collection(
     let (mut bytes, mut arguments) = (0, 0);
     collection.for_each_command(key, |name, args| {
         // A restore from a backup sends a stream entry as one XADD.
-        if !limits.allows_command(args) {
+        if !limits.allows_command(args)
+            || name == "xadd" && !is_readable_entry(args.iter().copied())
+        {
             return Err(CommandError::LONG_STREAM_ENTRY);
         }
         let id = CommandId::named(name).unwrap_or_else(|| unreachable!("{name} is a command"));

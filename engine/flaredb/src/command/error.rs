@@ -120,6 +120,8 @@ impl CommandError {
         EXEC_ARITY = "EXECABORT Transaction discarded because of: wrong number of arguments for \
             'exec' command";
         NOT_IN_MULTI = "ERR Command not allowed inside a transaction";
+        LONG_LOCAL_REPLIES = "ERR transaction exceeds the 4 MiB limit on the replies of commands \
+            without keys";
         LONG_TRANSACTION = "ERR transaction exceeds 96 MiB or 4194304 arguments; split it into \
             smaller transactions";
         ONCE_ORDER = "ERR FLARE.ONCE sequence number is below the first unacknowledged number";

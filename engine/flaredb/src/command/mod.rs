@@ -35,6 +35,7 @@ pub(crate) mod scripts;
 mod sentinel;
 mod server;
 pub(crate) mod session;
+pub(crate) mod sizes;
 mod spec;
 mod strings;
 mod transactions;
@@ -203,6 +204,9 @@ impl Call<'_> {
     /// Runs the command's handler, for a connection, a transaction or a script.
     #[inline]
     pub(crate) fn invoke(&mut self) -> CommandResult {
+        if self.args.span() > sizes::KEY_BYTES_MAX {
+            self.check_sizes()?;
+        }
         let is_default = self.session.database() == Database::DEFAULT;
         if !is_default || self.args.may_start_with(Database::PREFIX_START) {
             return self.invoke_in_database();

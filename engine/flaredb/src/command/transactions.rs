@@ -16,6 +16,8 @@ use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, 
 
 /// Watched keys go into the entry of the transaction: they may take so many bytes.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
+/// The replies to the queued commands that run on the connection. They are logged.
+const LOCAL_REPLY_BYTES_MAX: usize = 4 << 20;
 
 const MULTI: Flags = NO_SCRIPT | LOADING | STALE | FAST | BUSY;
 
@@ -108,6 +110,7 @@ fn encode_steps(
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let (mut steps, mut bytes) = (Vec::with_capacity(queued.len()), 0);
     for step in queued {
+        let is_local = matches!(step, Queued::Command(..));
         let step = match step {
             Queued::Step(step) => step,
             Queued::Names(step) => {
@@ -121,9 +124,9 @@ fn encode_steps(
             Queued::Command(spec, args) if alone => reply(call, spec, args.args()),
             Queued::Command(spec, args) => Step::Known(&reply(call, spec, args.args())).encode(),
         };
-        bytes += step.len();
-        if bytes > Transaction::BYTES_MAX {
-            return Err(CommandError::LONG_TRANSACTION);
+        bytes += if is_local { step.len() } else { 0 };
+        if bytes > LOCAL_REPLY_BYTES_MAX {
+            return Err(CommandError::LONG_LOCAL_REPLIES);
         }
         steps.push(step);
     }

@@ -10,6 +10,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// What the strings of one value may expand to together beyond [`USUAL_RATIO`], in bytes: two of
 /// the longest that hold nothing but zeros.
 const SURPLUS_MAX: u64 = 2 * STRING_BYTES_MAX;
+/// What each string counts toward a bound besides its length, because it is an allocation.
+const STRING_OVERHEAD_BYTES: u64 = 32;
 /// Compressed strings rarely expand to more times their length. They can to ninety times.
 const USUAL_RATIO: u64 = 8;
 
@@ -176,6 +178,7 @@ impl<R: Read> Input<R> {
     /// A string, in whichever form it is kept.
     pub(super) fn string(&mut self) -> Result<Vec<u8>, RdbError> {
         let at = self.position();
+        self.check(at, STRING_OVERHEAD_BYTES)?;
         let number = match self.length_or_form()? {
             Length::Plain(length) => return self.bytes(at, length),
             Length::Form(0) => i8::from_le_bytes(self.array()?).into(),

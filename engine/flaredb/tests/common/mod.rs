@@ -152,8 +152,12 @@ impl Host {
                 if machine.admit(op, self.unix_ms) == engine::Admission::default().evaluate() =>
             {
                 let mut writes = std::iter::once(script);
-                let mut batch =
-                    engine::EvaluationBatch::new(&mut writes, &self.view, self.unix_ms, 4 << 20);
+                let mut batch = engine::EvaluationBatch::new(
+                    &mut writes,
+                    &self.view,
+                    self.unix_ms,
+                    engine::Staging::COMMAND_BYTES_MAX,
+                );
                 machine.evaluate(&mut batch);
                 let effects = batch.into_replacements().remove(0).expect("a script has effects");
                 self.perform(group, &Op::Write(effects))

@@ -132,7 +132,7 @@ fn failures_say_what_may_have_happened() {
         (busy, "OVERLOADED retry_after_ms=25 reason=requests"),
         (
             RequestError::TooLarge,
-            "ERR command exceeds the maximum log entry size; split it into smaller commands",
+            "ERR command exceeds the size limit; split it into smaller commands",
         ),
     ] {
         client.feed(&host, b"SET foo 1\r\n");

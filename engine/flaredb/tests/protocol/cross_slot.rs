@@ -11,6 +11,7 @@ mod limits;
 mod resend;
 mod round_trips;
 mod scripts;
+mod sizes;
 mod values;
 mod work;
 
@@ -100,8 +101,8 @@ fn a_pipeline_on_the_standalone_port_shares_log_entries() {
 
     // Reads that are too long together are repeated one at a time.
     client.raw(&mut host, &[b"SET", b"foo", &[b'x'; 1 << 20]]);
-    let replies = client.send(&mut host, "GET foo\r\n".repeat(14).as_bytes());
-    assert_eq!(replies.len(), 14 * ((1 << 20) + "$1048576\r\n\r\n".len()));
+    let replies = client.send(&mut host, "GET foo\r\n".repeat(33).as_bytes());
+    assert_eq!(replies.len(), 33 * ((1 << 20) + "$1048576\r\n\r\n".len()));
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn a_retry_that_overlaps_its_first_attempt_gets_the_same_reply() {
 }
 
 #[test]
-fn a_rename_keeps_deadlines_and_refuses_a_large_value() {
+fn a_rename_keeps_deadlines_and_refuses_a_large_value_during_an_upgrade() {
     let (mut host, mut client) = two_groups();
     let at = host.unix_ms + 900_000;
     client.text(&mut host, "HSET foo f 1 g 2");
@@ -169,6 +170,7 @@ fn a_rename_keeps_deadlines_and_refuses_a_large_value() {
     for field in [b"a", b"b", b"c", b"d"] {
         client.raw(&mut host, &[b"HSET", b"bar", field, &[b'x'; 1 << 20]]);
     }
+    host.view.note_command_version(OTHER, 13);
     assert!(client.text(&mut host, "RENAME bar foo").contains("exceed 4 MiB"));
     assert_eq!(
         [client.text(&mut host, "HLEN bar"), client.text(&mut host, "HLEN foo")],

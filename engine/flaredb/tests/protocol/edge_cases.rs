@@ -246,14 +246,14 @@ fn a_command_longer_than_anybody_waits_for_is_refused_in_words() {
     let value = vec![b'x'; 1 << 20];
     let mut bytes = Vec::new();
     let mut words: Vec<&[u8]> = vec![b"MSET"];
-    for _ in 0..8 {
+    for _ in 0..96 {
         words.extend([&b"k"[..], &value]);
     }
     put_command(&mut bytes, &words);
     let said = client.send(&mut host, &bytes);
     assert_eq!(
         show(&Reply::parse(&said).unwrap().unwrap().0),
-        "-ERR command exceeds the limit of 6291456 bytes; split it"
+        "-ERR command exceeds the limit of 100663296 bytes; split it"
     );
     assert_eq!(client.send(&mut host, b"PING\r\n"), b"+PONG\r\n");
 }
@@ -472,11 +472,11 @@ fn a_restore_that_is_sent_again_takes_effect_once() {
 fn a_restore_that_is_refused_leaves_the_key() {
     let mut host = Host::new(1);
     let mut client = host.connect();
-    let key = vec![b'k'; 100_000];
+    let key = vec![b'k'; 1 << 20];
     client.raw(&mut host, &[b"SET", &key, b"v"]);
     let empty = vec![4, 0];
-    let many_deadlines = [&[24][..], &[1; 5], &[0; 3], &[60], &[1, 0, 0].repeat(60)].concat();
-    for (hash, why) in [(empty, "payload"), (many_deadlines, "exceeds the 4 MiB log entry limit")] {
+    let many_deadlines = [&[24][..], &[1; 5], &[0; 3], &[0x40, 97], &[1, 0, 0].repeat(97)].concat();
+    for (hash, why) in [(empty, "payload"), (many_deadlines, "exceeds 96 MiB")] {
         let told = client.raw(&mut host, &[b"RESTORE", &key, b"0", &payload(&hash), b"REPLACE"]);
         assert!(String::from_utf8_lossy(&told).contains(why), "{}", told.escape_ascii());
         assert_eq!(client.raw(&mut host, &[b"GET", &key]), b"$1\r\nv\r\n");

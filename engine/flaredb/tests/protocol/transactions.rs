@@ -104,17 +104,17 @@ fn what_is_for_the_server_happens_only_where_the_transaction_does() {
 }
 
 #[test]
-fn a_transaction_never_grows_beyond_an_entry() {
+fn a_transaction_never_grows_beyond_its_limit() {
     let mut host = Host::new(1);
     let mut client = host.connect();
     client.text(&mut host, "MULTI");
     let value = vec![b'v'; 1 << 20];
     let mut refused = 0;
-    for _ in 0..10 {
+    for _ in 0..96 {
         let reply = client.raw(&mut host, &[b"SET", b"a", &value]);
-        refused += usize::from(reply.starts_with(b"-ERR transaction exceeds the 4 MiB"));
+        refused += usize::from(reply.starts_with(b"-ERR transaction exceeds 96 MiB"));
     }
-    assert!(refused >= 1, "it is told when it happens");
+    assert_eq!(refused, 1, "it is told when it happens");
     assert!(client.text(&mut host, "EXEC").starts_with("-EXECABORT"));
     assert!(host.logs[0].is_empty());
 }

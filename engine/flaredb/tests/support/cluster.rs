@@ -58,7 +58,7 @@ impl Layout {
             groups: 6,
             replicas: 3,
             snapshot_log_bytes: 64 << 10,
-            // The least that allows commands of full size. Each node zeroes four segments at first.
+            // The least that allows entries of full size. Each node zeroes four segments at first.
             segment_bytes: Some(16 << 20),
             log_sync: "dsync",
             read_leases: false,
@@ -146,7 +146,7 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Self::start`], with smaller WAL segments to zero. Commands must stay below 1 MiB.
+    /// Like [`Self::start`], with smaller WAL segments to zero.
     pub(crate) fn start_small(cluster_id: &str) -> Self {
         let mut cluster = Self::prepare(cluster_id);
         cluster.layout.segment_bytes = Some(4 << 20);

@@ -25,6 +25,7 @@ mod hostile;
 mod http;
 mod inspect;
 mod large_values;
+mod large_writes;
 mod limits;
 mod many_groups;
 mod members;

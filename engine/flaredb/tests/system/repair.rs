@@ -52,7 +52,7 @@ fn start_all(cluster: &mut Cluster, action: &str) {
 }
 
 /// Waits until both peers have stored the current incarnation of `node`.
-fn wait_until_witnessed(cluster: &Cluster, node: usize) {
+pub(crate) fn wait_until_witnessed(cluster: &Cluster, node: usize) {
     let identity = fs::read_to_string(cluster.data(node).join("NODE")).unwrap();
     let incarnation = identity.lines().find_map(|line| line.strip_prefix("incarnation ")).unwrap();
     wait_for("the peers store the incarnation", || {
@@ -69,7 +69,7 @@ fn reports(cluster: &Cluster, node: usize) -> Vec<GroupReport> {
 }
 
 /// Waits until every group has three running voters that hold all of its leader's entries.
-fn wait_until_redundant(cluster: &Cluster) {
+pub(crate) fn wait_until_redundant(cluster: &Cluster) {
     wait_for("every group has three up-to-date replicas", || {
         let all: Vec<GroupReport> = (1..=3).flat_map(|node| reports(cluster, node)).collect();
         let is_complete = |leader: &&GroupReport| {

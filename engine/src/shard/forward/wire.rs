@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_malformed_header_is_an_error() {
-        for (offset, value) in [(3, 5), (4, 0), (4, REPLY), (4, ERROR), (5, 2), (6, 0)] {
+        for (offset, value) in [(3, 9), (4, 0), (4, REPLY), (4, ERROR), (5, 2), (6, 0)] {
             let mut input = BytesMut::from(GOLDEN);
             input[offset] = value;
             assert_eq!(

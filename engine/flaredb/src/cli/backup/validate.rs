@@ -8,10 +8,10 @@ use std::time::UNIX_EPOCH;
 use super::Progress;
 use super::users::UserList;
 use crate::command::FIELD_DEADLINE_MAX;
+use crate::command::sizes::{KEY_BYTES_MAX, is_readable_entry};
 use crate::config::COMPUTED_BYTES_MAX;
 use crate::database::Database;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
-use crate::resp::parser::COMMAND_BYTES_MAX;
 
 /// The most bytes of a key that a report shows.
 const KEY_BYTES_SHOWN: usize = 1024;
@@ -131,10 +131,10 @@ impl Filter {
     fn fits(&self, key: &[u8], object: &Object) -> bool {
         let max = self.value_bytes_max;
         if !self.is_restore || self.databases.is_none() {
-            return object.longest().max(key.len()) <= max;
+            return object.longest() <= max && key.len() <= max.min(KEY_BYTES_MAX);
         }
         let fits = |value: &[u8]| value.len() <= max || is_computed(value);
-        Database::split(key).1.len() <= max
+        Database::split(key).1.len() <= max.min(KEY_BYTES_MAX)
             && match object {
                 Object::Basic(Value::String(value)) => fits(value),
                 Object::Basic(Value::Hash(fields)) => {
@@ -145,11 +145,11 @@ impl Filter {
     }
 }
 
-/// Returns whether an entry does not fit in a command, although each of its strings might.
+/// Returns whether an entry does not fit in a reply, although each of its strings might.
 fn has_oversized_entry(stream: &Stream) -> bool {
-    stream.entries().any(|(_, fields)| {
-        fields.map(|(name, value)| name.len() + value.len() + 2).sum::<usize>() > COMMAND_BYTES_MAX
-    })
+    stream
+        .entries()
+        .any(|(_, fields)| !is_readable_entry(fields.flat_map(|(name, value)| [name, value])))
 }
 
 /// Returns whether PFADD or INCRBYFLOAT may have made this value. They ignore `value_bytes_max`.

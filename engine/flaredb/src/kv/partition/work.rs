@@ -97,6 +97,10 @@ fn copies_value(command: Decoded<'_>) -> bool {
 fn weight(command: Decoded<'_>) -> usize {
     match command {
         Decoded::Collection(it) if it.id().family() == Family::HyperLogLog => it.args().len(),
+        // Only a metered transaction is rolled back at the limit on added memory.
+        Decoded::Write(Write::SetRange { offset, .. }) => {
+            1 + offset.min(GROWTH_MAX as u64) as usize / (GROWTH_MAX / 2 / UNMETERED_STEPS)
+        }
         // Removals make a later write rebuild the order of the fields.
         Decoded::Write(
             Write::AddFloat { .. } | Write::HashAddFloat { .. } | Write::HashRemove { .. },

@@ -104,6 +104,12 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
+    /// Returns an upper bound on the size of all arguments.
+    #[inline]
+    pub(crate) fn span(&self) -> usize {
+        self.places.last().map_or(0, |(_, end)| *end as usize)
+    }
+
     /// Returns the number of arguments, including the command name.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -10,6 +10,9 @@ use crate::command::{self, Once};
 use crate::resp::Args;
 use crate::spec::{ADMIN, NO_AUTH};
 
+/// Even with every byte escaped, a line is far below the output limit of a monitor.
+const LINE_BYTES_MAX: usize = 4 << 20;
+
 impl Connection {
     /// Call this for each command taken from the input while MONITOR or CLIENT REPLY is in use.
     #[cold]
@@ -40,7 +43,12 @@ impl Connection {
         for (at, word) in args.from(0).enumerate() {
             let is_secret = spec.has(NO_AUTH)
                 && (at > 0 && is_auth(0) || (at.saturating_sub(2)..at).any(is_auth));
-            put_quoted(&mut line, if is_secret { b"(redacted)" } else { word });
+            let word = if is_secret { b"(redacted)" } else { word };
+            let fits = line.len() + word.len() <= LINE_BYTES_MAX;
+            put_quoted(&mut line, if fits { word } else { b"(truncated)" });
+            if !fits {
+                break;
+            }
         }
         line.extend_from_slice(b"\r\n");
         self.server.pubsub().feed_monitors(line);

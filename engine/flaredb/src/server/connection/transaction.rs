@@ -13,9 +13,8 @@ use crate::kv::script::is_call;
 use crate::resp::{KeptArgs, Writer};
 use crate::spec::NO_QUEUE;
 
-/// The reply to a command that is executed later is taken to have so many bytes. So there are not
-/// more of them than can be executed in one go.
-const REPLY_BYTES: usize = 1 << 10;
+/// A command that runs on the connection counts as this many arguments, which bounds their number.
+const LOCAL_ARGUMENTS: usize = 1 << 10;
 /// How the state machine says OK.
 pub(super) const OK: &[u8] = b"+OK";
 
@@ -99,7 +98,10 @@ impl Connection {
                 open.database = Some(database);
             }
         }
-        let bytes = args.size() + REPLY_BYTES;
+        if let Some(transaction) = &mut self.session.transaction {
+            transaction.arguments += args.args().len().max(LOCAL_ARGUMENTS);
+        }
+        let bytes = args.size();
         self.queue_up(Queued::Command(spec, args), bytes, context);
     }
 

@@ -9,6 +9,7 @@ use crate::kv::distributed::{
     BeginOptions, BudgetCheck, CopyFlags, Delegate, Plan, ReadBudget, ReadRound, rerouted,
     take_lock_wait,
 };
+use crate::kv::entry::UNSTAGED_BYTES_MAX;
 use crate::kv::handoff::Inspect;
 use crate::kv::script::is_reserved;
 use crate::kv::{Answer, Query, WATCH_VERSION, Write, changed_reply, failure, query, routing};
@@ -333,7 +334,9 @@ impl Attempt {
             block: it.block,
         });
         let is_fast = server.has_fast_transactions();
-        let is_large = plan.may_be_large(&self.op) && server.supports_large_values(view);
+        // A request that must be staged needs that version anyway.
+        let is_large = self.op.bytes() > UNSTAGED_BYTES_MAX
+            || plan.may_be_large(&self.op) && server.supports_large_values(view);
         let options = (is_extended || is_large).then(|| BeginOptions {
             locks_early: is_fast && spans_groups && self.may_lock_early(coordinator, cluster),
             replies_early: is_fast,

@@ -148,7 +148,7 @@ fn an_unknown_outcome_reaches_every_member() {
 fn replies_over_the_limit_fail_only_their_own_command() {
     let (mut host, mut writer) = two_groups();
     writer.raw(&mut host, &[b"SET", b"{foo}long", &[b'x'; 1 << 20]]);
-    let greedy = "MULTI\r\nINCR bar\r\n".to_owned() + &"GET {foo}long\r\n".repeat(13) + "EXEC";
+    let greedy = "MULTI\r\nINCR bar\r\n".to_owned() + &"GET {foo}long\r\n".repeat(33) + "EXEC";
     let (mut worker, [mut greedy, mut other]) = shared_batch(&mut host, [&greedy, TRANSFER]);
     worker.step(&mut host);
     let refusal = replies(&mut host, &mut greedy);

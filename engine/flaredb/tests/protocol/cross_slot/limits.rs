@@ -77,7 +77,7 @@ fn a_read_only_transaction_past_a_limit_fails_as_a_whole() {
         client.raw(&mut host, &[b"SET", tag.as_bytes(), &[b'x'; MIB]]);
     }
     // The limit of one group, and that of the whole reply.
-    for (counts, limit) in [([14, 1, 0], "12 MiB"), ([11, 11, 11], "32 MiB")] {
+    for (counts, limit) in [([33, 1, 0], "32 MiB"), ([11, 11, 11], "32 MiB")] {
         let gets =
             tags.iter().zip(counts).map(|(tag, count)| format!("GET {tag}\r\n").repeat(count));
         let commands = format!("MULTI\r\n{}EXEC", String::from_iter(gets));
@@ -127,10 +127,10 @@ fn sets_that_are_too_large_to_combine_are_not_copied() {
     tags.iter().for_each(|tag| _ = client.text(&mut host, &format!("SADD {tag} a")));
     assert_eq!(client.text(&mut host, &format!("SINTERSTORE to {all}")), ":1");
     for tag in &tags {
-        client.raw(&mut host, &[b"SADD", tag.as_bytes(), &[b'x'; MIB], &[b'y'; MIB]]);
+        client.raw(&mut host, &[b"SADD", tag.as_bytes(), &[b'x'; MIB], &[b'y'; MIB], &[b'z'; MIB]]);
     }
     for command in [format!("SINTER {all}"), format!("SUNIONSTORE to {all}")] {
-        assert_refused(measure(&mut host, &mut client, &command), "4 MiB", REPLY_BYTES_MAX);
+        assert_refused(measure(&mut host, &mut client, &command), "96 MiB", REPLY_BYTES_MAX);
     }
     assert_eq!(client.text(&mut host, "SMEMBERS to"), "['a']");
 }

@@ -274,12 +274,12 @@ fn a_script_that_only_reads_sees_all_groups_at_one_time() {
 fn only_data_that_a_script_really_uses_counts_towards_its_limit() {
     let mut session = Session::new(2);
     let fill = "for i = 1, 3 do redis.call('rpush', 'a', ('x'):rep(1000):rep(1000)) end";
-    (0..5).for_each(|_| _ = session.eval(fill, "a"));
+    (0..12).for_each(|_| _ = session.eval(fill, "a"));
     session.call("SET c 1");
     let script = "return redis.call('get', 'c') or #redis.call('lrange', 'a', 0, -1)";
     assert_eq!(session.eval(script, "a b"), "'1'");
     session.call("DEL c");
-    assert!(session.eval(script, "a b").contains("uses more than 12 MiB"));
+    assert!(session.eval(script, "a b").contains("uses more than 32 MiB"));
 }
 
 #[test]
@@ -292,8 +292,6 @@ fn the_leader_runs_a_script_whose_keys_are_in_one_group() {
     assert_eq!((session.queries, session.host.logs[0].len()), (0, logged + 1));
     assert_eq!(session.call("SMEMBERS taken"), "['job4999']");
     assert_eq!(session.call("LRANGE b 0 -1"), "['job4999']");
-    let many = "for i = 1, 6000 do redis.call('set', i, i) end";
-    assert!(session.eval(many, "a").contains("10000 across slots; nothing was changed"));
     assert_eq!(session.call("DBSIZE"), ":3");
 }
 

@@ -107,15 +107,15 @@ fn a_transaction_returns_all_its_values_or_has_no_effect() {
         ("three groups, too long", all(12), "EXEC", None),
         (
             "one of two groups, too long",
-            format!("GET foo; {}; GETDEL bar", gets("bar", 12)),
+            format!("GET foo; {}; GETDEL bar", gets("bar", 33)),
             "EXEC",
             None,
         ),
         ("groups and a session", all(1), "ONCE EXEC", Some(3)),
         ("groups and a session, too long", all(2), "ONCE EXEC", None),
-        ("a copied key, too long", format!("COPY bar new; {}", gets("new", 13)), "EXEC", None),
+        ("a copied key, too long", format!("COPY bar new; {}", gets("new", 34)), "EXEC", None),
         ("beside a script", format!("{script}; {}", gets("bar", 6)), "EXEC", Some(6)),
-        ("beside a script, too long", format!("{script}; {}", gets("bar", 13)), "EXEC", None),
+        ("beside a script, too long", format!("{script}; {}", gets("bar", 34)), "EXEC", None),
         ("a script's slot, too long", format!("EVAL return(1) 1 bar; {mget}"), "EXEC", None),
     ] {
         let setup = ["bar", "c", "foo"].map(|key| format!("SETRANGE {key} 999999 v")).join("; ");
@@ -146,7 +146,12 @@ fn a_pop_returns_all_its_elements_or_has_no_effect() {
         ("zset", "ONCE ZPOPMIN foo 5", None),
         ("zset", "ONCE ZMPOP 2 bar foo MIN COUNT 5", None),
         ("list", "MULTI; LMPOP 3 bar foo list{foo} LEFT COUNT 5; GET c; EXEC", Some(5)),
-        ("list", "MULTI; LRANGE foo 0 4; LRANGE foo 0 4; DEL c; LPOP foo 5; EXEC", None),
+        (
+            "list",
+            "MULTI; LRANGE foo 0 4; LRANGE foo 0 4; LRANGE foo 0 4; \
+             LRANGE foo 0 4; LRANGE foo 0 4; LRANGE foo 0 4; DEL c; LPOP foo 5; EXEC",
+            None,
+        ),
         (
             "list",
             &format!("LTRIM foo 0 0; MULTI; LMOVE foo bar LEFT LEFT; {peeks}; ONCE EXEC"),

@@ -179,7 +179,7 @@ fn backups_load_in_the_servers_that_they_name() {
 #[test]
 fn a_value_over_the_limit_gets_an_error_and_keeps_its_connection() {
     let site = Site::new();
-    let _node = site.start(flaredb(), "");
+    let _node = site.start(flaredb(), "value_bytes_max = 1048576");
     let (mut client, fits) = (site.connect(), "v".repeat(1 << 20));
     // The second is larger than a connection's input buffer may grow.
     for over in [format!("{fits}v"), fits.repeat(20)] {

@@ -20,7 +20,7 @@ const STREAM: &str = "XINFO STREAM k FULL COUNT 0";
 /// | `VALUE` | An argument of the greatest length, or else of a random one |
 /// | `LAST`, `BIT` | The offset of the last byte or bit of the longest string |
 /// | `MANY` | 200 distinct numbers. The command is repeated with others |
-/// | `FILL2`, `FILL4` | That many arguments, with as many bytes as the node accepts |
+/// | `FILL2`, `FILL4` | That many arguments, of the greatest length with which they can be read together |
 /// | `ID` | The highest stream ID |
 const CASES: &[(&str, &str)] = &[
     ("SET k VALUE", "GET k"),
@@ -52,38 +52,32 @@ struct Generator {
 }
 
 impl Generator {
-    fn longest(&self) -> usize {
-        self.value_max.min(self.entry_max - 512)
+    fn longest_name(&self) -> usize {
+        self.value_max.min(3 * MIB)
     }
 
-    fn expand(&mut self, word: &str, round: usize, fill: usize) -> Vec<String> {
+    fn expand(&mut self, word: &str, round: usize) -> Vec<String> {
         let number = |n| format!("{}", 1_000_000_000_000 + 200 * round + n);
         vec![match word {
-            "VALUE" if self.rng.below(4) > 0 => "v".repeat(self.longest()),
-            "VALUE" => "v".repeat(self.rng.below(self.longest() as u64) as usize),
+            "VALUE" if self.rng.below(4) > 0 => "v".repeat(self.value_max),
+            "VALUE" => "v".repeat(self.rng.below(self.value_max as u64) as usize),
             "LAST" => (self.value_max - 1).to_string(),
             "BIT" => (8 * self.value_max - 1).to_string(),
             "ID" => format!("{0}-{0}", u64::MAX),
             "MANY" => return (0..200).map(number).collect(),
             "FILL2" | "FILL4" => {
                 let count = word[4..].parse().unwrap();
-                let part = |n: usize| "v".repeat(self.value_max.min((fill + n) / count));
-                return (0..count).map(part).collect();
+                return vec!["v".repeat(self.value_max.min((28 * MIB - 100) / count)); count];
             }
             word => word.to_owned(),
         }]
     }
 
     fn write(&mut self, client: &mut Connection, line: &str) {
-        let most = self.entry_max;
         for round in 0..if line.contains("MANY") { 7 } else { 1 } {
-            let mut reply = Reply::Nil;
-            let is_accepted = (0..8).any(|step| {
-                let words = line.split(' ').flat_map(|it| self.expand(it, round, most - 72 * step));
-                reply = call(client, &Vec::from_iter(words));
-                !matches!(reply, Reply::Error(_))
-            });
-            assert!(is_accepted, "{line}: {reply:?}");
+            let words = Vec::from_iter(line.split(' ').flat_map(|it| self.expand(it, round)));
+            let reply = call(client, &words);
+            assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
         }
     }
 
@@ -97,11 +91,10 @@ impl Generator {
         }
         let mut key = format!("{case}{}", self.rng.pick(&["", "{", "{}", "{tag}", "\r\n\0"]));
         if self.rng.below(3) == 0 {
-            key += &"k".repeat(self.longest() - key.len());
+            key += &"k".repeat(self.longest_name() - key.len());
         }
         assert_eq!(client.call(&["RENAME", "k", &key]).unwrap(), text("OK"));
-        let mut expand =
-            |word| if word == "k" { vec![key.clone()] } else { self.expand(word, 6, 0) };
+        let mut expand = |word| if word == "k" { vec![key.clone()] } else { self.expand(word, 6) };
         let lines = [&select, "PEXPIRETIME k", "DBSIZE"].into_iter().chain(reads.split("; "));
         lines.map(|line| line.split(' ').flat_map(&mut expand).collect()).collect()
     }
@@ -166,7 +159,7 @@ fn cases_with(part: &str) -> impl Iterator<Item = usize> {
 
 #[test]
 fn the_default_limits_survive_a_backup() {
-    round_trip(MIB, 4 * MIB, cases_with("FILL4"));
+    round_trip(16 * MIB, 4 * MIB, cases_with("FILL4"));
 }
 
 #[test]
@@ -176,7 +169,8 @@ fn the_lowest_value_limit_survives_a_backup() {
 
 #[test]
 fn the_highest_value_limit_survives_a_backup() {
-    round_trip(3 * MIB, 4 * MIB, cases_with("FILL2"));
+    // The reads of other types would exceed the reply limit.
+    round_trip(64 * MIB, 4 * MIB, 1..2);
 }
 
 #[test]

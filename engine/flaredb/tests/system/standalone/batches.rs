@@ -97,7 +97,7 @@ fn clients_that_close_or_ask_for_too_much_do_not_fail_the_others() {
     let request = lines.join("\r\n") + "\r\n";
     connect(addr).call(&["SET", &keys[2], &"x".repeat(1 << 20)]).unwrap();
     let mut greedy = lines.clone();
-    greedy.splice(1..1, vec![format!("GET {}", keys[2]); 13]);
+    greedy.splice(1..1, vec![format!("GET {}", keys[2]); 34]);
     let disturb = || {
         // Closing with unread replies resets the connection.
         for _ in 0..10 {

@@ -6,7 +6,7 @@ use crate::support::cluster::Cluster;
 use crate::support::resp::Reply;
 
 const KEYS_MAX: u64 = 100_000;
-/// Five values of this size exceed the 4 MiB limit, and four do not.
+/// Five values of this size exceed a log entry.
 const VALUE_BYTES: usize = 900 << 10;
 
 #[test]
@@ -36,22 +36,12 @@ fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
     let (many, long) = (keys("key", KEYS_MAX + 1), "v".repeat(VALUE_BYTES));
     let few = &many[..5];
     assert_eq!(client.retry(&Request::set_all("MSET", few, "old")), ok());
-    // It is in another group than the first key.
-    for field in few {
-        client.retry(&Request::command(["HSET", "large", field, &long])).integer();
-    }
 
     let set = |key: &String, value: &str| Request::command(["SET", key, value]);
-    let rename = Request::command(["RENAME", "large", &few[0]]);
     let requests = [
         ("MSET of too many keys", Request::set_all("MSET", &many, "new")),
         ("DEL of too many keys", Request::on_keys("DEL", &many)),
         ("MULTI of too many keys", Request::multi(many.iter().map(|key| set(key, "new")))),
-        ("MSET of too many bytes", Request::set_all("MSET", few, &long)),
-        ("MULTI of too many bytes", Request::multi(few.iter().map(|key| set(key, &long)))),
-        ("COPY of too many bytes", Request::command(["COPY", "large", &few[0], "REPLACE"])),
-        ("RENAME of too many bytes", rename.clone()),
-        ("MULTI with such a RENAME", Request::multi([set(&few[1], "new"), rename])),
     ];
     for (name, request) in requests {
         let reply = client.retry(&request);
@@ -60,11 +50,10 @@ fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
         client.disconnect();
         let values = client.retry(&Request::on_keys("MGET", few));
         assert!(values.list().iter().all(|value| value.text() == "old"), "{name} wrote a key");
-        assert_eq!(client.retry(&Request::command(["HLEN", "large"])).integer(), 5, "{name}");
-        assert_eq!(client.retry(&Request::command(["DBSIZE"])).integer(), 6, "{name}");
+        assert_eq!(client.retry(&Request::command(["DBSIZE"])).integer(), 5, "{name}");
     }
 
-    assert_eq!(client.retry(&Request::set_all("MSET", &few[1..], &long)), ok());
+    assert_eq!(client.retry(&Request::set_all("MSET", few, &long)), ok());
     assert_eq!(client.retry(&Request::set_all("MSET", &many[1..], "new")), ok());
     assert_eq!(client.retry(&Request::on_keys("EXISTS", &many[1..])).integer(), KEYS_MAX as i64);
     assert_no_locks(&cluster);

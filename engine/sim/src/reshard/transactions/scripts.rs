@@ -55,8 +55,8 @@ impl Form {
                 }
             }
             Self::AfterAbort => {
-                // This reply exceeds the entry size limit.
-                let source = format!("local _ = {body} return ('x'):rep(200):rep(100)");
+                // This string exceeds the memory limit.
+                let source = format!("local _ = {body} return ('x'):rep(2^30)");
                 all = vec![eval(&source, &keys, names), whole];
             }
         }

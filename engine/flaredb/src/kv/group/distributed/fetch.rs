@@ -3,6 +3,7 @@
 use super::plan::Plan;
 use crate::kv::format::codec::Reader;
 use crate::kv::partition::Partition;
+use crate::kv::partition::image::image_fields;
 use crate::kv::storage::time::STEP_MS;
 
 /// One fetched key.
@@ -11,6 +12,7 @@ struct Original<'a> {
     key: &'a [u8],
     /// Converts the dates of its owner to those of the coordinator.
     shift: i64,
+    /// `None` in a large transaction, which stores exactly the keys that it has written.
     image: Option<Vec<u8>>,
 }
 
@@ -38,14 +40,18 @@ impl<'a> Fetched<'a> {
             earliest = earliest.min(date.saturating_add_signed(shift));
             fetched.push((*key, shift, image));
         }
+        if fetched.iter().map(|it| image_fields(it.2)).sum::<usize>() > plan.sizes.fetched_fields {
+            return None;
+        }
         let mut scratch = Partition::scratch(own.descriptor.seed, earliest);
         scratch.record_events_like(own);
         let originals = fetched.into_iter().map(|(key, shift, image)| {
             scratch.store_image(key, image, shift);
-            Original { key, shift, image: scratch.image(key, earliest, -shift, usize::MAX) }
+            let image = || scratch.image(key, earliest, -shift, usize::MAX);
+            Original { key, shift, image: (!plan.options.is_large).then(image).flatten() }
         });
         let originals = originals.collect();
-        if plan.flags.stores_equal() {
+        if plan.flags.stores_equal() || plan.options.is_large {
             scratch.table.begin_journal();
         }
         Some(Self { originals, scratch })
@@ -59,6 +65,9 @@ impl<'a> Fetched<'a> {
     pub(super) fn changes(&mut self) -> impl Iterator<Item = (&'a [u8], Vec<u8>)> {
         let (written, scratch) = (self.scratch.table.end_journal(), &self.scratch);
         self.originals.iter().filter_map(move |Original { key, shift, image }| {
+            if image.is_none() && !written.contains(key) {
+                return None;
+            }
             let new = scratch.image(key, scratch.clock.now, -shift, usize::MAX);
             Some((*key, new.filter(|new| written.contains(key) || Some(new) != image.as_ref())?))
         })

@@ -16,6 +16,8 @@ pub(super) const LARGE: u8 = 0x89;
 pub(super) struct Limits {
     /// All fetched values.
     pub(super) fetched_bytes: usize,
+    /// Their hash fields, each of which takes time to store.
+    pub(super) fetched_fields: usize,
     /// The answers of one group. The rest of a message is for the errors that replace further ones.
     pub(super) result_bytes: usize,
     /// The work of one group.
@@ -37,6 +39,7 @@ pub(super) struct Errors {
 impl Limits {
     pub(super) const PLAIN: Self = Self {
         fetched_bytes: 4 << 20,
+        fetched_fields: usize::MAX,
         result_bytes: 12 << 20,
         work_bytes: Transactions::PAYLOAD_BYTES_MAX,
         growth_bytes: GROWTH_MAX,
@@ -51,12 +54,13 @@ impl Limits {
     };
     pub(super) const LARGE: Self = Self {
         fetched_bytes: 96 << 20,
+        fetched_fields: 1_000_000,
         result_bytes: ANSWER_BYTES_MAX,
         work_bytes: Transactions::LARGE_PAYLOAD_BYTES_MAX,
         growth_bytes: GROWTH_MAX,
         errors: &Errors {
-            fetched_too_much: "ERR the values that move between slots exceed 96 MiB; nothing was \
-                               changed. Give the keys one hash tag",
+            fetched_too_much: "ERR the values that move between slots exceed 96 MiB or 1000000 \
+                               hash fields; nothing was changed. Give the keys one hash tag",
             read_too_long: "ERR the replies would exceed 32 MiB; read fewer keys at once",
             group_too_long: TRANSACTION_TOO_LONG,
         },

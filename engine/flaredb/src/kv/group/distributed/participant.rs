@@ -220,7 +220,10 @@ impl Data<'_> {
             let now = partition.clock.now;
             if [FETCH_PRESENCE, FETCH_VALUE].contains(&version) {
                 let room = limits.sizes().fetched_bytes.saturating_sub(vote.len());
+                let hash = partition.live_record(key).filter(|it| it.kind().is_none());
+                let fields = hash.and_then(|it| it.head()).map_or(0, |head| head.fields as usize);
                 let image = match version {
+                    FETCH_VALUE if fields > limits.sizes().fetched_fields => None,
                     FETCH_VALUE => partition.image(key, now, 0, room),
                     _ => Some(partition.placeholder(key)),
                 };

@@ -118,9 +118,13 @@ fn scripts_past_a_limit_have_no_effect_and_cause_no_election() {
     };
     let before = terms();
     assert_eq!(before.len(), 3);
+    for node in 1..=3 {
+        let reply = ask(cluster.client(node), &["CONFIG", "SET", "script-time-limit", "200"]);
+        assert_eq!(reply.unwrap().text(), "OK");
+    }
     let endless = "while true do end";
     let hungry = "local t = {} while true do t[#t + 1] = ('x'):rep(1e3):rep(1e3) .. #t end";
-    let wordy = "for i = 1, 9 do redis.call('set', 'a', ('x'):rep(1e3):rep(1e3)) end";
+    let wordy = "for i = 1, 101 do redis.call('set', 'a', ('x'):rep(1e3):rep(1e3)) end";
     // In all, they take several election timeouts on one leader and on one client's node.
     let scripts = [[("1 a", endless); 7], [("2 a b", endless); 7]].concat();
     thread::scope(|scope| {
@@ -133,6 +137,11 @@ fn scripts_past_a_limit_have_no_effect_and_cause_no_election() {
             });
         }
     });
+    for node in 1..=3 {
+        ask(cluster.client(node), &["CONFIG", "SET", "script-time-limit", "3000"]).unwrap();
+    }
+    let reply = run(&mut connect(cluster.standalone_addr(1)), "EVAL _ 1 a", endless);
+    assert_has(&reply, "time limit of 3000 ms");
     assert_eq!(call(&mut connect(cluster.standalone_addr(2)), "EXISTS a"), "0");
     assert_eq!(terms(), before);
 }
