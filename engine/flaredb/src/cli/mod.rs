@@ -151,6 +151,7 @@ Examples:
   flaredb import --from redis://old:6379               Copy the keys and follow changes
   flaredb import --from redis://old:6379 --cut-over    Verify and finish, once writes have stopped
   flaredb import --from redis://old:6379 --cut-over --pause-source 5m
+  flaredb import --from redis://old:6379 --cut-over --scan
 
 Environment:
   IMPORT_SOURCE_USER      User on the source, unless the URL has one

@@ -4,7 +4,7 @@ use std::io;
 
 use super::checksum::Checksum;
 use super::reader::Reader;
-use super::writer::Writer;
+use super::writer::{FieldTtl, Writer};
 use super::{Object, Value, checksum, opcode};
 
 /// The checksum and the version.
@@ -43,6 +43,30 @@ pub fn payload(write: impl FnOnce(&mut Writer<Vec<u8>>) -> io::Result<()>) -> io
     payload.extend_from_slice(&version.to_le_bytes());
     payload.extend_from_slice(&checksum_of(&payload).to_le_bytes());
     Ok(payload)
+}
+
+impl<W: io::Write> Writer<W> {
+    /// Starts a file for the payloads of the server that has sent `sample`. Redis and Valkey give
+    /// some type numbers different meanings.
+    pub(crate) fn for_payloads_like(out: W, sample: &[u8]) -> io::Result<Self> {
+        let end = sample.last_chunk::<END_BYTES>();
+        let is_valkey = end.is_some_and(|end| u16::from_le_bytes([end[0], end[1]]) >= VALKEY);
+        Self::with_field_ttl(out, 0, if is_valkey { FieldTtl::Valkey } else { FieldTtl::Redis })
+    }
+
+    /// Writes a key with the value of a DUMP payload, without decoding that.
+    pub(crate) fn payload(
+        &mut self,
+        key: &[u8],
+        payload: &[u8],
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
+        let Some(([code, value @ ..], _)) = payload.split_last_chunk::<END_BYTES>() else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "truncated DUMP payload"));
+        };
+        self.put_key(*code, key, deadline)?;
+        self.put(value)
+    }
 }
 
 /// A type whose payload is a count and that many elements.

@@ -310,7 +310,12 @@ impl<W: Write> Writer<W> {
         if left == 0 { Ok(()) } else { Err(miscounted()) }
     }
 
-    fn put_key(&mut self, code: u8, key: &[u8], deadline: Option<u64>) -> io::Result<()> {
+    pub(super) fn put_key(
+        &mut self,
+        code: u8,
+        key: &[u8],
+        deadline: Option<u64>,
+    ) -> io::Result<()> {
         let (database, key) = Database::split(key);
         if std::mem::replace(&mut self.database, database) != database {
             self.put(&[opcode::DATABASE])?;

@@ -5,14 +5,15 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Mutex;
-use std::time::UNIX_EPOCH;
 
 use super::batch::{self, Step};
 use super::checkpoint::{Checkpoint, KEY, Position, Stage};
 use super::commands::{BATCH_BYTES, Commands, create, describe, quote};
 use super::commit::{Committer, Outcome, Store};
+use super::ending::local_ms;
 use super::error::{ImportError, Result, at_path};
 use super::expiry::postpone_entry;
+use super::restoration::Postponed;
 use super::rewrite::{Action, Rewriter};
 use super::spool::{Snapshot, Spool};
 use super::writer::Writer;
@@ -34,13 +35,22 @@ pub(super) struct Applier<S> {
     /// The commands that clients of the source have caused, plus snapshots, which may hide some.
     client_writes: usize,
     warnings: HashSet<String>,
+    postponed: Option<Postponed>,
 }
 
 impl<S: Store> Applier<S> {
     /// The committer must have claimed the checkpoint.
     pub(super) fn new(committer: Committer<S>, filter: Filter, skip_unsupported: bool) -> Self {
         let warnings = HashSet::new();
-        Self { committer, filter, skip_unsupported, commands: 0, client_writes: 0, warnings }
+        Self {
+            committer,
+            filter,
+            skip_unsupported,
+            commands: 0,
+            client_writes: 0,
+            warnings,
+            postponed: None,
+        }
     }
 
     pub(super) fn checkpoint(&self) -> &Checkpoint {
@@ -63,6 +73,17 @@ impl<S: Store> Applier<S> {
         self.client_writes
     }
 
+    /// Keeps `postponed` up to date while the stream is applied.
+    pub(super) fn track(&mut self, postponed: Postponed) {
+        self.postponed = Some(postponed);
+    }
+
+    /// Ends the tracking. Returns `None` if the target must be compared again, because a snapshot
+    /// has been loaded, or a command may have failed.
+    pub(super) fn take_tracked(&mut self) -> Option<Postponed> {
+        self.postponed.take()
+    }
+
     /// Loads the spool's snapshot if the shard needs it, or else applies one batch that ends at or
     /// before the offset `until`. Returns whether there was anything to do.
     pub(super) fn step(&mut self, shard: usize, spool: &Mutex<Spool>, until: u64) -> Result<bool> {
@@ -78,6 +99,7 @@ impl<S: Store> Applier<S> {
                     let files = [open(&path)?, open(&path)?];
                     drop(spool);
                     self.client_writes += 1;
+                    self.postponed = None;
                     return self.load(shard, &snapshot, files).map(|()| true);
                 }
             };
@@ -86,8 +108,7 @@ impl<S: Store> Applier<S> {
             let input = spool.read(offset, window.min(until.saturating_sub(offset)))?;
             let history = spool.end().unwrap_or_else(|| position.clone());
             drop(spool);
-            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-            let rewriter = Rewriter::new(self.filter, self.checkpoint().slots(shard), now_ms);
+            let rewriter = Rewriter::new(self.filter, self.checkpoint().slots(shard), local_ms());
             let steps = batch::parse(&input, (offset, db), &rewriter)?;
             if !steps.is_empty() {
                 self.client_writes += steps.iter().filter(|step| step.is_client_write()).count();
@@ -127,13 +148,13 @@ impl<S: Store> Applier<S> {
     ) -> Result<()> {
         let (total, number) = (self.validate(first)?, snapshot.number());
         let slots = self.checkpoint().slots(shard).clone();
-        let loaded = match *self.checkpoint().stage(shard) {
-            Stage::Loading { snapshot, keys } if snapshot == number => keys,
-            Stage::Empty => 0,
+        let (loaded, is_resumed) = match *self.checkpoint().stage(shard) {
+            Stage::Loading { snapshot, keys } if snapshot == number => (keys, true),
+            Stage::Empty => (0, false),
             _ => {
                 eprintln!("slots {slots}: deleting the keys from before the snapshot");
                 self.committer.update(|checkpoint| checkpoint.set_stage(shard, Stage::Stale))?;
-                self.clear(shard, Database::ALL).map(|()| 0)?
+                self.clear(shard, Database::ALL).map(|()| (0, false))?
             }
         };
         eprintln!("slots {slots}: loading a snapshot of {total} keys, from key {loaded}");
@@ -148,12 +169,21 @@ impl<S: Store> Applier<S> {
                 eprintln!("{line}");
                 skipped += 1;
             }
+            let status = || format!("slots {slots}: loaded {keys} of {total} keys");
             if is_accepted && keys >= loaded && slots.contains(slot_of(&entry.key)) {
                 postpone_entry(&mut entry);
                 writer.set_stage(shard, Stage::Loading { snapshot: number, keys });
-                create(&entry, keys == loaded, |words| writer.add(words))?;
+                let mut bytes = 0;
+                create(&entry, is_resumed, |words| {
+                    if bytes > BATCH_BYTES {
+                        let key = || quote(&entry.key);
+                        progress.print(|| format!("{}, and {bytes} bytes of {}", status(), key()));
+                    }
+                    bytes += words[2..].iter().map(|word| word.len()).sum::<usize>();
+                    writer.add(words)
+                })?;
             }
-            progress.print(|| format!("slots {slots}: loaded {keys} of {total} keys"));
+            progress.print(status);
         }
         let (position, db) = (snapshot.position().clone(), reader.stream_db());
         writer.set_stage(shard, Stage::Following { position, db });
@@ -202,6 +232,7 @@ impl<S: Store> Applier<S> {
             checkpoint.set_stage(shard, Stage::Following { position: history.at(offset), db });
             checkpoint.add_skipped(skipped);
         };
+        let lost_replies = self.committer.lost_replies();
         let (errors, is_applied) =
             match self.committer.commit(&commands, |it| advance(it, skipped.len()))? {
                 Outcome::Applied(errors) => (errors, true),
@@ -210,6 +241,10 @@ impl<S: Store> Applier<S> {
                 }
                 Outcome::Refused(why) => (vec![(0, why)], false),
             };
+        self.postponed.iter_mut().for_each(|postponed| postponed.observe(&commands));
+        if errors.len() + skipped.len() > 0 || self.committer.lost_replies() > lost_replies {
+            self.postponed = None;
+        }
         self.commands += if is_applied { commands.count() } else { 0 };
         skipped.into_iter().for_each(|why| self.warn(why));
         let all = if errors.is_empty() { Vec::new() } else { Vec::from_iter(commands.iter()) };

@@ -3,10 +3,22 @@
 use serde::{Deserialize, Serialize};
 
 use super::error::{ImportError, Result};
-use crate::slots::SlotSet;
+use crate::slots::{SLOTS, SlotSet, slot_of};
 
-/// The only key that an import adds to the target.
+/// The key of the checkpoint.
 pub(super) const KEY: &[u8] = b"__flaredb_import__";
+/// The keys of the workers, each in that worker's slots. A later run must know them to fence them.
+pub(super) const WORKER_KEYS: [&[u8]; 4] = [
+    b"__flaredb_import__:1",
+    b"__flaredb_import__:0",
+    b"__flaredb_import__:3",
+    b"__flaredb_import__:2",
+];
+
+/// Returns the worker for a key. Each has a range of slots, so that it writes to few groups.
+pub(super) fn worker_of(key: &[u8]) -> usize {
+    usize::from(slot_of(key)) * WORKER_KEYS.len() / usize::from(SLOTS)
+}
 
 /// A prefix of a replication stream: its replication ID and its length.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +54,7 @@ pub(super) enum Stage {
     Empty,
     /// Keys that must be deleted before a snapshot is loaded.
     Stale,
-    /// The first `keys` keys of a spooled snapshot, and perhaps a part of the next.
+    /// The first `keys` keys of a spooled snapshot, and perhaps parts of later ones.
     Loading { snapshot: u64, keys: usize },
     /// The result of the stream up to `position`, where it has selected the database `db`.
     Following { position: Position, db: u64 },
@@ -59,12 +71,44 @@ pub(super) struct Checkpoint {
     skipped: u64,
     /// Whether the source is no longer followed, and expiry times are being restored.
     is_finishing: bool,
+    /// Whether the workers' keys exist.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_workers: bool,
+    /// A lower bound on the expiry times that have been restored early, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_expiry: Option<u64>,
 }
 
 impl Checkpoint {
     /// Returns a copy that `owner` writes `steps` versions later.
     pub(super) fn successor(&self, owner: u64, steps: u64) -> Self {
         Self { version: (owner, self.version.1 + steps), ..self.clone() }
+    }
+
+    /// Returns the first value of a worker's key. Its successors are no other checkpoint's.
+    pub(super) fn for_worker(&self) -> Self {
+        Self { version: (self.version.0, self.version.1 << 16), ..Self::default() }
+    }
+
+    pub(super) fn has_workers(&self) -> bool {
+        self.has_workers
+    }
+
+    pub(super) fn set_workers(&mut self, exist: bool) {
+        self.has_workers = exist;
+    }
+
+    pub(super) fn first_expiry(&self) -> Option<u64> {
+        self.first_expiry
+    }
+
+    pub(super) fn set_first_expiry(&mut self, at: Option<u64>) {
+        self.first_expiry = at;
+    }
+
+    /// Returns whether the target may have expired a key by itself.
+    pub(super) fn may_have_expired(&self, now_ms: u64) -> bool {
+        self.first_expiry.is_some_and(|at| at <= now_ms)
     }
 
     /// Returns the run that wrote it.
@@ -137,5 +181,18 @@ impl Checkpoint {
 
     pub(super) fn begin_finishing(&mut self) {
         self.is_finishing = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_format_is_kept() {
+        let json = r#"{"version":[7,2],"database":0,"shards":[],"skipped":1,"is_finishing":false}"#;
+        let checkpoint: Checkpoint = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&checkpoint).unwrap(), json);
+        assert_eq!(WORKER_KEYS.map(worker_of), [0, 1, 2, 3]);
     }
 }

@@ -7,7 +7,7 @@ use crate::resp::{ReadError, Reader, Token};
 
 /// The usual limits of a transaction, which bound the time for which it holds its locks.
 pub(super) const BATCH_BYTES: usize = 512 << 10;
-pub(super) const BATCH_COMMANDS: usize = if cfg!(test) { 8 } else { 2048 };
+pub(super) const BATCH_COMMANDS: usize = if cfg!(test) { 8 } else { 8192 };
 /// The most bytes of a key or a command name that a message shows.
 const BYTES_SHOWN: usize = 1024;
 
@@ -89,10 +89,14 @@ pub(super) fn quote(word: &[u8]) -> String {
     }
 }
 
+pub(super) fn first_key<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
+    let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
+    words.get(if is("xgroup") || is("bitop") || is("msetex") { 2 } else { 1 }).copied()
+}
+
 /// Names a command and its first key, without showing a value.
 pub(super) fn describe(words: &[&[u8]]) -> String {
     let name = words[0][..words[0].len().min(BYTES_SHOWN)].to_ascii_uppercase();
-    let key_at = if matches!(&name[..], b"XGROUP" | b"BITOP" | b"MSETEX") { 2 } else { 1 };
-    let key = words.get(key_at).map(|key| format!(" {}", quote(key)));
+    let key = first_key(words).map(|key| format!(" {}", quote(key)));
     format!("{}{}", name.escape_ascii(), key.unwrap_or_default())
 }

@@ -1,31 +1,41 @@
 //! Ends an import after comparing a new snapshot of each shard with a backup of the target.
 //!
 //! The streams are applied exactly up to the snapshots' offsets, so both sides must be identical,
-//! including keys that are about to expire.
+//! including keys that are about to expire. If the import pauses the source, it compares first.
+//! Only if a later write may have gone wrong does it compare again during the pause.
 
 use std::collections::BTreeMap;
-use std::{fs, thread};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::apply::{omission, open};
-use super::checkpoint::{Checkpoint, Position};
+use super::checkpoint::Position;
 use super::commands::{create, quote};
-use super::commit::Committer;
 use super::compare::Comparison;
-use super::error::{ImportError, Result, at_path};
-use super::expiry::{original, postpone_entry};
+use super::ending::{TargetClock, finish, revert, saved_keys, saved_times};
+use super::error::{ImportError, Result};
+use super::expiry::{postpone_entry, unexpired};
 use super::follow::Follower;
 use super::link::fetch_snapshot;
 use super::pause::Pause;
+use super::restoration::{Expiry, Postponed};
 use super::state_dir::StateDir;
-use super::target::Target;
 use super::writer::Writer;
 use super::{ImportOptions, users};
 use crate::cli::backup::{Destination, Filter};
-use crate::database::Database;
-use crate::rdb::{Object, ObjectEntry, Reader, Value};
+use crate::rdb::{ObjectEntry, Reader};
 use crate::slots::{SlotSet, slot_of};
 
 const MIGRATING: &str = "slots are moving in the source; run it again when they have stopped";
+/// A time is restored before the pause if it is this far away, plus some rounds like the last.
+const HORIZON: Duration = Duration::from_secs(10);
+const HORIZON_ROUNDS: u32 = 5;
+
+/// Where to find the expiry times that are still postponed.
+enum Times {
+    InBackup,
+    Read(Vec<Expiry>),
+}
 
 pub(super) struct CutOver<'a, 'f> {
     follower: &'a mut Follower<'f>,
@@ -55,26 +65,35 @@ impl<'a, 'f> CutOver<'a, 'f> {
         let mut pause = self.options.pause_source.map(prepare).transpose()?;
         // The second round applies the writes that arrived during a long first one.
         self.follower.catch_up().and_then(|()| self.follower.catch_up())?;
-        let result = pause.iter_mut().try_for_each(Pause::begin).and_then(|()| {
-            self.verify()?;
+        let result = self.synchronize(pause.as_mut()).and_then(|times| {
             // The users and the expiry times get a whole pause of their own.
             pause.iter_mut().try_for_each(Pause::renew)?;
             if self.options.skip_users {
-                Ok(None)
+                Ok((times, None))
             } else {
-                users::copy(&source, self.destination, self.dir)
+                Ok((times, users::copy(&source, self.destination, self.dir)?))
             }
         });
-        let skipped_users = result.inspect_err(|_| pause.iter().for_each(Pause::cancel))?;
+        let (times, skipped_users) = result.inspect_err(|error| {
+            pause.iter().for_each(Pause::cancel);
+            // Otherwise, or if this fails, the next run does it.
+            if !matches!(error, ImportError::Timeout { .. }) {
+                let _ = revert(self.follower.applier().committer(), self.destination, self.dir);
+            }
+        })?;
         self.skipped.iter().for_each(|line| println!("{line}"));
-        finish(self.follower.stop(), self.dir)?;
-        let Ok(pause_left) = pause.map(|pause| pause.check()).transpose() else {
+        match times {
+            Times::InBackup => finish(self.follower.stop(), saved_times(self.dir)?)?,
+            Times::Read(times) => finish(self.follower.stop(), times.into_iter().map(Ok))?,
+        }
+        let Ok(pause_left) = pause.as_ref().map(Pause::check).transpose() else {
             users::roll_back(self.destination, self.dir)?;
             self.dir.remove()?;
             return Err(ImportError::Unverified("the pause ran out or the source failed"));
         };
         self.dir.remove()?;
-        if let Some(left) = pause_left {
+        if let Some((pause, left)) = pause.zip(pause_left) {
+            println!("the cut-over took {} ms of the pause", pause.elapsed().as_millis());
             println!("the source stays paused for another {} s", left.as_secs());
         }
         let counts = [(self.skipped.len() as u64, "keys"), (skipped_users.unwrap_or(0), "users")];
@@ -84,7 +103,90 @@ impl<'a, 'f> CutOver<'a, 'f> {
     }
 
     /// Succeeds if the target is equal to the source, and no client has written to that since.
-    fn verify(&mut self) -> Result<()> {
+    fn synchronize(&mut self, pause: Option<&mut Pause<'_>>) -> Result<Times> {
+        if let Some(pause) = pause {
+            if !self.options.scan {
+                if let Some(times) = self.verify_then_pause(pause)? {
+                    return Ok(times);
+                }
+                pause.cancel();
+                eprintln!("keys may differ since the comparison; repeating it during the pause");
+                revert(self.follower.applier().committer(), self.destination, self.dir)?;
+                self.follower.catch_up().and_then(|()| self.follower.catch_up())?;
+            }
+            pause.begin()?;
+        }
+        let positions = self.verify()?;
+        self.check_unchanged(&positions).map(|()| Times::InBackup)
+    }
+
+    /// Returns `None` if a write may have failed or a key may have expired after the comparison.
+    fn verify_then_pause(&mut self, pause: &mut Pause<'_>) -> Result<Option<Times>> {
+        let started = Instant::now();
+        self.verify()?;
+        let clock = TargetClock::read(self.destination);
+        let Some(postponed) = self.restore_early(started.elapsed(), &clock)? else {
+            return Ok(None);
+        };
+        pause.begin()?;
+        let Some(postponed) = self.catch_up(postponed, &clock)? else { return Ok(None) };
+        let source = self.follower.source();
+        let ends: Result<Vec<_>> = self.shards.iter().map(|it| source.position(it)).collect();
+        let times = match postponed.read_all(self.follower.applier().committer()) {
+            Err(ImportError::Refused(why)) => {
+                eprintln!("FlareDB refused {why}; reading the expiry times from a backup");
+                self.destination.save(&self.dir.target_snapshot()).map(|()| Times::InBackup)?
+            }
+            times => Times::Read(times?),
+        };
+        self.check_unchanged(&ends?).map(|()| Some(times))
+    }
+
+    /// Restores distant expiry times and catches up, in rounds, until those stop getting shorter.
+    fn restore_early(
+        &mut self,
+        comparison: Duration,
+        clock: &TargetClock,
+    ) -> Result<Option<Postponed>> {
+        eprintln!("restoring distant expiry times before the pause");
+        let horizon = |round: Duration| {
+            clock.now_ms() + (HORIZON + HORIZON_ROUNDS * round).as_millis() as u64
+        };
+        let (mut postponed, mut started) = (Postponed::default(), Instant::now());
+        let committer = self.follower.applier().committer();
+        postponed.restore_after(horizon(comparison), saved_times(self.dir)?, committer)?;
+        self.dir.remove_snapshots(self.shards.len())?;
+        let mut previous = Duration::MAX;
+        while let Some(tracked) = self.catch_up(postponed, clock)? {
+            let (round, committer) = (started.elapsed(), self.follower.applier().committer());
+            if round > previous / 10 * 9 {
+                return Ok(Some(tracked));
+            }
+            (postponed, previous, started) = (tracked, round, Instant::now());
+            match postponed.read_keys(committer) {
+                Err(ImportError::Refused(_)) => {}
+                times => postponed.restore_after(
+                    horizon(round),
+                    times?.into_iter().map(Ok),
+                    committer,
+                )?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` unless every write has been applied, and before any key could expire.
+    fn catch_up(&mut self, postponed: Postponed, clock: &TargetClock) -> Result<Option<Postponed>> {
+        self.follower.applier().track(postponed);
+        self.follower.catch_up()?;
+        let applier = self.follower.applier();
+        Ok(applier
+            .take_tracked()
+            .filter(|_| !applier.checkpoint().may_have_expired(clock.now_ms())))
+    }
+
+    /// Fetches new snapshots, applies the streams up to them, and returns their positions.
+    fn reach_snapshots(&mut self) -> Result<Vec<Position>> {
         eprintln!("fetching snapshots to compare");
         let positions = self.fetch_snapshots()?;
         for (shard, position) in positions.iter().enumerate() {
@@ -97,21 +199,37 @@ impl<'a, 'f> CutOver<'a, 'f> {
                 ));
             }
         }
+        Ok(positions)
+    }
+
+    /// Succeeds if the target is equal to the source at the returned positions.
+    fn verify(&mut self) -> Result<Vec<Position>> {
+        let mut positions = self.reach_snapshots()?;
         let mut differences = self.compare()?;
         let may_repair = self.options.repair || self.follower.applier().checkpoint().skipped() > 0;
         if !differences.is_empty() && may_repair {
             println!("copying {} keys from the source", differences.len());
             self.repair(&differences)?;
+            if self.options.scan {
+                positions = self.reach_snapshots()?;
+            }
             differences = self.compare()?;
         }
         if !differences.is_empty() {
-            let remedy = if may_repair {
+            let remedy = if self.options.scan {
+                "stop the source's writes, and pass --repair to copy them"
+            } else if may_repair {
                 "stop other clients of FlareDB"
             } else {
                 "pass --repair to copy them"
             };
             return Err(failed(&format!("{} keys differ; {remedy}", differences.len())));
         }
+        Ok(positions)
+    }
+
+    /// Fails if a client has written to the source since the applied `positions`.
+    fn check_unchanged(&mut self, positions: &[Position]) -> Result<()> {
         let applier = self.follower.applier();
         let (before, skipped) = (applier.client_writes(), applier.checkpoint().skipped());
         for (shard, slots) in self.shards.iter().enumerate() {
@@ -155,12 +273,17 @@ impl<'a, 'f> CutOver<'a, 'f> {
     fn compare(&mut self) -> Result<BTreeMap<Vec<u8>, &'static str>> {
         eprintln!("comparing all keys");
         let (mut comparison, filter) = (Comparison::default(), self.follower.applier().filter());
+        // A scanned source does not report the keys that it expires.
+        let (source, mut now_ms) = (self.follower.source(), None);
+        for slots in self.shards.iter().filter(|_| self.options.scan) {
+            now_ms = now_ms.max(Some(source.now_ms(slots)?));
+        }
         self.destination.save(&self.dir.target_snapshot())?;
-        for entry in Reader::new(open(&self.dir.target_snapshot())?)?.objects() {
-            comparison.add_target(with_stored_key(entry?));
+        for entry in saved_keys(self.dir)? {
+            unexpired(entry?, now_ms).into_iter().for_each(|it| comparison.add_target(it));
         }
         self.skipped = for_each_source_key(self.dir, &self.shards, filter, |entry| {
-            comparison.add_source(entry);
+            unexpired(entry, now_ms).into_iter().for_each(|it| comparison.add_source(it));
             Ok(())
         })?;
         let (differences, report) = comparison.finish(self.skipped.len() as u64);
@@ -213,35 +336,6 @@ fn for_each_source_key(
 pub(super) fn omissions(counts: &[(u64, &str)]) -> String {
     let counts = counts.iter().filter(|(count, _)| *count > 0);
     Vec::from_iter(counts.map(|(count, things)| format!("; skipped {count} {things}"))).concat()
-}
-
-/// Restores the expiry times that the target's backup shows, and deletes it and the checkpoint.
-/// It can be repeated with a new backup.
-pub(super) fn finish(committer: &mut Committer<Target>, dir: &StateDir) -> Result<()> {
-    committer.update(Checkpoint::begin_finishing)?;
-    eprintln!("restoring expiry times");
-    let restored = |stored: Option<u64>| Some(original(stored?)?.to_string().into_bytes());
-    let mut writer = Writer::new(committer);
-    for entry in Reader::new(open(&dir.target_snapshot())?)?.objects() {
-        let ObjectEntry { key, deadline, object, .. } = with_stored_key(entry?);
-        if let Object::Basic(Value::Hash(fields)) = object {
-            for (at, name) in
-                fields.iter().filter_map(|it| Some((restored(it.deadline)?, &it.name)))
-            {
-                writer.add(&[b"hpexpireat", &key, &at, b"fields", b"1", name])?;
-            }
-        }
-        restored(deadline).map_or(Ok(()), |at| writer.add(&[b"pexpireat", &key, &at]))?;
-    }
-    writer.flush()?;
-    committer.remove()?;
-    fs::remove_file(dir.target_snapshot()).map_err(at_path(dir.path()))
-}
-
-/// Reverses what a backup does to the keys.
-fn with_stored_key(entry: ObjectEntry) -> ObjectEntry {
-    let database = Database::new(entry.db).unwrap_or_default();
-    ObjectEntry { key: database.qualify(&entry.key).into(), ..entry }
 }
 
 fn failed(why: &str) -> ImportError {

@@ -3,7 +3,8 @@
 use super::apply::Applier;
 use super::checkpoint::Stage;
 use super::commit::Committer;
-use super::cut_over::{finish, omissions};
+use super::cut_over::omissions;
+use super::ending::{finish, revert, saved_times};
 use super::error::{ImportError, Result};
 use super::spool::Spool;
 use super::state_dir::StateDir;
@@ -53,6 +54,9 @@ pub(super) fn run(
     if committer.checkpoint().shards() != checkpoint.shards() {
         return Err(ImportError::Fenced);
     }
+    if revert(&mut committer, destination, dir)? {
+        gaps.push("keys may have expired too early after an interrupted cut-over".to_owned());
+    }
     let filter = filter(database, destination)?;
     let mut applier = Applier::new(committer, filter, options.skip_unsupported);
     for (shard, spool) in spools {
@@ -80,7 +84,8 @@ pub(super) fn run(
     }
     let skipped = applier.checkpoint().skipped();
     destination.save(&dir.target_snapshot())?;
-    finish(applier.committer(), dir)?;
+    finish(applier.committer(), saved_times(dir)?)?;
+    dir.remove_snapshots(0)?;
     if has_unused {
         println!("kept {}, which has data that cannot be applied", dir.path().display());
     } else {

@@ -19,6 +19,15 @@ pub(super) fn original(stored: u64) -> Option<u64> {
     (SHIFT..2 * SHIFT).contains(&stored).then(|| stored - SHIFT)
 }
 
+/// Removes the parts of a postponed key that have expired by `now_ms`, if that is given.
+pub(super) fn unexpired(mut entry: ObjectEntry, now_ms: Option<u64>) -> Option<ObjectEntry> {
+    let is_live = |at: Option<u64>| at.and_then(original).is_none_or(|at| Some(at) > now_ms);
+    if let Object::Basic(Value::Hash(fields)) = &mut entry.object {
+        fields.retain(|field| is_live(field.deadline));
+    }
+    (is_live(entry.deadline) && !entry.object.is_empty()).then_some(entry)
+}
+
 pub(super) fn postpone_entry(entry: &mut ObjectEntry) {
     entry.deadline = entry.deadline.map(postpone);
     if let Object::Basic(Value::Hash(fields)) = &mut entry.object {

@@ -115,11 +115,11 @@ impl<'a> Follower<'a> {
                 progressed_at = Instant::now();
             } else if self.source.position(&slots)?.id() != goal.id() {
                 return Ok(false);
-            } else if progressed_at.elapsed() > self.timeout {
+            } else if progressed_at.elapsed() > self.timeout && !self.source.is_scanned() {
                 let why = format!("the source has not sent the stream of slots {slots}");
                 return Err(ImportError::Timeout { timeout: self.timeout, why });
             } else {
-                thread::sleep(5 * BATCH_DELAY);
+                thread::sleep(progressed_at.elapsed().min(5 * BATCH_DELAY));
             }
             self.report();
         }

@@ -34,6 +34,16 @@ impl History {
         }
     }
 
+    /// Returns the history of a server that is scanned: an empty stream that ends with its process.
+    pub(super) fn scanned(self) -> Self {
+        let id = String::from_iter(self.run_id.chars().filter(char::is_ascii_alphanumeric));
+        Self { current: Position::parse(&format!("scan{id}"), "0"), previous: None, ..self }
+    }
+
+    pub(super) fn end(&self) -> Option<Position> {
+        self.current.clone()
+    }
+
     pub(super) fn trust(self) -> Trust {
         Trust::Process(self.run_id)
     }

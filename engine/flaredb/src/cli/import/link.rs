@@ -13,17 +13,19 @@ use super::checkpoint::Position;
 use super::error::{ImportError, Result, at_path};
 use super::history::Trust;
 use super::psync::{AckRequests, Decoder, Event, acknowledged};
-use super::source::{Source, failed, read_history};
+use super::source::{Source, failed};
 use super::spool::{Spool, sync};
-use super::unique_number;
+use super::{scan, unique_number};
 use crate::cli::backup::Progress;
 use crate::cli::dial::Dialed;
 use crate::resp::reply::put_command;
 use crate::slots::SlotSet;
 use crate::sync::lock;
 
-/// The interval of acknowledgements, reconnections and checks for a request to stop.
+/// The interval of acknowledgements and reconnections.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval of checks for a request to stop, which a cut-over waits for during its pause.
+const STOP_INTERVAL: Duration = Duration::from_millis(10);
 /// The default `repl-timeout` of Redis. A primary sends a `PING` every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -88,7 +90,7 @@ impl Shared {
                     progress.print(|| format!("slots {slots}: {error}; retrying"));
                     thread::sleep(POLL_INTERVAL);
                 }
-                _ => return result,
+                _ => result?,
             }
         }
         Ok(())
@@ -97,7 +99,7 @@ impl Shared {
     fn replicate(&self, source: &Source, slots: &SlotSet, trust: &mut Trust) -> Result<()> {
         let addr = source.primary(slots)?;
         let mut connection = source.dial(addr)?;
-        let history = read_history(&mut connection, addr)?;
+        let history = source.read_history(&mut connection, addr)?;
         let held = lock(&self.spool).end();
         let from = held.clone().filter(|_| !lock(&self.spool).is_refused());
         let path = lock(&self.spool).partial_path();
@@ -109,7 +111,8 @@ impl Shared {
             }
             Ok(synced)
         };
-        psync(connection, addr, from, &path, sync_tail, |event| {
+        let must_stop = || self.must_stop.load(Ordering::Relaxed);
+        let mut handle = |event| {
             match event {
                 Some(Event::Continue(at)) => {
                     eprintln!("slots {slots}: resuming from {addr} at offset {}", at.offset());
@@ -125,18 +128,36 @@ impl Shared {
                     eprintln!("slots {slots}: received a snapshot from {addr}");
                 }
                 Some(Event::Stream(bytes)) => lock(&self.spool).append(&bytes)?,
-                _ => return Ok(self.must_stop.load(Ordering::Relaxed).then_some(())),
+                _ => return Ok(must_stop().then_some(())),
             }
             *trust = Trust::None;
             self.is_streaming.store(true, Ordering::Relaxed);
             Ok(None)
-        })
+        };
+        match history.end().filter(|_| source.is_scanned()) {
+            None => psync(connection, addr, from, &path, sync_tail, handle),
+            Some(end) => {
+                if from.as_ref() != Some(&end) {
+                    scan::save(connection, addr, &path, must_stop)?;
+                    handle(Some(Event::SnapshotEnd(end.clone())))?;
+                }
+                // As a broken link does, a restart or a failover leads to a new snapshot.
+                while !must_stop() && source.position(slots)? == end {
+                    thread::sleep(POLL_INTERVAL);
+                }
+                Ok(())
+            }
+        }
     }
 }
 
 /// Writes a new snapshot of a shard to `path`, and returns its position.
 pub(super) fn fetch_snapshot(source: &Source, slots: &SlotSet, path: &Path) -> Result<Position> {
     let addr = source.primary(slots)?;
+    if source.is_scanned() {
+        scan::save(source.dial(addr)?, addr, path, || false)?;
+        return source.position(slots);
+    }
     // The link ends with the snapshot, so it never counts as a second copy.
     let sync_nothing = || Ok(0);
     psync(source.dial(addr)?, addr, None, path, sync_nothing, |event| match event {
@@ -166,7 +187,7 @@ fn psync<T>(
     put_command(&mut request, &[b"PSYNC", id.as_bytes(), next.as_bytes()]);
     connection
         .send(&request)
-        .and_then(|()| connection.set_timeout(POLL_INTERVAL))
+        .and_then(|()| connection.set_timeout(STOP_INTERVAL))
         .map_err(broken)?;
     let (mut decoder, mut file, mut progress) = (Decoder::Status(from), None, Progress::new());
     let (mut received_at, mut polled_at, mut bytes) = (Instant::now(), Instant::now(), 0);
@@ -207,11 +228,11 @@ fn psync<T>(
             }
             Err(_) => {}
         }
-        if is_ack_due || polled_at.elapsed() >= POLL_INTERVAL {
+        if let Some(result) = handle(None)? {
+            return Ok(result);
+        } else if is_ack_due || polled_at.elapsed() >= POLL_INTERVAL {
             polled_at = Instant::now();
-            if let Some(result) = handle(None)? {
-                return Ok(result);
-            } else if decoder.is_streaming() {
+            if decoder.is_streaming() {
                 let (offset, mut ack) = (acknowledged(sync_stream()?).to_string(), Vec::new());
                 // FACK is for WAITAOF. Servers without that command ignore it.
                 let offset = offset.as_bytes();

@@ -6,13 +6,13 @@
 //! A *shard* is a primary of the source with its slots; a single server is one shard.
 //!
 //! # Invariants
-//! - Every write is in a transaction that also replaces the checkpoint, and that aborts if the
-//!   checkpoint has changed. So nothing is applied twice, by this process or another.
+//! - Every write is in a transaction that also replaces the checkpoint or a worker's key, and that
+//!   aborts if that has changed. So nothing is applied twice, by this process or another.
 //! - In a shard's slots, the target holds the keys of the primary at the checkpoint's offset,
 //!   unless the checkpoint counts a skipped command.
 //! - An acknowledged write is synced in the spool or applied. It is given up only if the source's
 //!   `history` contains it, or with `--resync`.
-//! - Only the source decides that a key has expired; see `expiry`.
+//! - Only the source decides that a key has expired; see `expiry` and `restoration`.
 
 mod apply;
 mod batch;
@@ -23,6 +23,7 @@ mod compare;
 mod cut_over;
 mod detach;
 mod discard;
+mod ending;
 mod error;
 mod expiry;
 mod follow;
@@ -32,7 +33,9 @@ mod link;
 mod model;
 mod pause;
 mod psync;
+mod restoration;
 mod rewrite;
+mod scan;
 mod source;
 mod spool;
 mod state_dir;
@@ -74,6 +77,9 @@ pub(super) struct ImportOptions {
     /// Skip, name and count unsupported keys and commands instead of stopping
     #[arg(long)]
     skip_unsupported: bool,
+    /// Copy by SCAN and DUMP from a source without PSYNC; its writes must be stopped
+    #[arg(long)]
+    scan: bool,
     /// Do not copy the source's ACL users at the cut-over
     #[arg(long)]
     skip_users: bool,
@@ -104,7 +110,7 @@ pub(super) struct ImportOptions {
     source: SourceOptions,
 }
 
-/// Runs an import. Without `--cut-over` or `--detach`, it returns only after an error.
+/// Runs an import. Without `--cut-over`, `--detach` or `--scan`, it returns only after an error.
 pub(super) fn run(options: &ImportOptions) -> Result<()> {
     // The files hold the source's data, so only their owner may read them.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -122,7 +128,10 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
         stored.ok_or(ImportError::NotStarted)?;
         return detach::run(committer, &destination, &dir, options);
     };
-    let source = Arc::new(Source::connect(address, dialer)?);
+    let source = Arc::new(Source::connect(address, dialer, options.scan)?);
+    if options.scan {
+        eprintln!("--scan does not follow the source, so its writes must be stopped");
+    }
     let shards = source.shards()?;
     let is_unused = !stored.as_ref().is_some_and(Checkpoint::has_written);
     let keys = if is_unused { destination.count_keys()? } else { 0 };
@@ -148,6 +157,7 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
         }
         Ok(())
     })?;
+    ending::revert(&mut committer, &destination, &dir)?;
     if !options.cut_over && !options.skip_users {
         users::announce(&source);
     }
@@ -166,15 +176,24 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     let result = if options.cut_over {
         CutOver::new(&mut follower, &destination, &dir, options).run()
     } else if is_unused && options.flush_target && !dir.flushed_keys().exists() {
-        flush(&mut follower, &destination, &dir).and_then(|()| follower.follow())
+        flush(&mut follower, &destination, &dir).and_then(|()| copy(&mut follower))
     } else {
-        follower.follow()
+        copy(&mut follower)
     };
     if let (Err(error), false) = (&result, follower.applier().checkpoint().has_written()) {
         // If this fails, the first error is the one to report.
         let _ = abandon(&mut follower, &dir, error);
     }
     result
+}
+
+fn copy(follower: &mut Follower<'_>) -> Result<()> {
+    if !follower.source().is_scanned() {
+        return follower.follow();
+    }
+    follower.catch_up()?;
+    println!("the keys are copied; FlareDB must not serve applications before --scan --cut-over");
+    Ok(())
 }
 
 fn filter(database: Option<u64>, destination: &Destination) -> Result<Filter> {

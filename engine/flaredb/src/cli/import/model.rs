@@ -3,26 +3,30 @@
 //! The source restarts, fails over with lost writes, and trims its backlog. The target loses,
 //! delays and refuses transactions, and expires keys. Imports crash, lose their spool and compete.
 //! Half of the runs end with the loss of the source, and apply only their spool.
+//! A second scenario loads enough keys for the workers, and cuts over while the source runs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Mutex;
 
+use test_support::settings::seeds;
+
 use super::apply::Applier;
-use super::checkpoint::{KEY, Position, Stage};
+use super::checkpoint::{KEY, Position, Stage, WORKER_KEYS};
 use super::commands::{Commands, read_command};
 use super::commit::{Committer, Errors, Failure, Store};
 use super::error::{ImportError, Result};
 use super::expiry::{original, postpone};
 use super::history::{History, Trust};
 use super::psync::acknowledged;
+use super::restoration::{Expiry, Postponed, change_times, undo};
 use super::spool::Spool;
 use crate::cli::backup::Filter;
-use crate::rdb::Writer;
+use crate::rdb::{Object, ObjectEntry, Strings, Writer};
 use crate::resp::Reader;
 use crate::resp::number::parse_u64;
-use crate::resp::reply::put_command;
+use crate::resp::reply::{Reply, put_command};
 use crate::slots::SlotSet;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -33,11 +37,18 @@ enum Bug {
     AnySnapshotTrusted,
     WholeStreamAcknowledged,
     SpoolNotApplied,
+    WorkersNotFenced,
+    WorkerNotAwaited,
+    WritesNotTracked,
+    EarlyExpiryIgnored,
+    RestorationNotUndone,
 }
 
 /// Lists with their expiry times. A repeated, lost or reordered push changes them.
 type Keys = BTreeMap<Vec<u8>, (Vec<Vec<u8>>, Option<u64>)>;
 type Stored = Option<Vec<u8>>;
+/// The key of a checkpoint, its watched and its next value, and the commands.
+type Transaction = (&'static [u8], Stored, Stored, Commands);
 
 fn run_command(keys: &mut Keys, words: &[&[u8]]) {
     match words {
@@ -49,6 +60,10 @@ fn run_command(keys: &mut Keys, words: &[&[u8]]) {
                 .and_modify(|it| it.1 = at.first().and_then(|at| parse_u64(at)));
         }
         [b"del", key] => drop(keys.remove(*key)),
+        [b"rename", key, new] => {
+            let value = keys.remove(*key);
+            keys.extend(value.map(|value| (new.to_vec(), value)));
+        }
         [b"flushall"] => keys.clear(),
         _ => {}
     }
@@ -72,9 +87,9 @@ struct World {
     id: (u64, usize),
     backlog_start: usize,
     keys: Keys,
-    checkpoint: Stored,
-    /// The watched and the next checkpoint of transactions that may still arrive.
-    in_flight: Vec<(Stored, Stored, Commands)>,
+    checkpoints: BTreeMap<Vec<u8>, Stored>,
+    /// The transactions that may still arrive.
+    in_flight: Vec<Transaction>,
     saw_half_a_transaction: bool,
     /// The stream of each earlier replication ID, as it was when that ID ended.
     old_streams: Vec<Vec<u8>>,
@@ -131,6 +146,7 @@ impl World {
                 let commands = format!("multi,rpush x {now},rpush y {now},exec");
                 commands.split(',').for_each(|command| self.write(command));
             }
+            65..70 => self.write(&format!("rename {key} {}", now % 12)),
             _ => self.write(&format!("rpush {key} {now}")),
         }
     }
@@ -199,26 +215,47 @@ impl World {
         spool.install(end, self.random(usize::MAX) as u64).unwrap();
     }
 
-    fn commit(&mut self, (watched, next, commands): (Stored, Stored, Commands)) -> bool {
+    fn stored(&self, key: &[u8]) -> Stored {
+        self.checkpoints.get(key).cloned().flatten()
+    }
+
+    /// Returns the expiry times that a backup would show.
+    fn times(&self) -> Vec<Result<Expiry>> {
+        let times = self.keys.iter().flat_map(|(key, (_, deadline))| {
+            let object = Object::List(Strings::default());
+            Expiry::all_of(ObjectEntry { db: 0, key: key.clone(), deadline: *deadline, object })
+        });
+        times.map(Ok).collect()
+    }
+
+    fn commit(&mut self, (key, watched, next, commands): Transaction) -> bool {
         let (clock, is_timely) = (self.clock, self.bug == Some(Bug::TimelyExpiry));
         let is_live = |at| original(at).filter(|_| is_timely).unwrap_or(at) > clock;
         self.keys.retain(|_, (_, deadline)| deadline.is_none_or(is_live));
-        if watched != self.checkpoint && self.bug != Some(Bug::IgnoredWatch) {
+        if watched != self.stored(key) && self.bug != Some(Bug::IgnoredWatch) {
             return false;
         }
-        commands.iter().for_each(|words| run_command(&mut self.keys, &words));
-        let is_loading = self
-            .checkpoint
-            .as_ref()
-            .is_some_and(|it| !it.escape_ascii().to_string().contains("Following"));
+        commands.iter().for_each(|words| match words[..] {
+            [_, key, ..] if !WORKER_KEYS.contains(&key) => run_command(&mut self.keys, &words),
+            [b"del", _] if self.bug == Some(Bug::WorkersNotFenced) => {}
+            _ => drop(self.checkpoints.insert(words[1].into(), words.get(2).map(|it| it.to_vec()))),
+        });
+        let is_loading =
+            self.stored(KEY).is_some_and(|it| !it.escape_ascii().to_string().contains("Following"));
         if !is_loading && commands.iter().any(|words| words[0] == b"rpush") {
             self.saw_half_a_transaction |= self.keys.get(&b"x"[..]) != self.keys.get(&b"y"[..]);
         }
         if self.bug == Some(Bug::SeparateCheckpoint) && self.fails(10) {
             return false;
         }
-        self.checkpoint = next;
+        self.checkpoints.insert(key.into(), next);
         true
+    }
+
+    fn deliver_all(&mut self) {
+        for transaction in std::mem::take(&mut self.in_flight) {
+            self.commit(transaction);
+        }
     }
 
     fn deliver_delayed(&mut self) {
@@ -230,32 +267,60 @@ impl World {
     }
 }
 
-/// A connection to the model's target, with the checkpoint that it watches.
-struct Connection<'a>(&'a RefCell<World>, Stored);
+/// A connection to the model's target.
+struct Connection<'a> {
+    world: &'a RefCell<World>,
+    key: &'static [u8],
+    watched: Stored,
+    sent: Option<Transaction>,
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        self.sent.take().into_iter().for_each(|it| self.world.borrow_mut().in_flight.push(it));
+    }
+}
 
 impl Store for Connection<'_> {
-    fn begin(&mut self) -> Result<Stored, Failure> {
-        self.0.borrow_mut().deliver_delayed();
-        self.1 = self.0.borrow().checkpoint.clone();
-        Ok(self.1.clone())
+    fn with_key(&self, key: &'static [u8]) -> Self {
+        Self { world: self.world, key, watched: None, sent: None }
     }
 
-    fn execute(&mut self, next: Option<&[u8]>, commands: &Commands) -> Result<Errors, Failure> {
-        let mut world = self.0.borrow_mut();
+    fn begin(&mut self) -> Result<Stored, Failure> {
+        self.world.borrow_mut().deliver_delayed();
+        self.watched = self.world.borrow().stored(self.key);
+        Ok(self.watched.clone())
+    }
+
+    fn send(&mut self, next: Option<&[u8]>, commands: &Commands) -> Result<(), Failure> {
+        self.sent = Some((self.key, self.watched.clone(), next.map(Vec::from), commands.clone()));
+        Ok(())
+    }
+
+    fn receive(&mut self) -> Result<Errors, Failure> {
+        let (mut world, transaction) = (self.world.borrow_mut(), self.sent.take().unwrap());
         world.deliver_delayed();
-        let transaction = (self.1.clone(), next.map(<[u8]>::to_vec), commands.clone());
-        if commands.count() > 2 && world.fails(5) {
+        if transaction.3.count() > 2 && world.fails(5) {
             return Err(Failure::Refused("over a limit".into()));
         } else if world.fails(6) {
             world.in_flight.push(transaction);
+            if self.key != KEY && world.bug == Some(Bug::WorkerNotAwaited) {
+                return Ok(Errors::new());
+            }
         } else if world.commit(transaction) && !world.fails(6) {
             return Ok(Errors::new());
         }
         Err(Failure::Transient("no reply".into()))
     }
 
+    fn query(&mut self, commands: &Commands) -> Result<Vec<Reply>, Failure> {
+        let time = |key| self.world.borrow().keys.get::<[u8]>(key)?.1;
+        let times = commands.iter().map(|words| time(words[1]).map_or(-1, |at| at as i64));
+        Ok(times.map(Reply::Integer).collect())
+    }
+
     fn scan(&mut self, cursor: &[u8]) -> Result<(Vec<u8>, Vec<Vec<u8>>), Failure> {
-        let (world, after) = (self.0.borrow(), cursor.strip_prefix(b">").unwrap_or_default());
+        let (world, after) = (self.world.borrow(), cursor.strip_prefix(b">").unwrap_or_default());
         let page =
             Vec::from_iter(world.keys.keys().filter(|key| &key[..] > after).take(4).cloned());
         let next = page.last().map_or(b"0".to_vec(), |last| [b">", &last[..]].concat());
@@ -264,19 +329,74 @@ impl Store for Connection<'_> {
 
     /// A crash is an error, after which the applier is dropped.
     fn back_off(&mut self, _: u32, _: &str) -> Result<()> {
-        if self.0.borrow_mut().fails(4) { Err(ImportError::NotStarted) } else { Ok(()) }
+        if self.world.borrow_mut().fails(4) { Err(ImportError::NotStarted) } else { Ok(()) }
     }
 }
 
 fn start(world: &RefCell<World>) -> Result<Applier<Connection<'_>>> {
     let owner = world.borrow_mut().random(usize::MAX) as u64;
-    let mut committer = Committer::new(Connection(world, None), owner);
+    let mut committer =
+        Committer::new(Connection { world, key: KEY, watched: None, sent: None }, owner);
     committer.read()?;
     committer.claim(|checkpoint| {
         checkpoint.set_shards(&[SlotSet::all()], false);
         Ok(())
     })?;
     Ok(Applier::new(committer, Filter::without_expiry(None, 100), false))
+}
+
+/// Loads a snapshot, and restores expiry times in rounds. Both may crash. Returns whether the
+/// target ends equal, or is known to need another comparison.
+fn cuts_over(seed: u64, bug: Option<Bug>) -> bool {
+    let mut world = World { seed, bug, ..World::default() };
+    for key in 0..32 {
+        world.write(&format!("rpush {key} 0"));
+        world.write(&format!("pexpireat {key} {}", if seed % 2 == 0 { 3 + key } else { 999 }));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut spool = Spool::open(dir.path().into()).unwrap();
+    world.replicate(&mut spool);
+    let (world, spool) = (&RefCell::new(world), &Mutex::new(spool));
+    for crashes in (0..8).rev() {
+        world.borrow_mut().has_faults = crashes > 0;
+        let _ = start(world).and_then(|mut applier| applier.step(0, spool, u64::MAX));
+    }
+    let (has, now) = (|bug| world.borrow().bug == Some(bug), || world.borrow().clock);
+    let backup = || world.borrow().times();
+    let catch_up = |applier: &mut Applier<_>| {
+        let writes = world.borrow_mut().random(12);
+        (0..writes).for_each(|_| world.borrow_mut().run_source());
+        world.borrow_mut().replicate(&mut spool.lock().unwrap());
+        while applier.step(0, spool, u64::MAX).unwrap() {}
+    };
+    let (mut applier, mut postponed) = (start(world).unwrap(), Postponed::default());
+    let mut times = backup();
+    for has_faults in [seed % 4 < 2, false] {
+        world.borrow_mut().has_faults = has_faults;
+        let result = postponed.restore_after(now() + 4, times, applier.committer());
+        world.borrow_mut().has_faults = false;
+        if result.is_err() || seed % 8 == 0 {
+            applier = start(world).unwrap();
+            if !has(Bug::RestorationNotUndone) {
+                assert!(!undo(backup(), now, applier.committer()).unwrap());
+            }
+            (0..3).for_each(|_| catch_up(&mut applier));
+            times = backup();
+            break;
+        }
+        let untracked = has(Bug::WritesNotTracked).then(|| std::mem::take(&mut postponed));
+        applier.track(postponed);
+        catch_up(&mut applier);
+        let is_late = applier.checkpoint().may_have_expired(now()) && !has(Bug::EarlyExpiryIgnored);
+        let Some(tracked) = applier.take_tracked().filter(|_| !is_late) else { return true };
+        postponed = untracked.unwrap_or(tracked);
+        times = postponed.read_all(applier.committer()).unwrap().into_iter().map(Ok).collect();
+    }
+    change_times(times, original, applier.committer()).unwrap();
+    applier.committer().remove().unwrap();
+    let mut world = world.borrow_mut();
+    world.deliver_all();
+    world.keys == world.primary.keys
 }
 
 /// Returns whether the target ends with all that was received, and no invariant was broken.
@@ -315,9 +435,7 @@ fn ends_equal(seed: u64, bug: Option<Bug>) -> bool {
     }
     while appliers.last_mut().unwrap().step(0, &spool, u64::MAX).unwrap() {}
     let mut world = world.borrow_mut();
-    for transaction in std::mem::take(&mut world.in_flight) {
-        world.commit(transaction);
-    }
+    world.deliver_all();
     expected.values_mut().for_each(|(_, deadline)| *deadline = deadline.map(postpone));
     world.keys == expected
         && !(world.saw_half_a_transaction || world.lost_writes || world.was_promotable)
@@ -326,6 +444,7 @@ fn ends_equal(seed: u64, bug: Option<Bug>) -> bool {
 #[test]
 fn the_target_ends_equal_to_the_source() {
     (0..80).for_each(|seed| assert!(ends_equal(seed, None), "seed {seed}"));
+    seeds(40).for_each(|seed| assert!(cuts_over(seed, None), "cut-over, seed {seed}"));
 }
 
 #[test]
@@ -339,5 +458,14 @@ fn planted_bugs_are_found() {
         Bug::SpoolNotApplied,
     ] {
         assert!((0..200).any(|seed| !ends_equal(seed, Some(bug))), "{bug:?}");
+    }
+    for bug in [
+        Bug::WorkersNotFenced,
+        Bug::WorkerNotAwaited,
+        Bug::WritesNotTracked,
+        Bug::EarlyExpiryIgnored,
+        Bug::RestorationNotUndone,
+    ] {
+        assert!((0..200).any(|seed| !cuts_over(seed, Some(bug))), "{bug:?}");
     }
 }

@@ -15,6 +15,8 @@ pub(super) struct Pause<'a> {
     source: &'a Source,
     shards: Vec<SlotSet>,
     duration: Duration,
+    began: Instant,
+    /// When it was last renewed.
     since: Instant,
     /// The replication ID of each shard when the pause began.
     ids: Vec<String>,
@@ -29,7 +31,7 @@ impl<'a> Pause<'a> {
         duration: Duration,
     ) -> Result<Self> {
         let (since, ids, paused) = (Instant::now(), Vec::new(), Vec::new());
-        let pause = Self { source, shards, duration, since, ids, paused };
+        let pause = Self { source, shards, duration, began: since, since, ids, paused };
         for addr in source.replicas()? {
             source.ask(addr, &[b"INFO", b"server"]).map_err(|error| {
                 ImportError::CutOver(format!(
@@ -44,7 +46,12 @@ impl<'a> Pause<'a> {
     pub(super) fn begin(&mut self) -> Result<()> {
         self.check_unmonitored()?;
         (self.ids, self.since) = (self.current_ids()?, Instant::now());
+        self.began = self.since;
         self.send(self.primaries()?)
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
     }
 
     /// Starts the duration again. It now covers a cluster's replicas, which stay paused if they

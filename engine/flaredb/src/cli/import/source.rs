@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use server_common::address::Address;
 
 use super::checkpoint::Position;
+use super::ending::local_ms;
 use super::error::{ImportError, Result};
 use super::history::History;
 use crate::cli::backup::Progress;
@@ -26,6 +27,8 @@ pub(super) struct Source {
     address: Address,
     dialer: Dialer,
     is_cluster: bool,
+    /// Whether it is read by `SCAN` instead of `PSYNC`.
+    is_scanned: bool,
     /// The nodes of a cluster, to ask when the one in the URL is down.
     known: Mutex<BTreeSet<SocketAddr>>,
 }
@@ -40,8 +43,9 @@ struct Node {
 }
 
 impl Source {
-    pub(super) fn connect(address: Address, dialer: Dialer) -> Result<Self> {
-        let mut source = Self { address, dialer, is_cluster: false, known: Mutex::default() };
+    pub(super) fn connect(address: Address, dialer: Dialer, is_scanned: bool) -> Result<Self> {
+        let mut source =
+            Self { address, dialer, is_cluster: false, is_scanned, known: Mutex::default() };
         let (_, info) = source.ask_any(&[b"INFO", b"cluster"])?;
         source.is_cluster = field(&info, "cluster_enabled") == Some("1");
         Ok(source)
@@ -53,6 +57,32 @@ impl Source {
 
     pub(super) fn is_cluster(&self) -> bool {
         self.is_cluster
+    }
+
+    pub(super) fn is_scanned(&self) -> bool {
+        self.is_scanned
+    }
+
+    /// Returns the time of a shard's primary, or the local time if it reports none.
+    pub(super) fn now_ms(&self, slots: &SlotSet) -> Result<u64> {
+        let info = self.ask(self.primary(slots)?, &[b"INFO", b"server"])?;
+        let micros = field(&info, "server_time_usec").and_then(|it| it.parse::<u64>().ok());
+        Ok(micros.map_or_else(local_ms, |micros| micros / 1000))
+    }
+
+    /// Fails while the server is loading its data, and so does not know its history yet.
+    pub(super) fn read_history(
+        &self,
+        connection: &mut Dialed,
+        addr: SocketAddr,
+    ) -> Result<History> {
+        let reply = connection.tell(&[b"PING"]).and_then(|()| connection.ask(&[b"INFO"]));
+        let reply = reply.map_err(|error| failed(addr, error))?;
+        Ok(self.history(&text_of(reply, addr)?))
+    }
+
+    fn history(&self, info: &str) -> History {
+        if self.is_scanned { History::parse(info).scanned() } else { History::parse(info) }
     }
 
     /// Sends a command on a new connection, and returns its reply, which may be an error.
@@ -102,16 +132,15 @@ impl Source {
     /// Returns the end of a shard's stream. Fails on a replica, which may lack writes.
     pub(super) fn position(&self, slots: &SlotSet) -> Result<Position> {
         let addr = self.primary(slots)?;
-        let info = self.ask(addr, &[b"INFO", b"replication"])?;
-        let parts = field(&info, "master_replid").zip(field(&info, "master_repl_offset"));
-        let position = parts.and_then(|(id, offset)| Position::parse(id, offset));
+        let info = self.ask(addr, &[b"INFO"])?;
+        let position = self.history(&info).end();
         let position = position.filter(|_| field(&info, "role") == Some("master"));
         position.ok_or_else(|| failed(addr, "it is not a primary; name the primary in --from"))
     }
 
     /// Returns the history of each shard's primary. Retries after transient errors.
     pub(super) fn histories(&self, shards: &[SlotSet]) -> Result<Vec<History>> {
-        let read = |addr| read_history(&mut self.dial(addr)?, addr);
+        let read = |addr| self.read_history(&mut self.dial(addr)?, addr);
         let (started, mut progress) = (Instant::now(), Progress::new());
         loop {
             match shards.iter().map(|slots| read(self.primary(slots)?)).collect::<Result<_>>() {
@@ -155,14 +184,7 @@ impl Source {
     }
 }
 
-/// Fails while the server is loading its data, and so does not know its history yet.
-pub(super) fn read_history(connection: &mut Dialed, addr: SocketAddr) -> Result<History> {
-    let reply = connection.tell(&[b"PING"]).and_then(|()| connection.ask(&[b"INFO"]));
-    let reply = reply.map_err(|error| failed(addr, error))?;
-    Ok(History::parse(&text_of(reply, addr)?))
-}
-
-fn text_of(reply: Reply, addr: SocketAddr) -> Result<String> {
+pub(super) fn text_of(reply: Reply, addr: SocketAddr) -> Result<String> {
     match reply {
         Reply::Error(text) => Err(failed(addr, String::from_utf8_lossy(&text))),
         reply => Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into()),
@@ -174,6 +196,8 @@ pub(super) fn failed(addr: impl Display, why: impl Display) -> ImportError {
     let mut why = why.to_string().replace(" --c", " --source-c").replace("--sni", "--source-sni");
     if why.starts_with("NOAUTH") || why.starts_with("WRONGPASS") {
         why += " Pass the password in the URL or in IMPORT_SOURCE_PASSWORD";
+    } else if ["psync", "replconf"].iter().any(|name| why.to_lowercase().contains(name)) {
+        why += ". If the source cannot allow replication, stop its writes and pass --scan";
     }
     ImportError::Source { addr: addr.to_string(), why }
 }

@@ -114,6 +114,13 @@ impl StateDir {
         self.path.join("target.rdb")
     }
 
+    /// Deletes the target's backup, and the compared snapshots of this many shards.
+    pub(super) fn remove_snapshots(&self, shards: usize) -> Result<()> {
+        let sources = (0..shards).map(|shard| self.source_snapshot(shard));
+        let mut paths = sources.chain([self.target_snapshot()]);
+        paths.try_for_each(|path| fs::remove_file(&path).map_err(at_path(&path)))
+    }
+
     pub(super) fn remove(&self) -> Result<()> {
         fs::remove_dir_all(&self.path).map_err(at_path(&self.path))
     }

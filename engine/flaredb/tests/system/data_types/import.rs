@@ -1,5 +1,6 @@
 //! `flaredb import` from real Redis processes.
 
+mod cut_over;
 mod failover;
 mod harness;
 mod last_copy;

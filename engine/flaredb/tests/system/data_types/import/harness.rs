@@ -190,7 +190,9 @@ impl Target {
     /// Asserts that the keys, types, values and expiry times are those of the sources together,
     /// and that the state directory is empty. Returns the number of keys.
     pub(super) fn assert_equal(&mut self, sources: &[&Source]) -> usize {
-        self.cluster.wait_until_ready();
+        if self.cluster.layout.peers.len() > 1 {
+            self.cluster.wait_until_ready();
+        }
         let mut target = connect(self.cluster.standalone_addr(1));
         let mut extra = scan(&mut target);
         let count = extra.len();

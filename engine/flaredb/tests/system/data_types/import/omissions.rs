@@ -77,7 +77,7 @@ fn users_are_imported_or_named() {
 }
 
 /// Starts a cut-over that stalls after creating the user `deleted`, until its output is read.
-fn cut_over_until_users(
+pub(super) fn cut_over_until_users(
     source: &Source,
     target: &Target,
     flags: &str,
