@@ -7,7 +7,7 @@ use crate::resp::{ReadError, Reader, Token};
 
 /// The usual limits of a transaction, which bound the time for which it holds its locks.
 pub(super) const BATCH_BYTES: usize = 512 << 10;
-pub(super) const BATCH_COMMANDS: usize = if cfg!(test) { 8 } else { 8192 };
+pub(super) const BATCH_COMMANDS: usize = if cfg!(test) { 8 } else { 2048 };
 /// The most bytes of a key or a command name that a message shows.
 const BYTES_SHOWN: usize = 1024;
 

@@ -29,7 +29,9 @@ use crate::slots::{SlotSet, slot_of};
 const MIGRATING: &str = "slots are moving in the source; run it again when they have stopped";
 /// A time is restored before the pause if it is this far away, plus some rounds like the last.
 const HORIZON: Duration = Duration::from_secs(10);
-const HORIZON_ROUNDS: u32 = 5;
+const HORIZON_ROUNDS: u32 = 10;
+/// The pause begins after this many rounds in a row that are not a tenth shorter than all others.
+const STALLED_ROUNDS: u32 = 2;
 
 /// Where to find the expiry times that are still postponed.
 enum Times {
@@ -156,13 +158,14 @@ impl<'a, 'f> CutOver<'a, 'f> {
         let committer = self.follower.applier().committer();
         postponed.restore_after(horizon(comparison), saved_times(self.dir)?, committer)?;
         self.dir.remove_snapshots(self.shards.len())?;
-        let mut previous = Duration::MAX;
+        let (mut shortest, mut stalled) = (Duration::MAX, 0);
         while let Some(tracked) = self.catch_up(postponed, clock)? {
             let (round, committer) = (started.elapsed(), self.follower.applier().committer());
-            if round > previous / 10 * 9 {
+            stalled = if round > shortest / 10 * 9 { stalled + 1 } else { 0 };
+            if stalled == STALLED_ROUNDS {
                 return Ok(Some(tracked));
             }
-            (postponed, previous, started) = (tracked, round, Instant::now());
+            (postponed, shortest, started) = (tracked, shortest.min(round), Instant::now());
             match postponed.read_keys(committer) {
                 Err(ImportError::Refused(_)) => {}
                 times => postponed.restore_after(

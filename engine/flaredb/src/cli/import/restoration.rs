@@ -125,7 +125,7 @@ fn read_times(
     committer: &mut Committer<impl Store>,
 ) -> Result<Vec<Expiry>> {
     let mut times = Vec::new();
-    for names in names.chunks(BATCH_COMMANDS / 2) {
+    for names in names.chunks(BATCH_COMMANDS) {
         let mut commands = Commands::default();
         names.iter().for_each(|(key, field)| match field {
             Some(name) => commands.add(&[b"hpexpiretime", key, b"fields", b"1", name]),
