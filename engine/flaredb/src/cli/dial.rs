@@ -244,11 +244,13 @@ impl Dialed {
 
     /// Waits for more bytes, and returns all that have not been consumed.
     pub(crate) fn receive(&mut self) -> io::Result<&mut BytesMut> {
-        let is_full = self.input.len() > REPLY_BYTES_MAX;
+        if self.input.len() > REPLY_BYTES_MAX {
+            return Err(io::Error::other(format!("a reply exceeds {} MiB", REPLY_BYTES_MAX >> 20)));
+        }
         let received = self.stream.receive(&mut self.input, explain_tls);
         // Tells the node why TLS failed, or sends what has waited for the handshake.
         let sent = self.stream.send(&[]);
-        if !received.map_err(explain_timeout)? || is_full {
+        if !received.map_err(explain_timeout)? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         sent?;

@@ -40,6 +40,14 @@ pub(crate) enum ImportRule {
     Expire(&'static str),
     /// It takes a key, a time in this unit and fields, and becomes HPEXPIREAT.
     ExpireFields(&'static str),
+    /// It pops from a list, and becomes LTRIM, so that its reply cannot exceed a limit.
+    ListPop {
+        is_front: bool,
+    },
+    /// It pops from a sorted set, and becomes ZREMRANGEBYRANK for the same reason.
+    SortedSetPop {
+        is_front: bool,
+    },
     /// It trims a stream, and runs without its `LIMIT`.
     Trim,
     /// It becomes the commands that create the value of its payload.

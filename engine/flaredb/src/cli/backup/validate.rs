@@ -37,7 +37,7 @@ impl Skip {
             Self::Database(_) => "its database is out of range".to_owned(),
             Self::Type(kind) => format!("its type is {kind}"),
             Self::TooLarge => "it exceeds value_bytes_max".to_owned(),
-            Self::StreamEntry => "an entry exceeds the log entry limit".to_owned(),
+            Self::StreamEntry => "an entry exceeds the size limit".to_owned(),
             Self::StreamState(state) => format!("only its {state}"),
         })
     }
@@ -270,9 +270,7 @@ impl Contents {
                 self.filter.value_bytes_max
             ),
             Skip::StreamEntry => {
-                format!(
-                    "{count} streams with an entry above the log entry limit (first: `{first}`)"
-                )
+                format!("{count} streams with an entry above the size limit (first: `{first}`)")
             }
             Skip::StreamState(state) => format!(
                 "the {state} of {count} streams (first: `{first}`); their entries can be restored"

@@ -77,6 +77,9 @@ pub(super) struct Checkpoint {
     /// A lower bound on the expiry times that have been restored early, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     first_expiry: Option<u64>,
+    /// Whether keys may have expired early since the last comparison.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_lack_keys: bool,
 }
 
 impl Checkpoint {
@@ -104,6 +107,14 @@ impl Checkpoint {
 
     pub(super) fn set_first_expiry(&mut self, at: Option<u64>) {
         self.first_expiry = at;
+    }
+
+    pub(super) fn may_lack_keys(&self) -> bool {
+        self.may_lack_keys
+    }
+
+    pub(super) fn set_may_lack_keys(&mut self, may_lack_keys: bool) {
+        self.may_lack_keys = may_lack_keys;
     }
 
     /// Returns whether the target may have expired a key by itself.

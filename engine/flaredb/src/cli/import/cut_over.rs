@@ -126,6 +126,10 @@ impl<'a, 'f> CutOver<'a, 'f> {
     fn verify_then_pause(&mut self, pause: &mut Pause<'_>) -> Result<Option<Times>> {
         let started = Instant::now();
         self.verify()?;
+        if !self.skipped.is_empty() {
+            // A later command may read a skipped key, and succeed with another result.
+            return Ok(None);
+        }
         let clock = TargetClock::read(self.destination);
         let Some(postponed) = self.restore_early(started.elapsed(), &clock)? else {
             return Ok(None);
@@ -152,7 +156,7 @@ impl<'a, 'f> CutOver<'a, 'f> {
     ) -> Result<Option<Postponed>> {
         eprintln!("restoring distant expiry times before the pause");
         let horizon = |round: Duration| {
-            clock.now_ms() + (HORIZON + HORIZON_ROUNDS * round).as_millis() as u64
+            clock.now_ms().saturating_add((HORIZON + HORIZON_ROUNDS * round).as_millis() as u64)
         };
         let (mut postponed, mut started) = (Postponed::default(), Instant::now());
         let committer = self.follower.applier().committer();
@@ -227,6 +231,10 @@ impl<'a, 'f> CutOver<'a, 'f> {
                 "pass --repair to copy them"
             };
             return Err(failed(&format!("{} keys differ; {remedy}", differences.len())));
+        }
+        let committer = self.follower.applier().committer();
+        if committer.checkpoint().may_lack_keys() {
+            committer.update(|checkpoint| checkpoint.set_may_lack_keys(false))?;
         }
         Ok(positions)
     }

@@ -54,7 +54,8 @@ pub(super) fn run(
     if committer.checkpoint().shards() != checkpoint.shards() {
         return Err(ImportError::Fenced);
     }
-    if revert(&mut committer, destination, dir)? {
+    revert(&mut committer, destination, dir)?;
+    if committer.checkpoint().may_lack_keys() {
         gaps.push("keys may have expired too early after an interrupted cut-over".to_owned());
     }
     let filter = filter(database, destination)?;

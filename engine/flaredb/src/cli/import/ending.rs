@@ -21,7 +21,8 @@ const CLOCK_MARGIN_MS: u64 = 3000;
 
 /// An upper bound on the clocks of the target's nodes.
 pub(super) struct TargetClock {
-    ahead_ms: u64,
+    /// `None` if no node has reported its time.
+    ahead_ms: Option<u64>,
 }
 
 impl TargetClock {
@@ -30,13 +31,13 @@ impl TargetClock {
         let ahead = destination.nodes().iter().filter_map(|addr| {
             let reply = destination.dialer().dial(*addr).ok()?.ask(&[b"TIME"]);
             let Ok(Reply::Array(time)) = reply else { return None };
-            (parse_u64(time.first()?.as_bytes()?)? * 1000).checked_sub(local_ms())
+            Some((parse_u64(time.first()?.as_bytes()?)? * 1000).saturating_sub(local_ms()))
         });
-        Self { ahead_ms: ahead.max().unwrap_or(0) + CLOCK_MARGIN_MS }
+        Self { ahead_ms: ahead.max() }
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        local_ms() + self.ahead_ms
+        self.ahead_ms.map_or(u64::MAX, |ahead| local_ms() + ahead + CLOCK_MARGIN_MS)
     }
 }
 
@@ -73,14 +74,14 @@ pub(super) fn finish(
     committer.remove()
 }
 
-/// Postpones the times that a failed cut-over has restored. Returns whether keys may have expired.
+/// Postpones the times that a failed cut-over has restored.
 pub(super) fn revert(
     committer: &mut Committer<Target>,
     destination: &Destination,
     dir: &StateDir,
-) -> Result<bool> {
+) -> Result<()> {
     if committer.checkpoint().first_expiry().is_none() || committer.checkpoint().is_finishing() {
-        return Ok(false);
+        return Ok(());
     }
     eprintln!("postponing the expiry times that the cut-over has restored");
     // This fences the workers of a failed restoration before the backup.
@@ -90,5 +91,5 @@ pub(super) fn revert(
     if is_late {
         eprintln!("keys may have expired meanwhile. The cut-over copies the keys that differ");
     }
-    Ok(is_late)
+    Ok(())
 }

@@ -16,6 +16,8 @@ pub(in crate::cli) enum ImportError {
     Options(String),
     #[error("cannot read from the source at {addr}: {why}")]
     Source { addr: String, why: String },
+    #[error("cannot scan the source at {addr}: {why}")]
+    Scan { addr: String, why: String },
     #[error(transparent)]
     Cluster(#[from] BackupError),
     #[error("cannot access {path}: {error}; check the free space and permissions of --state-dir")]

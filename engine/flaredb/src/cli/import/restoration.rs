@@ -175,6 +175,7 @@ pub(super) fn undo(
     committer.update(|checkpoint| {
         checkpoint.set_first_expiry(None);
         checkpoint.add_skipped(is_late.into());
+        checkpoint.set_may_lack_keys(is_late || checkpoint.may_lack_keys());
     })?;
     Ok(is_late)
 }

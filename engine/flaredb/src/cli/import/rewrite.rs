@@ -168,6 +168,15 @@ impl<'a> Rewriter<'a> {
                 let time = self.deadline(unit.as_bytes(), time)?;
                 emit(&[&[&b"hpexpireat"[..], key, &time], rest].concat(), &[])
             }
+            (ImportRule::ListPop { is_front }, [key, count @ ..]) => {
+                let count = pop_count(count)?;
+                emit(&[b"ltrim", key], &ranks(if is_front { [count, -1] } else { [0, -1 - count] }))
+            }
+            (ImportRule::SortedSetPop { is_front }, [key, count @ ..]) => match pop_count(count)? {
+                0 => Ok(()),
+                count if is_front => emit(&[b"zremrangebyrank", key], &ranks([0, count - 1])),
+                count => emit(&[b"zremrangebyrank", key], &ranks([-count, -1])),
+            },
             (ImportRule::Trim, _) => emit(&without_trim_limit(words), &[]),
             (ImportRule::Restore, [key, time, payload, options @ ..]) => {
                 let is_absolute = options.iter().any(|word| is(word, "absttl"));
@@ -246,7 +255,7 @@ impl<'a> Rewriter<'a> {
         Ok(postpone(base.saturating_add_signed(ms)).to_string().into_bytes())
     }
 
-    /// Decodes the key of a `RESTORE`, which FlareDB does not allow in a transaction.
+    /// Decodes the key of a `RESTORE`, to check it and to postpone its expiry times.
     fn restored(
         &self,
         (db, key): (u64, &[u8]),
@@ -273,6 +282,15 @@ fn skip(words: &Words<'_>, why: &str) -> Action {
 
 fn unsupported(words: &Words<'_>, why: &str) -> Action {
     Action::Unsupported(format!("{}: {why}", describe(words)))
+}
+
+fn pop_count(arguments: &Words<'_>) -> Result<i64, &'static str> {
+    let count = arguments.first().map_or(Some(1), |word| parse_i64(word));
+    count.filter(|count| *count >= 0).ok_or("the count is invalid")
+}
+
+fn ranks(range: [i64; 2]) -> [Cow<'static, [u8]>; 2] {
+    range.map(|rank| rank.to_string().into_bytes().into())
 }
 
 fn has_subcommand(words: &Words<'_>, name: &str) -> bool {
@@ -362,6 +380,11 @@ mod tests {
             ("xadd k 2 limit v f w", "xadd k 2 limit v f w"),
             ("xtrim k MAXLEN = 5 LIMIT 9", "xtrim k MAXLEN = 5"),
             ("function RESTORE vvcccccccc REPLACE", ""),
+            ("lpop k", "ltrim k 1 -1"),
+            ("rpop k 3", "ltrim k 0 -4"),
+            ("zpopmin k 3", "zremrangebyrank k 0 2"),
+            ("zpopmax k", "zremrangebyrank k -1 -1"),
+            ("zpopmax k 0", ""),
             ("publish channel text", ""),
             ("pfcount k", ""),
             ("vadd k 1 1", "Unsupported(\"VADD `k`: the command is not supported\")"),

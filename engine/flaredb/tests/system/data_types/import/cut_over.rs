@@ -111,3 +111,49 @@ fn a_source_without_psync_is_scanned() {
     target.expect("--scan --cut-over --repair", 0, "600 keys are equal, 0 differ");
     target.assert_equal(&[&source]);
 }
+
+#[test]
+fn a_skipped_key_makes_the_pause_compare() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-fragment", &source);
+    target.cluster.kill(1);
+    target.run_single(&[("FLAREDB_VALUE_BYTES_MAX", "1024")]);
+    source.run("SETRANGE skipped 2000 x");
+    let flags = format!("{PAUSED} --skip-unsupported");
+    target.expect(&flags, 0, "repeating it during the pause");
+}
+
+#[test]
+fn no_time_is_restored_early_if_the_clock_is_unknown() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-clock", &source);
+    fill_strings(&source, 4);
+    target.ask("ACL SETUSER default -time");
+    target.expect(PAUSED, 0, "restored 2 expiry times");
+}
+
+#[test]
+fn large_values_are_imported_from_a_snapshot_a_stream_and_a_scan() {
+    let Some(source) = Source::start("") else { return };
+    let mut target = Target::start_single("import-large", &source);
+    source.run(&format!("SETRANGE old {} x", (16 << 20) - 1));
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    let element = "e".repeat(2_000_000);
+    source.run(&format!("SETBIT seen 50000000 1,RPUSH jobs {element} {element} last,LPOP jobs"));
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    target.expect("--cut-over", 0, "4 keys are equal, 0 differ");
+    target.ask("FLUSHALL");
+    source.run("CONFIG SET rdbcompression no");
+    let limit = |bytes| {
+        let limit = ["SET", "client-output-buffer-limit", &format!("normal {bytes} 0 0")];
+        redis::cmd("CONFIG").arg(&limit).exec(&mut connect(source.address)).unwrap();
+    };
+    limit("12mb");
+    target.expect("--scan --cut-over", 1, "cannot scan the source");
+    // This holds one batch, but not all the keys.
+    limit("26mb");
+    source.run("COPY seen copy");
+    target.expect("--scan --cut-over", 0, "5 keys are equal, 0 differ");
+}

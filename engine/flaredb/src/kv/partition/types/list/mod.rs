@@ -10,7 +10,7 @@ use super::tree::Tree;
 use super::{
     AcrossSlots, Collection, Command, Contents, DbMut, EventRule, Id, Kind, PagesMut, Result,
 };
-use crate::spec::{BLOCKING, DENY_OOM, FAST, Keys, Meta, RETURNS};
+use crate::spec::{BLOCKING, DENY_OOM, FAST, ImportRule, Keys, Meta, RETURNS};
 
 const TREE: Tree = Tree::at(0);
 
@@ -41,10 +41,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("lpop", -2, Keys::FIRST, FAST | RETURNS)
         .docs("key [count]", "Removes and returns the first elements of a list.")
         .key_use(POP)
+        .import(ImportRule::ListPop { is_front: true })
         .write(Id::new(4, 5), ends::lpop),
     Meta::new("rpop", -2, Keys::FIRST, FAST | RETURNS)
         .docs("key [count]", "Removes and returns the last elements of a list.")
         .key_use(POP)
+        .import(ImportRule::ListPop { is_front: false })
         .write(Id::new(5, 5), ends::rpop),
     Meta::new("llen", 2, Keys::FIRST, FAST)
         .docs("key", "Returns the number of elements in a list.")

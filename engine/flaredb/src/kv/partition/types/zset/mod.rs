@@ -25,7 +25,7 @@ use super::set::algebra::Operation::{Difference, Intersection, Union};
 use super::set::member::Members;
 use super::set::{POPS, STORES};
 use super::{AcrossSlots, Collection, Command, Contents, EventRule, Id};
-use crate::spec::{BLOCKING, BULK, DENY_OOM, FAST, Keys, Meta, RANDOM, RETURNS, tip};
+use crate::spec::{BLOCKING, BULK, DENY_OOM, FAST, ImportRule, Keys, Meta, RANDOM, RETURNS, tip};
 
 const STORE_KEYS: Keys = Keys::Counted { destination: true, count_at: 2 };
 
@@ -149,10 +149,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Meta::new("zpopmin", -2, Keys::FIRST, FAST | RETURNS)
         .docs("key [count]", "Removes and returns the members with the lowest scores.")
         .key_use(POPS)
+        .import(ImportRule::SortedSetPop { is_front: true })
         .write(Id::new(22, 5), |db, args, reply| pop(End::Min, db, args, reply)),
     Meta::new("zpopmax", -2, Keys::FIRST, FAST | RETURNS)
         .docs("key [count]", "Removes and returns the members with the highest scores.")
         .key_use(POPS)
+        .import(ImportRule::SortedSetPop { is_front: false })
         .write(Id::new(23, 5), |db, args, reply| pop(End::Max, db, args, reply)),
     Meta::new("zmpop", -4, Keys::counted(1), RETURNS)
         .docs(
