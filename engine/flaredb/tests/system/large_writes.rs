@@ -1,6 +1,6 @@
 //! Writes that are larger than a log entry, with three real processes.
 //!
-//! `TEST_SCALE` multiplies the number of concurrent writers, and the rounds of faults.
+//! `TEST_SCALE` multiplies the numbers of jobs and concurrent writers, and the rounds of faults.
 
 use std::net::SocketAddr;
 use std::{fs, thread};
@@ -68,10 +68,9 @@ fn production_data_fits_the_default_limits_even_with_small_segments() {
     let (mut client, before) = (connect(cluster.standalone_addr(3)), elections(&cluster));
     let (long, element) = ("v".repeat(5_000_000), "e".repeat(2_000_000));
     let (ok, text) = (|| Reply::Text("OK".into()), |text: &str| Reply::Text(text.into()));
-    // It runs for longer than the 200 ms of earlier releases.
     let delete_all = "for id in function() return redis.call('lpop', KEYS[1]) or nil end do \
-                      redis.call('del', '{q}' .. id) end return redis.call('exists', '{q}99999')";
-    let ids = Vec::from_iter((0..100_000).map(|id| format!("{{q}}{id}")));
+                      redis.call('del', '{q}' .. id) end return redis.call('exists', '{q}9999')";
+    let ids = Vec::from_iter((0..scaled(10_000usize)).map(|id| format!("{{q}}{id}")));
     let jobs = Vec::from_iter(["MSET"].into_iter().chain(ids.iter().flat_map(|id| [id, "1"])));
     let queue = Vec::from_iter(["RPUSH", "{q}"].into_iter().chain(ids.iter().map(|id| &id[3..])));
     for (words, expected) in [
@@ -83,7 +82,7 @@ fn production_data_fits_the_default_limits_even_with_small_segments() {
         (&["SETBIT", "seen", "50000000", "1"], Reply::Integer(0)),
         (&["EVAL", "return string.rep('x', 5 * 2^20)", "0"], text(&"x".repeat(5 * MIB))),
         (&jobs, ok()),
-        (&queue, Reply::Integer(100_000)),
+        (&queue, Reply::Integer(ids.len() as i64)),
         (&["EVAL", delete_all, "1", "{q}"], Reply::Integer(0)),
     ] {
         let reply = client.call(words).unwrap();
@@ -184,6 +183,7 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
     fs::remove_dir_all(cluster.data(3)).unwrap();
     cluster.start_node(3);
     let saved = beside_writes(&mut || _ = flaredb(&["backup", file, "--at", &at]).unwrap());
+    cluster.layout.groups = 2;
     wait_until_redundant(&cluster);
     wait_until_no_parts(&cluster, 1);
     client.retry(&["FLUSHALL"]);

@@ -77,7 +77,7 @@ pub(crate) fn wait_until_redundant(cluster: &Cluster) {
             let current = all.iter().filter(|r| !r.stopped).filter(is_current).count();
             leader.established && leader.conf.voters.len() == 3 && current == 3
         };
-        all.iter().filter(is_complete).count() == GROUPS
+        all.iter().filter(is_complete).count() == cluster.layout.groups
     });
 }
 

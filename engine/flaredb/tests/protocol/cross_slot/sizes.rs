@@ -211,6 +211,16 @@ fn sizes_in_scripts() {
 }
 
 #[test]
+fn a_script_deletes_100000_jobs_with_one_hash_tag() {
+    let mut session = Session::new(2, 16 * MIB);
+    fill(&mut session.0, &mut session.1, "RPUSH {q}", "#", 100_000);
+    fill(&mut session.0, &mut session.1, "MSET", "{q}# 1", 100_000);
+    let empty = "for id in function() return redis.call('lpop', KEYS[1]) or nil end do \
+                 redis.call('del', '{q}' .. id) end";
+    assert_eq!(session.eval("1 {q}", empty) + &session.run("DBSIZE"), "$-1 :0 ");
+}
+
+#[test]
 fn a_script_deletes_as_many_keys_as_a_transaction() {
     let mut session = Session::new(2, 16 * MIB);
     fill(&mut session.0, &mut session.1, "MSET", "c:# 1", 100_001);

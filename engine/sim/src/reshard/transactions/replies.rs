@@ -126,7 +126,7 @@ impl Cluster {
             let is_wrong = match next {
                 _ if is_refused => is_last && !matches!(reply, Reply::Error(_)),
                 Fate::Unexpected if pending.form == Form::AfterAbort && !is_last => {
-                    !display(reply).contains("maximum log entry size")
+                    !display(reply).contains("exceeded the memory limit")
                 }
                 Fate::Unexpected => true,
                 Fate::Refused(Some(_)) => is_standalone(client),
