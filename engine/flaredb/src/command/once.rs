@@ -128,3 +128,26 @@ fn close(call: &mut Call<'_>) -> CommandResult {
 fn once(_: &mut Call<'_>) -> CommandResult {
     Err(CommandError::NOT_ONCE)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::Standing;
+    use crate::config::settings::Settings;
+    use crate::kv::users::{Row, Table};
+    use crate::state::Server;
+
+    #[test]
+    fn only_an_unrestricted_default_user_has_sequence_numbers_from_2_to_the_48() {
+        for (keys, is_unrestricted) in [("~*", true), ("~k", false)] {
+            let (server, mut table) = (Server::new(Settings::for_tests()), Table::default());
+            let rules = format!("on nopass {keys} &* +@all").into_bytes();
+            table.rows.insert(DEFAULT.to_vec(), Row { id: 0, rules });
+            server.set_users(server.users().with_table(&table, Standing::Confirmed(0), false));
+            let info = engine::ConnectionInfo { id: 1, peer: ([127, 0, 0, 1], 1).into(), shard: 0 };
+            let client = Session::new(info, server);
+            let is_valid = |write| Once { session: 1, write, first: 0 }.of_user(&client).is_ok();
+            assert_eq!([(1 << 48) - 1, 1 << 48].map(is_valid), [true, is_unrestricted]);
+        }
+    }
+}

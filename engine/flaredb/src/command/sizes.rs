@@ -42,3 +42,17 @@ impl Call<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_entry_may_have_one_long_value_and_1_mib() {
+        let value = vec![0; 64 << 20];
+        for excess in [0, 1] {
+            let words = [&b"f"[..], &value, &value[..(1 << 20) - 2 * 16 - 1 + excess]];
+            assert_eq!(is_readable_entry(words.into_iter()), excess == 0);
+        }
+    }
+}

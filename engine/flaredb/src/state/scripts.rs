@@ -266,4 +266,17 @@ mod tests {
             assert!(is_fetched());
         }
     }
+
+    #[test]
+    fn the_oldest_script_is_evicted_above_64_mib() {
+        let [old, new] = ["return 1", "return 2"].map(|source| Script::new(Bytes::from(source)));
+        for excess in [0, 1] {
+            // Other scripts are only counted, because hashing them would take seconds.
+            let bytes = (64 << 20) - size(&old) - size(&new) + excess;
+            let mut scripts = Scripts { bytes, ..Scripts::default() };
+            scripts.insert(&old, true);
+            scripts.insert(&new, true);
+            assert_eq!([&old, &new].map(|it| scripts.get(it.sha()).is_some()), [excess == 0, true]);
+        }
+    }
 }

@@ -142,3 +142,22 @@ impl Partition {
         Ok(true)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::format::entry::{HashSet, hash_set};
+
+    #[test]
+    fn an_entry_copies_256_mib_in_units_of_128_bytes() {
+        for (bytes, is_copied) in [(128, true), (129, false)] {
+            let (mut partition, value) = (Partition::scratch(1, 1), vec![0; bytes - 1]);
+            let entry = hash_set(1, b"h", [&b"f"[..], &value].into_iter(), HashSet::Status);
+            partition.write_speculatively(&entry, &mut Vec::new());
+            // Earlier commands of the entry have left one unit.
+            partition.copied = (256 << 20) / 128 - 1;
+            let result = partition.try_copy(b"h", b"to", false, &CopyLimit::LARGE);
+            assert_eq!((result.is_ok(), partition.lookup(b"to").exists()), (is_copied, is_copied));
+        }
+    }
+}

@@ -372,4 +372,25 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn replies_are_kept_up_to_4_mib_each_and_16_mib_in_all() {
+        let once = |write| Numbered { session: 1, write, first: 0, is_checked: false };
+        let with_replies = |lengths: &[usize]| {
+            let mut sessions = Sessions::default();
+            for (write, length) in (0..).zip(lengths) {
+                assert!(sessions.admit(once(write), None, 1, &mut Vec::new()));
+                sessions.cache_reply(once(write), None, &vec![0; *length]);
+            }
+            sessions
+        };
+        for excess in [0, 1] {
+            let mut reply = Vec::new();
+            assert!(with_replies(&[(4 << 20) + excess]).replay(1, 0, &mut reply));
+            assert_eq!(reply.ends_with(NOT_KEPT.as_bytes()), excess == 1);
+            let quarter = (4 << 20) - OVERHEAD_BYTES;
+            let mut sessions = with_replies(&[quarter, quarter, quarter, quarter + excess]);
+            assert_eq!(sessions.admit(once(4), None, 1, &mut reply), excess == 0);
+        }
+    }
 }

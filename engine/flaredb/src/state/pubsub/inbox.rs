@@ -161,3 +161,24 @@ impl Inbox {
         !queue.frames.is_empty()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inbox_holds_32_mib_or_256_kib_on_a_node_with_over_256_mib() {
+        for (on_node, unread, is_queued) in [
+            (256 << 20, (32 << 20) - OVERHEAD_BYTES, true),
+            (256 << 20, (32 << 20) - OVERHEAD_BYTES + 1, false),
+            ((256 << 20) + 1, 256 << 10, true),
+            ((256 << 20) + 1, (256 << 10) + 1, false),
+        ] {
+            let (inbox, node_bytes) = (Inbox::new(ConnectionWaker::default()), Arc::default());
+            assert!(inbox.push(&Frame::rendered(vec![0; unread - OVERHEAD_BYTES], &node_bytes)));
+            let next = Frame::rendered(Vec::new(), &node_bytes);
+            node_bytes.store(on_node, Ordering::Relaxed);
+            assert_eq!((inbox.push(&next), inbox.eviction().is_none()), (is_queued, is_queued));
+        }
+    }
+}

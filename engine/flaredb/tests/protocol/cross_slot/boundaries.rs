@@ -1,9 +1,16 @@
 //! Commands at the numbers of `docs/LIMITS.md`, and just above them.
 
+mod connections;
+mod data;
+mod scripts;
+mod upgrade;
+
+use engine::GroupId;
+use flaredb::Settings;
 use flaredb::resp::reply::Reply;
 
 use super::work::{exec, fill};
-use crate::common::{Client, Host, show};
+use crate::common::{Client, Host, settings, show};
 
 const MIB: usize = 1 << 20;
 
@@ -21,6 +28,42 @@ impl Session {
 
     fn ask(&mut self, command: &str) -> Reply {
         self.1.ask(&mut self.0, command)
+    }
+
+    /// With two groups, `b` and `c` are in the first, and `a` and `d` in the second.
+    fn with_scripts(groups: u64, value_bytes_max: usize) -> Self {
+        let mut host = Host::with(Settings { value_bytes_max, ..settings(groups as usize) });
+        let machine = |id| host.server.state_machine_with_scripts(GroupId(id), 7);
+        host.groups = (1..=groups).map(machine).collect();
+        host.server.disable_script_time_limits();
+        let mut client = host.connect_standalone();
+        client.text(&mut host, "FLUSHALL");
+        Self(host, client)
+    }
+
+    fn text(&mut self, command: &str) -> String {
+        show(&self.ask(command))
+    }
+
+    /// Runs commands that are separated by `; `, and returns the last raw reply. Text in double
+    /// quotes is one argument.
+    fn run(&mut self, commands: &str) -> String {
+        let last = commands.split("; ").fold(Vec::new(), |_, command| {
+            let parts = command.split('"').zip([' ', '"'].into_iter().cycle());
+            let words = parts.flat_map(|(part, separator)| part.split(separator));
+            let words = Vec::from_iter(words.filter(|it| !it.is_empty()).map(str::as_bytes));
+            self.1.raw(&mut self.0, &words)
+        });
+        String::from_utf8_lossy(&last).into_owned()
+    }
+
+    /// Runs commands with each number in place of `#`. Only `above` may give an error.
+    #[track_caller]
+    fn check_between(&mut self, commands: &str, [within, above]: [usize; 2], error: &str) {
+        let [refusal, reply] =
+            [above, within].map(|n| self.run(&commands.replace('#', &n.to_string())));
+        assert!(refusal.contains(error), "{commands:.99}, {above}: {refusal:.200}");
+        assert!(!reply.contains('-'), "{commands:.99}, {within}: {reply:.200}");
     }
 
     fn fill(&mut self, command: &str, words: &str, count: usize) {

@@ -45,3 +45,65 @@ impl Connection {
         self.owes_write &= self.awaits_outcome() || self.output_bytes > 0;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::os::unix::net::UnixStream;
+    use std::sync::Arc;
+
+    use bytes::BytesMut;
+    use net::{SocketLimits, Sockets};
+
+    use super::*;
+    use crate::api::limits::Limits;
+    use crate::api::protocol::{Protocol, ProtocolContext, Ticket};
+    use crate::api::request::Outcome;
+    use crate::api::waker::WakeQueue;
+    use crate::io::ring::Ring;
+
+    /// A protocol that only reports whether it has a large reply.
+    struct Stub(bool);
+
+    impl Protocol for Stub {
+        fn on_bytes(&mut self, _: &mut BytesMut, _: &mut ProtocolContext<'_>) {}
+
+        fn on_outcome(&mut self, _: Ticket, _: Outcome, _: &mut ProtocolContext<'_>) {}
+
+        fn has_large_reply(&self) -> bool {
+            self.0
+        }
+    }
+
+    impl WakeQueue for Stub {
+        fn push(&self, _: u64) {}
+    }
+
+    #[test]
+    fn a_client_is_evicted_above_64_mib_and_gets_5_seconds_for_a_write_or_a_large_value() {
+        // These only provide a socket ID.
+        let (wake, _) = UnixStream::pair().unwrap();
+        let ring = Ring::new(&wake).unwrap();
+        let mut sockets = Sockets::new(0, SocketLimits::default(), &ring.submitter()).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (peer, start) = (listener.local_addr().unwrap(), Instant::now());
+        let socket = sockets.listen(listener);
+        for (owes_write, is_large) in [(false, false), (true, false), (false, true)] {
+            let shared =
+                &mut Shared::new(0, Limits::default(), Arc::default(), Arc::new(Stub(false)));
+            let mut client =
+                Connection::new(0, socket, peer, Arc::default(), Box::new(Stub(is_large)));
+            client.owes_write = owes_write;
+            let mut is_evicted = |excess: usize, ms| {
+                client.note_output((64 << 20) + excess, shared);
+                client.must_evict_for_output(start + Duration::from_millis(ms), shared)
+            };
+            assert!(!is_evicted(0, 0) && !is_evicted(0, 9000));
+            // The client reads one byte after 14 seconds.
+            for (excess, ms) in [(2, 10_000), (1, 14_000), (1, 18_999)] {
+                assert_eq!(is_evicted(excess, ms), !owes_write && !is_large, "{ms} ms");
+            }
+            assert!(is_evicted(1, 19_000));
+        }
+    }
+}

@@ -250,3 +250,29 @@ fn words_of(step: Step<'_>) -> usize {
         _ => 1,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::format::answer::{ArrayWriter, bulk};
+
+    #[test]
+    fn excerpts_have_a_million_hash_fields_together() {
+        for excess in [0, 1] {
+            let mut reply = Vec::new();
+            {
+                let mut answers = ArrayWriter::answers(&mut reply);
+                for fields in [500_000, 500_000 + excess] {
+                    let (mut version, mut excerpt) = (Vec::new(), Vec::new());
+                    ArrayWriter::array(&mut version).item(Some(&[0; 8]));
+                    // A whole hash without a deadline. It repeats one empty field, which is faster.
+                    bulk(&mut excerpt, &[vec![0, 0, 1], vec![0; 3 * fields]].concat());
+                    answers.item(Some(&version));
+                    answers.item(Some(&excerpt));
+                }
+            }
+            let scratch = Scratch::load(&["a".into(), "b".into()], &Needs::new(0), &reply, 1);
+            assert_eq!(scratch.is_some(), excess == 0);
+        }
+    }
+}

@@ -98,3 +98,18 @@ impl Partition {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_dropped_once_a_batch_has_32_mib() {
+        for (bytes, is_recorded) in [((32 << 20) - 1, true), (32 << 20, false)] {
+            let mut partition = Partition::scratch(1, 1);
+            partition.events.insert(Events::new(Classes::GENERIC)).encoded = vec![0; bytes];
+            partition.notify(Classes::GENERIC, "del", b"k");
+            assert_eq!(partition.event_position() > bytes, is_recorded);
+        }
+    }
+}

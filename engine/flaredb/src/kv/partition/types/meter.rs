@@ -115,9 +115,10 @@ mod tests {
             let results = [
                 meter.check_visits(4_000_000 + members, (256 << 20) + bytes as u64),
                 meter.check_changes(2_000_000 + members, (256 << 20) + bytes),
+                pop.check_visits(1_000_000 + members, (256 << 20) + bytes as u64),
                 pop.check_changes(100_000 + members, (64 << 20) + bytes),
             ];
-            assert_eq!(results.map(|it| it.is_ok()), [(members, bytes) == (0, 0); 3]);
+            assert_eq!(results.map(|it| it.is_ok()), [(members, bytes) == (0, 0); 4]);
         }
     }
 }

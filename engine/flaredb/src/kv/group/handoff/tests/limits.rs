@@ -56,3 +56,53 @@ fn a_job_fails_when_its_unsent_names_exceed_32_mib() {
         assert_eq!(cluster.group(1).ownership().failure.is_some(), count == 33);
     }
 }
+
+#[test]
+fn a_batch_ends_with_the_record_that_reaches_120_kib() {
+    for (bytes, batches) in [((120 << 10) - 64, 2), (120 << 10, 3)] {
+        let (mut cluster, value) = (Cluster::new(), vec![0; bytes]);
+        ["a", "b", "c"].iter().for_each(|key| drop(cluster.apply(1, &set(key, &value, 1))));
+        let (to, range, batch_bytes) = (GroupId(2), SlotRange::ALL, Control::BATCH_BYTES);
+        cluster.control(1, Control::Start { to, range, retire: false, batch_bytes });
+        let [data, _] = mail::packets(cluster.group(1), 1, 2, usize::MAX).unwrap();
+        let messages = cluster.group(2).mailbox.peek(&data).into_iter().flatten();
+        assert_eq!(messages.filter(|(_, message)| message.len() > bytes).count(), batches);
+    }
+}
+
+#[test]
+fn throttling_starts_when_eight_batches_in_a_row_have_left_changes() {
+    let mut cluster = Cluster::new();
+    cluster.fill(2000);
+    cluster.start(1, 2, SlotRange::ALL, false);
+    cluster.round();
+    (0..2000).for_each(|n| drop(cluster.apply(1, &set(&format!("key{n}"), &[0; 99], 1))));
+    // Each acknowledgement lets the source send one more batch.
+    for batches in 1..=8 {
+        while !cluster.deliver(2, 1, usize::MAX) {
+            assert!(cluster.deliver(1, 2, 100));
+        }
+        assert_eq!(is_throttled(&mut cluster), batches == 8, "{batches} batches");
+    }
+}
+
+#[test]
+fn a_job_fails_when_its_release_has_waited_10_seconds_for_locks() {
+    let mut cluster = Cluster::new();
+    cluster.start(1, 2, UPPER_HALF, false);
+    cluster.settle();
+    let keys = [&b"bar"[..], b"foo"];
+    let steps = keys.map(|key| Step::Write(&Write::Add { key, delta: 1 }.encode(0)).encode());
+    let block = Op::Write(transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice)));
+    let routes = [(slot_of(keys[0]), GroupId(1)), (slot_of(keys[1]), GroupId(2))];
+    // Group 2 locks its key, and its vote is not delivered.
+    cluster.apply(1, &Plan::begin(None, &block, &routes, 1));
+    assert!(cluster.deliver(1, 2, usize::MAX));
+    cluster.start(2, 3, UPPER_HALF, false);
+    while cluster.deliver(2, 3, usize::MAX) || cluster.deliver(3, 2, usize::MAX) {}
+    for waited_ms in [0, 10_000, 10_001] {
+        cluster.apply(2, &Write::AdvanceClock.encode(1 + waited_ms));
+        let failure = cluster.group(2).ownership().failure;
+        assert_eq!(failure.map(|it| it.contains("lock")), (waited_ms > 10_000).then_some(true));
+    }
+}

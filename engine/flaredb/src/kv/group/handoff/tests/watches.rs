@@ -33,6 +33,7 @@ fn registrations_are_bounded_and_expire_in_an_idle_group() {
     let kv = &mut new_group(1);
     let all = (0..=REGISTRATIONS_MAX as u64).map(|n| apply(kv, &watch(&n.to_string(), 1 + n)));
     let versions = Vec::from_iter(all);
+    assert_eq!(kv.partitions[0].watches.memory(), 96 * REGISTRATIONS_MAX);
     assert_ne!(version(kv, "0"), versions[0]);
     assert_eq!(apply(kv, &watch("1", 5000)), versions[1]);
     apply(kv, &Write::AdvanceClock.encode(5000 + LIFETIME_MS));
