@@ -144,6 +144,20 @@ fn sessions_and_follower_reads_are_exact_through_kills_and_partitions() {
 }
 
 #[test]
+fn without_staging_a_write_has_4_mib_or_a_quarter_of_a_segment() {
+    for (segment_bytes, bytes_max) in [(1 << 20, 256 << 10), (20 << 20, 4 << 20)] {
+        let dir = temp_dir();
+        let config =
+            EngineConfig { segment_bytes, pin: false, ..EngineConfig::single(dir.path(), 1) };
+        let engine = counters(1, Engine::builder(config)).start().unwrap();
+        let write = |bytes| engine.client().write(GroupId(1), vec![0; bytes]).wait();
+        wait_for("the longest write succeeds", || write(bytes_max));
+        assert_eq!(write(bytes_max + 1), Err(RequestError::TooLarge));
+        engine.shutdown();
+    }
+}
+
+#[test]
 fn a_session_tells_why_a_write_has_no_reply() {
     let mut cluster = Cluster::new(counters);
     let mut session = cluster.client(1).session(PREFIX, TIMEOUT);

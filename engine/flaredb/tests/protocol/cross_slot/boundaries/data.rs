@@ -34,6 +34,21 @@ fn xautoclaim_visits_100000_entries() {
 }
 
 #[test]
+fn trimming_with_acked_passes_2000000_pending_entries() {
+    let mut session = Session::with_scripts(1, MIB);
+    session.run(r#"EVAL "for id = 1, 2001 do redis.call('xadd', 's', id, 'f', 'v') end" 1 s"#);
+    // Only the last entry is pending in no group.
+    for group in 0..=1000 {
+        let count = if group == 0 { 1 } else { 2000 };
+        let read = format!("XREADGROUP GROUP {group} c COUNT {count} STREAMS s >");
+        session.run(&format!("XGROUP CREATE s {group} 0; {read}; XGROUP SETID s {group} $"));
+    }
+    assert_eq!(session.text("XTRIM s MAXLEN 0 ACKED"), ":0");
+    session.run("XGROUP DESTROY s 0");
+    assert_eq!(session.text("XTRIM s MAXLEN 0 ACKED"), ":1");
+}
+
+#[test]
 fn a_large_transaction_adds_512_mib_and_a_large_script_half_of_that() {
     let mut session = Session::with_scripts(1, 16 * MIB);
     // Removals do not lower the count, so this needs little memory.
