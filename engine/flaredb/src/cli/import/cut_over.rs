@@ -170,16 +170,27 @@ impl<'a, 'f> CutOver<'a, 'f> {
                 return Ok(Some(tracked));
             }
             (postponed, shortest, started) = (tracked, shortest.min(round), Instant::now());
-            match postponed.read_keys(committer) {
-                Err(ImportError::Refused(_)) => {}
-                times => postponed.restore_after(
-                    horizon(round),
-                    times?.into_iter().map(Ok),
-                    committer,
-                )?,
-            }
+            let times = match postponed.read_keys(committer) {
+                Err(ImportError::Refused(_)) => continue,
+                times => times?,
+            };
+            self.expire_in_source(&times)?;
+            let committer = self.follower.applier().committer();
+            postponed.restore_after(horizon(round), times.into_iter().map(Ok), committer)?;
         }
         Ok(None)
+    }
+
+    /// Makes the source delete its expired keys. Redis tolerates up to a tenth of its keys with
+    /// TTLs being expired, and the pause would have to restore the times of all of them.
+    fn expire_in_source(&mut self, times: &[Expiry]) -> Result<()> {
+        let (source, database) =
+            (self.follower.source(), self.follower.applier().filter().database());
+        self.shards.iter().try_for_each(|slots| {
+            let now_ms = source.now_ms(slots)?;
+            let keys = Vec::from_iter(times.iter().filter_map(|time| time.expired_key(now_ms)));
+            source.look_up(slots, &keys, database)
+        })
     }
 
     /// Returns `None` unless every write has been applied, and before any key could expire.

@@ -31,6 +31,11 @@ impl Expiry {
         times.chain([(None, deadline)]).filter_map(expiry).collect()
     }
 
+    /// Returns the key if its time was postponed, and would have passed by `now_ms`.
+    pub(super) fn expired_key(&self, now_ms: u64) -> Option<&[u8]> {
+        original(self.stored).filter(|at| *at < now_ms).map(|_| &self.key[..])
+    }
+
     fn set(&self, at: u64, writer: &mut Writer<'_, impl Store>) -> Result<()> {
         let at = at.to_string().into_bytes();
         match &self.field {

@@ -10,13 +10,15 @@ use std::time::{Duration, Instant};
 use server_common::address::Address;
 
 use super::checkpoint::Position;
+use super::commands::{BATCH_COMMANDS, Commands};
 use super::ending::local_ms;
 use super::error::{ImportError, Result};
 use super::history::History;
 use crate::cli::backup::Progress;
 use crate::cli::dial::{Dialed, Dialer};
+use crate::database::Database;
 use crate::resp::reply::Reply;
-use crate::slots::{SLOTS, SlotRange, SlotSet};
+use crate::slots::{SLOTS, SlotRange, SlotSet, slot_of};
 use crate::sync::lock;
 
 /// Long enough for a failover with the default `cluster-node-timeout`.
@@ -93,6 +95,33 @@ impl Source {
     /// Sends a command on a new connection, and returns its reply as text.
     pub(super) fn ask(&self, addr: SocketAddr, words: &[&[u8]]) -> Result<String> {
         text_of(self.request(addr, words)?, addr)
+    }
+
+    /// Looks up a shard's keys among `stored`, which makes it delete those that have expired.
+    /// `database` is the only one that is imported, if any. Error replies are ignored.
+    pub(super) fn look_up(
+        &self,
+        slots: &SlotSet,
+        stored: &[&[u8]],
+        database: Option<u64>,
+    ) -> Result<()> {
+        let addr = self.primary(slots)?;
+        let (mut server, mut selected) = (self.dial(addr)?, 0);
+        for keys in stored.chunks(BATCH_COMMANDS) {
+            let mut commands = Commands::default();
+            for key in keys.iter().filter(|key| slots.contains(slot_of(key))) {
+                let (target, name) = Database::split(key);
+                let number = database.unwrap_or(target.number());
+                if std::mem::replace(&mut selected, number) != number {
+                    commands.add(&[b"SELECT", number.to_string().as_bytes()]);
+                }
+                commands.add(&[b"EXISTS", name]);
+            }
+            let sent = server.send(commands.bytes());
+            sent.and_then(|()| (0..commands.count()).try_for_each(|_| server.hear().map(drop)))
+                .map_err(|error| failed(addr, error))?;
+        }
+        Ok(())
     }
 
     /// Returns the slots of each shard, in ascending order. Together they are all slots.

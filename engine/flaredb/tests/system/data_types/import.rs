@@ -109,16 +109,17 @@ fn expiry_restarts_and_limits_lose_nothing() {
     target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("EXISTS gone extra lost"), Reply::Integer(0));
 
-    // A transaction and a rename between groups are over FlareDB's limits.
+    // A transaction and a deletion name more keys than FlareDB allows.
     let value = "v".repeat(900_000);
-    source.run(&format!("MULTI,{}EXEC", format!("RPUSH big {value},").repeat(5)));
+    let sets = format!("MSET{},", " x 1 y 1".repeat(25_001)).repeat(2);
+    source.run(&format!("MULTI,{}{sets}EXEC", format!("RPUSH big {value},").repeat(5)));
     let payload: Vec<u8> = source.call("DUMP new");
     let mut client = connect(source.address);
     redis::cmd("RESTORE").arg("restored").arg(900_000).arg(payload).exec(&mut client).unwrap();
     target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
-    source.run("RENAME big wide,LSET wide 0 x");
-    import.wait_for_output("skipped LSET `wide`: ERR");
+    source.run(&format!("RENAME big wide,DEL{},RPUSH x e", " x y".repeat(50_001)));
+    import.wait_for_output("skipped RPUSH `x`: WRONGTYPE");
     import.kill();
     target.expect("--cut-over", 0, "copying 2 keys");
     target.assert_equal(&[&source]);

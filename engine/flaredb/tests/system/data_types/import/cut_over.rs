@@ -124,6 +124,16 @@ fn a_skipped_key_makes_the_pause_compare() {
 }
 
 #[test]
+fn expired_keys_are_deleted_before_the_pause() {
+    let Some(source) = Source::start("--enable-debug-command local") else { return };
+    let mut target = Target::start_single("import-expired", &source);
+    source.run("DEBUG SET-ACTIVE-EXPIRE 0,SET a 1 PX 1,SET kept 1,SELECT 2,SET b 1 PX 1");
+    let output = target.expect(PAUSED, 0, "restored 0 expiry times");
+    assert!(output.contains("3 keys are equal"), "{output}");
+    target.assert_equal(&[&source]);
+}
+
+#[test]
 fn no_time_is_restored_early_if_the_clock_is_unknown() {
     let Some(source) = Source::start("") else { return };
     let mut target = Target::start_single("import-clock", &source);
