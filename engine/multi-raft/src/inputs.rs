@@ -39,6 +39,7 @@ impl<S: Storage> MultiRaft<S> {
     ///
     /// # Errors
     /// [`ProposeError`] if the command was not appended. It will never be applied.
+    #[inline(always)]
     pub fn propose(&mut self, group: GroupId, data: Bytes) -> Result<LogId, ProposeError> {
         self.touch(group, |core| core.handle_proposal(data))?.map_err(ProposeError::Refused)
     }

@@ -27,6 +27,7 @@ impl<S: Storage> RaftCore<S> {
     ///
     /// # Errors
     /// [`ProposeError`] if the command was not appended. It will never be applied.
+    #[inline(always)]
     pub fn handle_proposal(&mut self, data: Bytes) -> Result<LogId, ProposeError> {
         if let Some(error) = self.admission_error().or_else(|| self.limit_error(data.len())) {
             return Err(error);

@@ -181,6 +181,7 @@ impl<'a> ApplyBatch<'a> {
     ///
     /// Returns `None` after the last entry, once the replies exceed 16 MiB, or after about 10 ms
     /// (100 ms on disk). Remaining entries then arrive in another batch.
+    #[inline(always)]
     pub fn next_entry(&mut self) -> Option<(LogId, &'a Bytes, &mut Vec<u8>)> {
         if self.next > 0 && self.replies.ends.len() < self.next {
             self.replies.ends.push(self.replies.bytes.len());

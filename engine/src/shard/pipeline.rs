@@ -122,6 +122,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Why the leader must refuse a request to keep its pipeline in order, if it must.
+    #[inline(always)]
     pub(super) fn order_violation(&mut self, group: GroupId, to: &ReplyTo) -> Option<RequestError> {
         let pipeline = to.pipeline()?;
         if let Some(error) = self.pipelines.fence(group, to) {

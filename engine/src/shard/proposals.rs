@@ -112,27 +112,17 @@ impl<S: Storage> Shard<S> {
         if let Some(query) = query {
             return self.queue_read(group, query, to, may_be_stale);
         }
-        let large = match (&command, &op) {
-            // A stream of logged reads would keep the log from draining.
-            (Some(_), Op::Read(_)) if self.evaluations.is_pending(group) => {
-                return self.park(group, op, to, until, io);
-            }
-            (Some(_), _) if self.staged.contains(group) => {
-                return self.park(group, op, to, until, io);
-            }
-            (Some(data), _) | (None, Op::Write(data))
-                if data.len() > self.limits.whole_bytes_max =>
-            {
-                Some(data.clone())
-            }
-            _ => None,
-        };
-        let request = match large {
-            Some(large) => self.stage(group, large, (op, to), io),
-            None => Some((op, to)),
-        };
-        let Some((op, to)) = request else { return };
+        let bytes_max = self.limits.whole_bytes_max;
         let postponed = match (&command, op) {
+            // A stream of logged reads would keep the log from draining.
+            (Some(_), op @ Op::Read(_)) if self.evaluations.is_pending(group) => Some((op, to)),
+            (Some(_), op) if self.staged.contains(group) => Some((op, to)),
+            (Some(command), op) if command.len() > bytes_max => {
+                return self.submit_large(group, command.clone(), (op, to), until, io);
+            }
+            (None, Op::Write(data)) if data.len() > bytes_max => {
+                return self.submit_large(group, data.clone(), (Op::Write(data), to), until, io);
+            }
             (Some(command), op) => self.propose(group, command, to, io).map(|to| (op, to)),
             (None, Op::Write(data)) => {
                 self.propose(group, &data, to, io).map(|to| (Op::Write(data), to))
@@ -148,6 +138,23 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Stages a command if possible, and otherwise proposes it as one entry.
+    #[cold]
+    fn submit_large(
+        &mut self,
+        group: GroupId,
+        command: Bytes,
+        request: (Op, ReplyTo),
+        until: Option<Tick>,
+        io: &mut impl Effects,
+    ) {
+        let Some((op, to)) = self.stage(group, command.clone(), request, io) else { return };
+        if let Some(to) = self.propose(group, &command, to, io) {
+            self.park(group, op, to, until, io);
+        }
+    }
+
+    #[inline(always)]
     fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo, may_be_stale: bool) {
         let Some(replica) = self.replica(group) else { return };
         let floor = replica.newest;

@@ -41,7 +41,7 @@ impl Replicas {
         self.entry(group)?.as_ref().filter(|replica| replica.id == group)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn get_mut(&mut self, group: GroupId) -> Option<&mut Replica> {
         let place = self.place(group);
         self.list.get_mut(place)?.as_mut().filter(|replica| replica.id == group)

@@ -94,7 +94,7 @@ impl<S: Storage> Shard<S> {
         let Some(parts) = parts else { return Some((op, reply_to)) };
         let mut parts: Parts = Iterator::peekable(Box::new(parts));
         let outdated = self.node_without_staging(group).map(|node| RequestError::TooNew { node });
-        match outdated.or_else(|| self.version_refusal(group, parts.peek()?, &reply_to)) {
+        match outdated.or_else(|| self.version_refusal(group, &parts.peek()?[..], &reply_to)) {
             Some(error) => self.reject(group, reply_to, error, io),
             None => {
                 let request = Parked { until: self.after_timeouts(STALL_TIMEOUTS), op, reply_to };

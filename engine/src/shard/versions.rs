@@ -10,14 +10,18 @@ use crate::api::request::RequestError;
 impl<S: Storage> Shard<S> {
     /// Refuses `command` if a member is known not to support it. Members of unknown version are
     /// ignored: they may never start, and if they do, their replicas stop at the command.
+    ///
+    /// It is generic so that the instance for `propose` has one caller, and is inlined.
+    #[inline]
     pub(super) fn version_refusal(
         &mut self,
         group: GroupId,
-        command: &[u8],
+        command: impl AsRef<[u8]>,
         to: &ReplyTo,
     ) -> Option<RequestError> {
         let machine = &self.replicas.get(group)?.machine;
-        let Some(version) = self.panics.query(group, || machine.command_version(command)) else {
+        let Some(version) = self.panics.query(group, || machine.command_version(command.as_ref()))
+        else {
             return self.error_after_panic(group, to).or(Some(RequestError::Stopped));
         };
         let (own, known) = (self.node, self.limits.command_version);

@@ -163,6 +163,7 @@ impl Spec {
     }
 
     /// The slots of a command's keys.
+    #[inline(always)]
     pub(crate) fn slots(&self, args: &Args<'_>) -> Span {
         let fixed = self.keys.fixed_range(args.len());
         if fixed.len() == 1 && !self.keys.are_movable() {

@@ -180,6 +180,7 @@ impl Record {
     }
 
     /// Reads a little of each line of the cache, of the first ones of a long record.
+    #[inline(always)]
     pub(crate) fn touch(&self) -> u8 {
         let lines = self.packed().iter().step_by(LINE_BYTES).take(TOUCHED_LINES_MAX);
         // It begins anywhere in a line, so its end may lie in one more.

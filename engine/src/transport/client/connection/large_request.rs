@@ -36,7 +36,8 @@ impl Connection {
         shared: &mut Shared,
         sockets: &mut Sockets,
     ) -> Grant {
-        if self.large.is_none() && self.protocol.expected_bytes() <= UNRESERVED_BYTES_MAX {
+        let expects_much = || call.feeding && self.protocol.expected_bytes() > UNRESERVED_BYTES_MAX;
+        if self.large.is_none() && !expects_much() {
             return Grant::default();
         }
         let grant = self.update_reservation(call, input, now, shared);

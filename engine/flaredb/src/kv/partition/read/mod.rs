@@ -344,6 +344,7 @@ impl Partition {
     }
 
     /// The record of a key that is alive by both clocks.
+    #[inline(always)]
     fn live_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         let found = self.table.find(self.table.place(key), key);
         if self.expires_between(times, found) {
