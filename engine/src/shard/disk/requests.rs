@@ -161,8 +161,15 @@ impl<S: Storage> Shard<S> {
         entries: &[Entry],
         io: &mut impl Effects,
     ) {
-        if self.replicas.get(group).is_some_and(|replica| !replica.writes.is_empty()) {
-            for &Entry { id, .. } in entries {
+        if let Some(replica) = self.replicas.get_mut(group).filter(|it| !it.writes.is_empty()) {
+            // Usually the entries are the oldest waiting writes, which need no further lookups.
+            let (callers, mut rest) = (&mut self.disk.enqueue(group).callers.writes, entries);
+            while replica.writes.front().zip(rest.first()).is_some_and(|(a, b)| a.id == b.id) {
+                let Some(write) = replica.writes.pop_front() else { break };
+                callers.push_back((write.id, write.reply_to));
+                rest = &rest[1..];
+            }
+            for &Entry { id, .. } in rest {
                 if let Some(to) = self.claim(group, id, io) {
                     self.disk.enqueue(group).callers.writes.push_back((id, to));
                 }
