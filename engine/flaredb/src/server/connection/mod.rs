@@ -6,14 +6,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
-use engine::{ConnectionInfo, Op, Outcome, PipelineId, Protocol, ProtocolContext, Ticket};
+use bytes::Bytes;
+use engine::{ConnectionInfo, Op, Outcome, ProtocolContext, Ticket};
 
 use crate::command::CommandError;
 use crate::command::session::{Replies, Session, is_local};
 use crate::resp::parser::Discard;
 use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
-use crate::server::job::{FanOut, Jobs, is_job};
+use crate::server::job::{FanOut, Jobs};
 use crate::server::render;
 use crate::slots::Route;
 use crate::state::{DoorCounters, Server};
@@ -25,7 +25,7 @@ use clock::{DeferredRead, StalledRead};
 use forward::Forwarded;
 use order::Order;
 use reply_queue::{LONG_BYTES_MIN, is_behind, is_one_value, within_limit};
-use routing::{MovedRequest, Routing, is_probe};
+use routing::{MovedRequest, Routing};
 use timing::CommandTrace;
 use transaction::PendingWatch;
 
@@ -34,6 +34,7 @@ mod barrier;
 mod batches;
 mod blocking;
 mod budget;
+mod callbacks;
 mod clock;
 mod execute;
 mod forward;
@@ -57,8 +58,8 @@ const LARGE_VALUE_BYTES: usize = 1 << 20;
 /// Commands that are taken in one go: those that ask no group would meet no other limit.
 const COMMANDS_MAX: u64 = 1024;
 
-/// The Redis [`Protocol`] of one client connection. It parses pipelined commands, submits them to
-/// their Raft groups and writes the replies in request order.
+/// The Redis [`engine::Protocol`] of one client connection. It parses pipelined commands, submits
+/// them to their Raft groups and writes the replies in request order.
 #[derive(Debug)]
 pub struct Connection {
     server: Arc<Server>,
@@ -372,141 +373,5 @@ impl Connection {
         }
         self.record_latency(&trace, context);
         self.sample_keys(&trace, length, context.unix_micros());
-    }
-}
-
-impl Protocol for Connection {
-    fn on_open(&mut self, stats: Arc<engine::ConnectionStats>) {
-        self.session.note(|entry| entry.stats = stats);
-    }
-
-    fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
-        if !self.follow_users(context) {
-            return input.clear();
-        }
-        if self.denied && !self.closing {
-            self.refuse(&CommandError::DENIED, context);
-            self.closing = true;
-        }
-        self.has_large_reply &= !self.queue.is_empty();
-        self.resume_pubsub(context);
-        self.order.end_fences(self.front, self.unparsed);
-        self.session.watched.is_refused &= self.unparsed > 0 || !self.queue.is_empty();
-        self.advance(context);
-        self.finish_draining();
-        self.refresh_routes();
-        let mut taken = self.skip_oversized(input, context);
-        let (mut commands, is_monitored) = (0, self.server.pubsub().has_monitors());
-        // The arguments of a command borrow the parser.
-        let mut parser = std::mem::take(&mut self.parser);
-        while !self.closing && commands < COMMANDS_MAX && !self.is_full(context) {
-            if self.discard.is_some() {
-                break;
-            }
-            let limits = self.limits();
-            match parser.next(&input[taken..], &limits) {
-                Ok(Some(length)) => {
-                    self.execute(parser.args(&input[taken..]), context);
-                    if self.order.is_draining() {
-                        break;
-                    }
-                    if is_monitored || self.is_muted() {
-                        self.end_observed_command(parser.args(&input[taken..]), context);
-                    }
-                    commands += 1;
-                    taken += length;
-                }
-                Ok(None) => break,
-                Err(error) => {
-                    taken += self.reject_unparsed(&mut parser, error, &input[taken..], context)
-                }
-            }
-        }
-        self.parser = parser;
-        self.start_forwarded(context);
-        if self.waiting_bytes > 0 {
-            // A script without keys ends at once, so no outcome would send a long reply.
-            self.flush(context);
-        }
-        if commands > 0 {
-            self.mark_active(commands, context);
-        }
-        self.server.door(self.shard).commands.add(commands);
-        self.server.sample(context.view(), context.unix_ms());
-        if self.closing {
-            input.clear();
-            self.flush(context);
-        } else {
-            input.advance(taken);
-            self.order.note_parsed(taken);
-            self.pubsub.note_parsed(taken);
-            // A command that is still being skipped continues its pipeline.
-            self.unparsed = input.len().max(usize::from(self.discard.is_some()));
-            if !input.is_empty() && (commands == COMMANDS_MAX || self.is_full(context)) {
-                context.hold();
-            }
-        }
-    }
-
-    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        if !self.follow_users(context) {
-            return;
-        } else if is_probe(ticket) {
-            self.settle_probe(ticket, &outcome, context);
-        } else if is_job(ticket) {
-            self.settle_job(ticket, outcome, context);
-        } else if let Some(outcome) = self.settle_clock(ticket, outcome, context) {
-            if let Some(outcome) = self.settle_moved(ticket, outcome) {
-                self.complete(ticket, outcome, context);
-            }
-        }
-        self.advance(context);
-        if self.queue.is_empty() {
-            self.kept_words.clear();
-        }
-    }
-
-    fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
-        if !self.follow_users(context) {
-            return;
-        }
-        self.poll_user_change(context);
-        self.wake_pubsub(context);
-        self.wake_job(context);
-        if self.membership.is_member() {
-            self.poll_queue(context);
-            self.start_forwarded(context);
-            self.advance(context);
-        }
-    }
-
-    fn has_delegated_write(&self) -> bool {
-        self.membership.is_member()
-    }
-
-    fn pipeline(&self) -> Option<PipelineId> {
-        // These run alone and need no fence, which would refuse the requests that they forward.
-        let is_alone =
-            self.runs_exclusive_command() || self.routing.is_probing() || self.forwarded.is_busy();
-        (!is_alone && self.jobs.exclusive().is_none()).then(|| self.order.pipeline())
-    }
-
-    fn expected_bytes(&self) -> usize {
-        let queued = self.session.transaction.as_ref().filter(|open| !open.steps.is_empty());
-        self.parser.expected_bytes() + queued.map_or(0, |open| open.bytes)
-    }
-
-    fn has_large_reply(&self) -> bool {
-        self.has_large_reply
-    }
-
-    fn kept_bytes(&self) -> usize {
-        // The engine asks after every callback.
-        let (held_back, activity) = (self.held_back_bytes(), &self.session.activity);
-        activity.queued_replies.set(self.queue.len() as u64);
-        activity.queued_bytes.set(self.waiting_bytes.saturating_sub(held_back) as u64);
-        held_back
-            + self.pubsub.kept_bytes()
-            + usize::from(self.barrier.is_some() || self.access.is_changing_users())
     }
 }

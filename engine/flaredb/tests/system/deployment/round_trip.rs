@@ -20,7 +20,7 @@ const STREAM: &str = "XINFO STREAM k FULL COUNT 0";
 /// | `VALUE` | An argument of the greatest length, or else of a random one |
 /// | `LAST`, `BIT` | The offset of the last byte or bit of the longest string |
 /// | `MANY` | 200 distinct numbers. The command is repeated with others |
-/// | `FILL2`, `FILL4` | That many arguments, of the greatest length with which they can be read together |
+/// | `FILL2`, `FILL4` | That many arguments, of the greatest length that fits in one reply |
 /// | `ID` | The highest stream ID |
 const CASES: &[(&str, &str)] = &[
     ("SET k VALUE", "GET k"),
