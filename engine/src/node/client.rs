@@ -102,7 +102,7 @@ impl Client {
     /// retried for eight election timeouts, and then fails with the last refusal. A write is never
     /// applied twice: if its outcome is lost, it fails with [`RequestError::Uncertain`] and may
     /// take effect at any later time. A leader whose version cannot forward is reported with
-    /// [`RequestError::NotLeader`]. A reply may have at most 64 MiB.
+    /// [`RequestError::NotLeader`]. A reply may have at most 128 MiB.
     #[must_use]
     pub fn forwarding(&self) -> Self {
         Self { forward: true, ..self.clone() }

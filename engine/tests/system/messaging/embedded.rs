@@ -221,9 +221,9 @@ fn mail_waits_for_its_receiver_across_a_restart_of_the_sender() {
 }
 
 #[test]
-fn a_reply_above_64_mib_fails_a_read_and_makes_a_write_uncertain() {
+fn a_reply_above_128_mib_fails_a_read_and_makes_a_write_uncertain() {
     let cluster = Cluster::start(SEPARATE, |_| {});
-    let request = fill((64 << 20) + 1);
+    let request = fill((128 << 20) + 1);
     let read = outcome(cluster.client.read(GROUP, request.clone()));
     assert_eq!(read.err(), Some(RequestError::TooLarge));
     let write = outcome(cluster.client.write(GROUP, request)).err();
