@@ -122,7 +122,7 @@ fn a_malformed_record_closes_the_connection_and_nothing_after_it_is_applied() {
     let (_dir, engine) = start_node();
     let write = record(WRITE, LOCAL, 2, &transfer(0, 2, 8));
     let malformed = [
-        ("a length above the limit", [&[1, 0, 0, 4], &write[4..]].concat()),
+        ("a length above the limit", [&[1, 0, 0, 8], &write[4..]].concat()),
         ("an unknown kind", record([9, 0, 1, 0], LOCAL, 1, &[ECHO])),
         ("an unknown request flag", record([1, 2, 1, 0], LOCAL, 1, &[ECHO])),
         ("a request without a pipeline", record([1, 0, 0, 0], LOCAL, 1, &[ECHO])),
