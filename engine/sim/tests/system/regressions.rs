@@ -87,3 +87,9 @@ fn a_leader_with_a_slow_database_is_replaced() {
     scenario.machine_faults = true;
     assert_eq!(scenario.run(104).report.failure, None);
 }
+
+/// A leader's script that copied values and waited for locks returned the report of that wait.
+#[test]
+fn a_script_that_waits_for_locks_gets_its_own_reply() {
+    assert_eq!(Scenario::default().combined().run(5).report.failure, None);
+}

@@ -297,7 +297,11 @@ impl ScriptJob {
     }
 
     /// Takes the next step of the job of `phase`.
-    fn follow(&mut self, phase: Phase, next: Next, cluster: Cluster<'_>) -> Next {
+    fn follow(&mut self, phase: Phase, mut next: Next, cluster: Cluster<'_>) -> Next {
+        if let (Next::Finish(Ok(reply)), Phase::Commit(_)) = (&mut next, &phase) {
+            // A leader may have replaced the request with a transaction that reports its wait.
+            distributed::take_lock_wait(reply);
+        }
         match (next, phase) {
             (Next::Finish(_), Phase::OnThread(read, reply, AssertUnwindSafe(thread))) => {
                 match thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
