@@ -124,7 +124,7 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
 
     // Redis takes longer values than the nodes do: what comes after one is restored all the same.
     let mut dump = Writer::new(Vec::new(), 0).unwrap();
-    dump.string(b"longest", &vec![b'v'; 4 << 20], None).unwrap();
+    dump.string(b"longest", &vec![b'v'; 17 << 20], None).unwrap();
     dump.string(b"after it", b"v", None).unwrap();
     fs::write(file, dump.finish().unwrap()).unwrap();
     let refused = flaredb(&["restore", "--replace", "--at", &at, file]).unwrap_err();

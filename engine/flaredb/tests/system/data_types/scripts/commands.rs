@@ -50,7 +50,7 @@ fn errors(client: &mut Connection) {
         ("EVAL_RO _ 1 a", "redis.call('del', 'a')", "read-only scripts"),
         ("EVAL _ 1 a", "#!lua flags=no-writes\nredis.call('del', 'a')", "read-only scripts"),
         ("EVAL_RO _ 1 a", "#!lua\nreturn 1", "write flag"),
-        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(1e3):rep(5e3))", "maximum allowed size"),
+        ("EVAL _ 1 a", "redis.call('set', 'a', ('x'):rep(1e3):rep(2e4))", "maximum allowed size"),
     ] {
         assert_has(&run(client, words, script), error);
     }
@@ -131,12 +131,12 @@ fn transactions(client: &mut Connection) {
 /// A script that exceeds a limit does not fail the others of its batch.
 fn pipelines(client: &mut Connection) {
     let increment = command(&["EVAL", INCREMENT, "1", "a"]);
-    let too_large = "redis.call('del', 'a') return ('x'):rep(1e3):rep(5e3)";
+    let too_large = "redis.call('del', 'a') return ('x'):rep(2^30)";
     let others = [command(&["EVAL", too_large, "1", "a"]), command(&["INCR", "a"])].concat();
     client.send(&[increment.repeat(30), others, increment.repeat(30)].concat()).unwrap();
     for number in 1..=61 {
         if number == 31 {
-            assert_has(&show(&client.receive().unwrap()), "maximum log entry size");
+            assert_has(&show(&client.receive().unwrap()), "memory limit");
         }
         assert_eq!(client.receive().unwrap().integer(), number);
     }
@@ -148,7 +148,7 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
     assert_eq!(call(subscriber, "SUBSCRIBE news"), "[subscribe news 1]");
     let session = call(client, "FLARE.SESSION OPEN");
     let script = format!("redis.call('publish', 'news', ARGV[1]) {INCREMENT}");
-    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(1e3):rep(5e3)";
+    let aborted = "redis.call('publish', 'news', 'never') return ('x'):rep(2^30)";
     for (number, keys) in [(1, "1 a"), (2, "2 a b")] {
         assert_has(&run(client, &format!("EVAL _ {keys}"), aborted), "nothing was changed");
         let words = format!("FLARE.ONCE {session} {number} 1 EVAL _ {keys} {number}");
