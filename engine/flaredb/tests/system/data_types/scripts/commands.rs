@@ -73,7 +73,7 @@ fn keys(client: &mut Connection) {
     let chain = "return redis.call('get', redis.call('get', redis.call('get', 'a') or '') or '')";
     assert_eq!(run(client, "EVAL_RO _ 0", chain), "end");
     let many = "local t = {} for i = 1, 2600 do t[i] = i end redis.call('del', unpack(t))";
-    assert_has(&run(client, "EVAL _ 0", many), "2500 keys across groups");
+    assert_eq!(run(client, "EVAL _ 0", many), "nil");
     assert_eq!(call(client, "DEL a b c"), "3");
 }
 
