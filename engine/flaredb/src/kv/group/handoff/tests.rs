@@ -206,8 +206,8 @@ fn groups_that_merge_into_each_other_both_stay() {
     assert!(cluster.group(1).ownership().is_retired());
 }
 
-#[test]
-fn a_merged_group_is_not_retired_before_its_transactions_end() {
+/// Splits group 1, and begins a transaction on one key of each half.
+fn with_open_transaction() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.start(1, 2, UPPER_HALF, false);
     cluster.settle();
@@ -216,6 +216,12 @@ fn a_merged_group_is_not_retired_before_its_transactions_end() {
     let block = Op::Write(transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice)));
     let routes = [(slot_of(keys[0]), GroupId(1)), (slot_of(keys[1]), GroupId(2))];
     cluster.apply(1, &Plan::begin(None, &block, &routes, 1));
+    cluster
+}
+
+#[test]
+fn a_merged_group_is_not_retired_before_its_transactions_end() {
+    let mut cluster = with_open_transaction();
     // The request for locks, the vote and the commit. The result of group 2 is delayed.
     for (from, to) in [(1, 2), (2, 1), (1, 2)] {
         assert!(cluster.deliver(from, to, usize::MAX));

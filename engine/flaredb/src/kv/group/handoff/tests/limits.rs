@@ -88,15 +88,8 @@ fn throttling_starts_when_eight_batches_in_a_row_have_left_changes() {
 
 #[test]
 fn a_job_fails_when_its_release_has_waited_10_seconds_for_locks() {
-    let mut cluster = Cluster::new();
-    cluster.start(1, 2, UPPER_HALF, false);
-    cluster.settle();
-    let keys = [&b"bar"[..], b"foo"];
-    let steps = keys.map(|key| Step::Write(&Write::Add { key, delta: 1 }.encode(0)).encode());
-    let block = Op::Write(transaction(1, std::iter::empty(), steps.iter().map(Vec::as_slice)));
-    let routes = [(slot_of(keys[0]), GroupId(1)), (slot_of(keys[1]), GroupId(2))];
+    let mut cluster = with_open_transaction();
     // Group 2 locks its key, and its vote is not delivered.
-    cluster.apply(1, &Plan::begin(None, &block, &routes, 1));
     assert!(cluster.deliver(1, 2, usize::MAX));
     cluster.start(2, 3, UPPER_HALF, false);
     while cluster.deliver(2, 3, usize::MAX) || cluster.deliver(3, 2, usize::MAX) {}
