@@ -41,7 +41,12 @@ impl<S: Storage> MultiRaft<S> {
     /// [`ProposeError`] if the command was not appended. It will never be applied.
     #[inline(always)]
     pub fn propose(&mut self, group: GroupId, data: Bytes) -> Result<LogId, ProposeError> {
-        self.touch(group, |core| core.handle_proposal(data))?.map_err(ProposeError::Refused)
+        let proposed = self.touch(
+            group,
+            #[inline(always)]
+            |core| core.handle_proposal(data),
+        );
+        proposed?.map_err(ProposeError::Refused)
     }
 
     /// Starts a linearizable read. The result appears in [`crate::MultiReady::reads`].

@@ -20,6 +20,22 @@ use crate::api::state_machine::Admission;
 /// The retry delay for a request refused because of a byte limit.
 pub(super) const BUSY_RETRY: Duration = BusyCause::Requests.retry_after();
 
+impl Replica {
+    #[inline(always)]
+    fn await_outcome(&mut self, id: LogId, reply_to: ReplyTo) {
+        self.newest = id;
+        // The write goes last, unless this node lost leadership, had its log truncated and was
+        // elected again.
+        let key = |id: LogId| (id.index, id.term);
+        let is_before = |write: &WaitingWrite| key(write.id) < key(id);
+        if self.writes.back().is_none_or(is_before) {
+            return self.writes.push_back(WaitingWrite { id, reply_to });
+        }
+        let place = self.writes.partition_point(is_before);
+        self.writes.insert(place, WaitingWrite { id, reply_to });
+    }
+}
+
 impl<S: Storage> Shard<S> {
     /// Submits a request if this node leads, redirects it if another node does, and parks it
     /// otherwise. `until` is the deadline of a request that was parked before.
@@ -220,12 +236,13 @@ impl<S: Storage> Shard<S> {
         command: &Bytes,
         to: ReplyTo,
     ) {
-        let Some(Replica { machine, .. }) = self.replicas.get_mut(group) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else { return };
         self.panics.guard(group, || {
-            machine.proposed(id, command);
-            self.mail.add_datagrams(&**machine, id);
+            replica.machine.proposed(id, command);
+            self.mail.add_datagrams(&*replica.machine, id);
         });
-        self.await_outcome(group, id, to);
+        self.metrics.proposals.add(1);
+        replica.await_outcome(id, to);
     }
 
     /// Returns why a group cannot log a write now, if a WAL lacks space.
@@ -249,21 +266,12 @@ impl<S: Storage> Shard<S> {
         self.reject(group, to, RequestError::Busy { retry_after }, io);
     }
 
-    /// Registers the caller of a proposed entry.
-    #[inline(always)]
+    /// Registers the caller of a proposed entry that is not a command.
     pub(super) fn await_outcome(&mut self, group: GroupId, id: LogId, reply_to: ReplyTo) {
         self.metrics.proposals.add(1);
-        let Some(replica) = self.replica(group) else { return };
-        replica.newest = id;
-        // The write goes last, unless this node lost leadership, had its log truncated and was
-        // elected again.
-        let key = |id: LogId| (id.index, id.term);
-        let is_before = |write: &WaitingWrite| key(write.id) < key(id);
-        if replica.writes.back().is_none_or(is_before) {
-            return replica.writes.push_back(WaitingWrite { id, reply_to });
+        if let Some(replica) = self.replica(group) {
+            replica.await_outcome(id, reply_to);
         }
-        let place = replica.writes.partition_point(is_before);
-        replica.writes.insert(place, WaitingWrite { id, reply_to });
     }
 
     /// Parks a request until a leader is known and has replayed its log.
