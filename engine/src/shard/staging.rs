@@ -66,7 +66,8 @@ impl<S: Storage> Shard<S> {
         self.staging_version(group).is_some_and(|version| version <= known)
     }
 
-    /// Returns a node that is known not to. It need not be a member: mail can take the data there.
+    /// Returns a node that is known to lack staging. It need not be a member of the group, because
+    /// mail can take the data there.
     fn node_without_staging(&self, group: GroupId) -> Option<NodeId> {
         let version = self.staging_version(group)?;
         let lacks = |node: &NodeId| self.view.command_version(*node).is_some_and(|it| it < version);

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Instant;
 
 use engine::{Engine, EngineConfig, GroupId, NodeId, RequestError};
 use net::{Bulk, FORWARDING_TAG, Hello, Inbox};
@@ -89,7 +90,10 @@ impl Peer {
 
     /// The next record, or `None` once the node has closed the connection.
     fn receive(&mut self) -> Option<Vec<u8>> {
+        // Heartbeats keep the socket from timing out.
+        let deadline = Instant::now() + TIMEOUT;
         loop {
+            assert!(Instant::now() < deadline, "timed out waiting for a record");
             let end = self.stream.first_chunk().map(|n| 24 + u32::from_le_bytes(*n) as usize);
             if let Some(end) = end.filter(|end| *end <= self.stream.len()) {
                 let rest = self.stream.split_off(end);
