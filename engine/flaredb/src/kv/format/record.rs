@@ -229,6 +229,24 @@ impl Record {
         &mut bytes[start..]
     }
 
+    /// Writes `part` into a string, which grows with zeros as needed. The other bytes are not
+    /// copied, unless a reply shares them or their allocation is too small.
+    pub(crate) fn write_at(&mut self, offset: usize, part: &[u8]) {
+        let start = places(self.packed()).2 + offset;
+        let length = self.packed().len().max(start + part.len());
+        let shared = is_shared(length, false);
+        let mut bytes = match &mut self.0 {
+            Memory::Shared(bytes) => Vec::from(std::mem::take(&mut **bytes)),
+            Memory::Own(bytes) if shared => [&[SHARED], &bytes[..]].concat(),
+            Memory::Own(bytes) => std::mem::take(bytes).into_vec(),
+        };
+        let marker = usize::from(shared);
+        bytes.reserve_exact(marker + length - bytes.len());
+        bytes.resize(marker + length, 0);
+        bytes[marker + start..][..part.len()].copy_from_slice(part);
+        *self = Self::of(bytes, shared);
+    }
+
     /// Whether the value is a hash or a collection, not a string.
     #[inline(always)]
     pub(crate) fn has_head(&self) -> bool {
@@ -331,6 +349,23 @@ fn places(packed: &[u8]) -> (usize, usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_string_is_changed_in_place_unless_a_reply_shares_it() {
+        let mut record = Record::new(b"k", b"ab", b"", Some(7));
+        record.write_at(3, b"c");
+        assert_eq!(record.value(), b"ab\0c");
+        record.write_at(SHARED_BYTES_MIN, b"z");
+        let reply = record.shared().unwrap();
+        record.write_at(0, b"A");
+        assert!(Record::value_in(&reply[1..]).unwrap().starts_with(b"ab\0c"));
+
+        let address = record.shared().unwrap().as_ptr();
+        record.write_at(1, b"B");
+        assert_eq!(record.shared().unwrap().as_ptr(), address);
+        let value = [&b"AB\0c"[..], &[0; SHARED_BYTES_MIN - 4]].concat();
+        assert_eq!(record, Record::new(b"k", &value, b"z", Some(7)));
+    }
 
     #[test]
     fn gives_back_its_parts() {

@@ -304,12 +304,10 @@ impl Partition {
     fn append(&mut self, key: &[u8], tail: &[u8], bytes_max: u64) -> Applied<usize> {
         let found = self.lookup(key).string()?;
         let old = self.value(found).unwrap_or_default();
-        let length = old.len() + tail.len();
-        if length as u64 > bytes_max {
+        if (old.len() + tail.len()) as u64 > bytes_max {
             return Err(LONG_STRING);
         }
-        self.replace(found, Record::new(key, old, tail, found.deadline));
-        Ok(length)
+        Ok(self.write_at(found, old.len(), tail))
     }
 
     fn set_range(
@@ -328,11 +326,21 @@ impl Partition {
         let (Ok(start), true) = (usize::try_from(offset), end <= bytes_max) else {
             return Err(LONG_STRING);
         };
-        let mut value = old.to_vec();
-        value.resize(value.len().max(start + part.len()), 0);
-        value[start..start + part.len()].copy_from_slice(part);
-        self.put_at(found, &value, found.deadline);
-        Ok(value.len())
+        Ok(self.write_at(found, start, part))
+    }
+
+    /// Writes into a string, which is created or extended as needed. Returns its length.
+    fn write_at(&mut self, found: Lookup<'_>, offset: usize, part: &[u8]) -> usize {
+        let Some(location) = found.location else {
+            self.replace(found, Record::new(found.key, &vec![0; offset], part, None));
+            return offset + part.len();
+        };
+        self.note_write(found.place, found.key);
+        let record = self.table.get_mut(location);
+        let before = record.value().len();
+        record.write_at(offset, part);
+        self.record_bytes += record.value().len() - before;
+        record.value().len()
     }
 
     fn set_many(&mut self, pairs: List<'_>, only_if_none: bool, reply: &mut Vec<u8>) {
