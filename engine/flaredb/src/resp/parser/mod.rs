@@ -245,7 +245,9 @@ impl Parser {
     #[cold]
     fn is_at_payload(&self, input: &[u8]) -> bool {
         let args = self.args(input);
-        args.len() == 3 && args.at(0).eq_ignore_ascii_case(b"restore")
+        let is = |at, name: &str| args.at(at).eq_ignore_ascii_case(name.as_bytes());
+        args.len() == 3 && is(0, "restore")
+            || args.len() == 7 && is(0, "flare.once") && is(4, "restore")
     }
 
     fn start(&mut self) {

@@ -77,6 +77,11 @@ fn values_keys_and_messages() {
     let dump = session.1.raw(&mut session.0, &[b"DUMP", b"a"]);
     let payload = &dump["$16777232\r\n".len()..dump.len() - 2];
     assert_eq!(session.call(&[b"RESTORE", b"d", b"0", payload]), "+OK ");
+    let once = format!("FLARE.ONCE {}", &session.run("FLARE.SESSION OPEN")[1..]);
+    let restore = format!("{once}1 1 RESTORE e 0");
+    let words = Vec::from_iter(restore.split(' ').map(str::as_bytes).chain([payload]));
+    assert_eq!(session.call(&words), "+OK ");
+    session.check(&format!("{once}2 2 SET @# v"), [(3 * MIB + 1, "3 MiB"), (3 * MIB, "+OK")]);
     for (count, expected) in [(MIB - 1, ":0"), (MIB, "invalid multibulk length")] {
         let words = [vec![&b"SREM"[..]], vec![b"k"; count]].concat();
         assert!(session.call(&words).contains(expected));
