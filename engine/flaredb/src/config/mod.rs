@@ -38,6 +38,7 @@ use self::table::{SETTINGS, Values};
 pub use self::tls::{ClientTlsEntry, TlsEntry};
 use self::values::{check_tuning, invalid};
 pub use self::values::{nodes, number_or_word};
+use crate::kv::entry::VALUE_BYTES_MAX;
 use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
 
@@ -45,8 +46,6 @@ use crate::slots::{SLOTS, placement};
 pub(crate) const RESTORE_ROOM_BYTES: usize = 256;
 /// The longest string that a command computes whatever `value_bytes_max` is: a dense HyperLogLog.
 pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
-/// The longest value that can be allowed.
-const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// One entry of the `nodes` list.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]

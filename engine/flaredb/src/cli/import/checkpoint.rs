@@ -206,4 +206,16 @@ mod tests {
         assert_eq!(serde_json::to_string(&checkpoint).unwrap(), json);
         assert_eq!(WORKER_KEYS.map(worker_of), [0, 1, 2, 3]);
     }
+
+    #[test]
+    fn the_optional_fields_are_kept() {
+        let json = concat!(
+            r#"{"version":[7,2],"database":0,"shards":[],"skipped":1,"is_finishing":false,"#,
+            r#""has_workers":true,"first_expiry":9,"may_lack_keys":true}"#
+        );
+        let checkpoint: Checkpoint = serde_json::from_str(json).unwrap();
+        assert!(checkpoint.has_workers() && checkpoint.may_lack_keys());
+        assert_eq!([8, 9].map(|now| checkpoint.may_have_expired(now)), [false, true]);
+        assert_eq!(serde_json::to_string(&checkpoint).unwrap(), json);
+    }
 }

@@ -163,7 +163,7 @@ impl Kv {
             owners: initial.map(|range| (range, 0)).into_iter().collect(),
             handoffs: None,
             mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
-            staging: Staging::new(&[codec::VERSION, entry::PART]),
+            staging: Staging::new(entry::PART_PREFIX),
             transactions: None,
             has_transacted: false,
             published: TransactionStats::default(),
@@ -220,6 +220,8 @@ impl Drop for Kv {
 impl StateMachine for Kv {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         let wanted_events = self.wanted_events();
+        // Declared here, so that other entries do not pay for dropping it.
+        let mut whole = None;
         for nth in 0.. {
             if nth % LOOK_AHEAD == 0 && batch.remaining() > 1 {
                 let upcoming = batch.upcoming().take(LOOK_AHEAD);
@@ -236,13 +238,9 @@ impl StateMachine for Kv {
             if let Some(classes) = wanted_events {
                 self.record_events(id, classes);
             }
-            let whole;
             let data = match self.staging.receive(data) {
                 None => data,
-                Some(Staged::Complete(entry)) => {
-                    whole = entry;
-                    &whole
-                }
+                Some(Staged::Complete(entry)) => whole.insert(entry),
                 Some(_) => continue,
             };
             self.apply_entry(id, data, reply);

@@ -5,10 +5,7 @@ use engine::{ApplyBatch, ReadProgress};
 
 use super::Kv;
 use crate::kv::format::codec::header;
-use crate::kv::format::entry::{
-    self, CHECKED_ONCE, CHECKED_TRANSACTION, COLLECTION, METERED_TRANSACTION, METERED_V2, ONCE,
-    TRANSACTION, Write,
-};
+use crate::kv::format::entry::{self, CHECKED_ONCE, COLLECTION, ONCE, Write};
 use crate::kv::format::query;
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::read::Position;
@@ -44,20 +41,12 @@ impl Kv {
         let Some(data) = batch.upcoming().next() else { return };
         let may_remove = match data.get(1) {
             Some(&COLLECTION) => Operation::may_run_in_steps(data),
-            Some(&(ONCE | CHECKED_ONCE)) => matches!(
-                Write::peek_inner(data),
-                [
-                    _,
-                    COLLECTION
-                        | TRANSACTION
-                        | CHECKED_TRANSACTION
-                        | METERED_TRANSACTION
-                        | METERED_V2,
-                    ..
-                ]
-            ),
-            Some(&(METERED_TRANSACTION | METERED_V2)) => true,
-            _ => false,
+            Some(&(ONCE | CHECKED_ONCE)) => {
+                let inner = Write::peek_inner(data).get(1);
+                inner.is_some_and(|&inner| inner == COLLECTION || entry::is_transaction(inner))
+            }
+            Some(&operation) => entry::is_metered(operation),
+            None => false,
         };
         if may_remove {
             self.prepare_removal(data, batch);

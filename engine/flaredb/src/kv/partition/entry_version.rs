@@ -61,7 +61,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
             of_request(bytes).max(header(bytes).map(|it| CopyFlags::split(it.2).1.version()))
         }
         entry::EXTENDED_BEGIN => of_request(bytes),
-        entry::PART => engine::Staging::new(&[VERSION, entry::PART]).command_version(bytes),
+        entry::PART => engine::Staging::new(entry::PART_PREFIX).command_version(bytes),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),
         _ => return own,

@@ -15,9 +15,7 @@ use super::types::Operation;
 use super::verdict::is_verdict;
 use super::work::{WorkLimit, work_limit};
 use crate::database::Database;
-use crate::kv::format::entry::{
-    CHECKED_ONCE, CHECKED_TRANSACTION, METERED_TRANSACTION, METERED_V2, ONCE, Step, TRANSACTION,
-};
+use crate::kv::format::entry::{CHECKED_ONCE, CHECKED_TRANSACTION, ONCE, Step, is_transaction};
 use crate::kv::format::ordered::is_ordered;
 use crate::kv::format::script_call::{ScriptCall, is_call, is_command_call};
 use crate::kv::format::{List, Query, Write};
@@ -126,11 +124,7 @@ impl<'a> Envelope<'a> {
     /// Returns `None` unless `entry` is a transaction without a session.
     #[inline]
     pub(in crate::kv) fn of_transaction(entry: &'a [u8]) -> Option<Self> {
-        matches!(
-            entry,
-            [_, TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2, ..]
-        )
-        .then(|| Self::of_entry(entry))
+        is_transaction(*entry.get(1)?).then(|| Self::of_entry(entry))
     }
 
     pub(crate) fn of_op(op: &'a Op) -> Self {
@@ -141,14 +135,11 @@ impl<'a> Envelope<'a> {
     #[inline]
     fn wrapper(&self) -> Option<Write<'a>> {
         match self.inner {
-            Step::Write(
-                entry @ [
-                    _,
-                    ONCE | CHECKED_ONCE | TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION
-                    | METERED_V2,
-                    ..,
-                ],
-            ) => Some(Write::decode(entry)?.1),
+            Step::Write(entry @ &[_, operation, ..])
+                if matches!(operation, ONCE | CHECKED_ONCE) || is_transaction(operation) =>
+            {
+                Some(Write::decode(entry)?.1)
+            }
             _ => None,
         }
     }

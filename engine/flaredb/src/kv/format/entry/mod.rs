@@ -88,6 +88,23 @@ pub(in crate::kv) const PART: u8 = 55;
 /// `COPY` with higher limits. It decodes to the same `Write`.
 pub(in crate::kv) const LARGE_COPY: u8 = 56;
 
+/// The first bytes of every [`PART`].
+pub(in crate::kv) const PART_PREFIX: &[u8] = &[super::codec::VERSION, PART];
+
+/// Whether an operation is one of the forms of [`Write::Transaction`].
+#[inline(always)]
+pub(in crate::kv) fn is_transaction(operation: u8) -> bool {
+    matches!(operation, TRANSACTION | CHECKED_TRANSACTION) || is_metered(operation)
+}
+
+/// Whether an operation is a transaction whose first operand is a work limit.
+#[inline(always)]
+pub(in crate::kv) fn is_metered(operation: u8) -> bool {
+    matches!(operation, METERED_TRANSACTION | METERED_V2)
+}
+
+/// The highest valid `value_bytes_max`.
+pub(crate) const VALUE_BYTES_MAX: usize = 64 << 20;
 /// The largest entry before command version 14. No earlier state has a longer string.
 pub(crate) const UNSTAGED_BYTES_MAX: usize = 4 << 20;
 

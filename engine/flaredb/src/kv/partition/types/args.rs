@@ -3,13 +3,11 @@
 use smallvec::SmallVec;
 
 use super::{Error, Limits, Meter, Result, double};
+use crate::kv::format::entry::VALUE_BYTES_MAX;
 use crate::resp::number::parse_i64;
 
 /// Longer timeouts would overflow a deadline in Unix milliseconds.
 const TIMEOUT_MS_MAX: f64 = 9e18;
-
-/// The highest valid `value_bytes_max`.
-const STRING_BYTES_MAX: u64 = 64 << 20;
 
 /// The words of a command. Position 0 is its name in lower case.
 #[derive(Debug)]
@@ -82,7 +80,7 @@ impl<'a> Args<'a> {
 
     /// The length to which a command with the `SIZED` flag may extend a string.
     pub(super) fn string_bytes_max(&self) -> u64 {
-        self.context.parameter.min(STRING_BYTES_MAX)
+        self.context.parameter.min(VALUE_BYTES_MAX as u64)
     }
 
     /// The time of a write with [`ExactForm::WithTime`](super::ExactForm), given the group clock.
