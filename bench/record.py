@@ -55,6 +55,7 @@ def describe_setup(data: Path) -> Json:
     for program in [*SERVERS.values(), "dragonboat-node"]:
         if not shutil.which(program):
             sys.exit(f"{program} is not on PATH; see bench/README.md")
+    bullmq = output_of("node", "--print", "require('bullmq/package.json').version")
     versions = {
         name: version_in(output_of(it, "--version")) for name, it in SERVERS.items()
     }
@@ -63,6 +64,7 @@ def describe_setup(data: Path) -> Json:
     packages = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
     locked = {package["name"]: package["version"] for package in packages}
     versions |= {name: locked[crate] for name, crate in CRATES.items()}
+    versions["BullMQ"] = bullmq
     return {
         "peers": ", ".join(f"{name} {version}" for name, version in versions.items()),
         "rust": version_in(output_of("rustc", "--version")),
@@ -102,12 +104,28 @@ def load(section: Json) -> list[Json]:
     return [json.loads(result_path(section, it).read_text()) for it in numbers]
 
 
+def deployed_figures(result: Json) -> Figures:
+    """Names the rates of `bench deployed`. Exits if a row had errors."""
+    figures = {}
+    for row in result["rows"]:
+        what = row["row"] + (", per key" if result["order"] == "key" else "")
+        who = row["system"] + (f" {row['groups']}" if row["groups"] else "")
+        if row["errors"]["count"] > 0:
+            sys.exit(f"{what} of {who} failed: {row['errors']['first']}")
+        figures[what, who] = row["per_second"]
+        figures[f"{what}, p99", who] = row["p99_ms"]
+    return figures
+
+
 def figures_of(results: list[Json]) -> Figures:
-    return {
-        (figure["what"], figure["who"]): statistics.median(figure["rounds"])
-        for result in results
-        for figure in result["figures"]
-    }
+    figures = {}
+    for result in results:
+        if "rtt_ms" in result:
+            figures |= deployed_figures(result)
+            continue
+        for figure in result["figures"]:
+            figures[figure["what"], figure["who"]] = statistics.median(figure["rounds"])
+    return figures
 
 
 def shown(value: float) -> str:

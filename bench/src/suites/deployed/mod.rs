@@ -63,7 +63,8 @@ enum Table {
     Latency,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
 enum Order {
     /// Use the server's setting.
     Default,
@@ -179,7 +180,7 @@ pub(crate) fn run(args: &DeployedArgs) -> Result<DeployedReport, BenchError> {
     let [rtt, idle] = [args.rtt, Network::measure_rtt(args.rtt)?].map(|t| t.as_secs_f64() * 1e3);
     println!("cluster  {} nodes, {} cores per FlareDB node", args.nodes, args.cores);
     println!("RTT      {rtt:.2} ms; measured without load: {idle:.2} ms");
-    let mut report = DeployedReport::new(machine, rtt);
+    let mut report = DeployedReport::new(machine, rtt, args.order);
     for &system in &args.target {
         let counts = if system == System::Flaredb { &args.groups[..] } else { &[Groups(None)] };
         for &groups in counts {

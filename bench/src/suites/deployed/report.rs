@@ -4,7 +4,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::rows::Row;
-use super::{System, Table};
+use super::{Order, System, Table};
 use crate::error::BenchError;
 use crate::load::Errors;
 use crate::machine::Machine;
@@ -89,12 +89,13 @@ struct Entry {
 pub(crate) struct DeployedReport {
     machine: Machine,
     rtt_ms: f64,
+    order: Order,
     rows: Vec<Entry>,
 }
 
 impl DeployedReport {
-    pub(super) fn new(machine: Machine, rtt_ms: f64) -> Self {
-        Self { machine, rtt_ms, rows: Vec::new() }
+    pub(super) fn new(machine: Machine, rtt_ms: f64, order: Order) -> Self {
+        Self { machine, rtt_ms, order, rows: Vec::new() }
     }
 
     /// Returns whether every row ran without errors.
