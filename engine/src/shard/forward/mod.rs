@@ -20,7 +20,9 @@ use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
 pub use self::wire::ForwardingError;
-use self::wire::{Body, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record};
+use self::wire::{
+    Body, CHUNK_BYTES, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record,
+};
 use super::proposals::BUSY_RETRY;
 use super::replica::Replica;
 use super::{Effects, Shard};
@@ -29,8 +31,6 @@ use crate::api::cut::is_address;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 
-/// The largest part of the stream that is handed to a peer connection at once.
-const CHUNK_BYTES: usize = 128 << 10;
 /// A link with more unsent bytes is congested.
 const CONGESTED_BYTES: usize = 64 << 20;
 /// On a congested link, a longer reply to a read is dropped, and the origin repeats the read.

@@ -62,6 +62,8 @@ pub(super) enum Body {
 
 /// The size of a new output buffer. An idle link keeps no larger one.
 pub(super) const RESERVED_BYTES_MIN: usize = 1024;
+/// The largest part of the stream that is handed to a peer connection at once.
+pub(super) const CHUNK_BYTES: usize = 128 << 10;
 
 impl Record {
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -88,7 +90,9 @@ impl Record {
         };
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a forwarded payload is bounded");
         let bytes_min = if out.is_empty() { RESERVED_BYTES_MIN } else { 0 };
-        out.reserve(bytes_min.max(HEADER_BYTES + payload.len()));
+        // The next record would otherwise make the buffer grow, which copies a long payload.
+        let spare = if payload.len() > CHUNK_BYTES { CHUNK_BYTES } else { 0 };
+        out.reserve(bytes_min.max(HEADER_BYTES + payload.len() + spare));
         let kinds = u64::from(kind) | u64::from(detail) << 8 | u64::from(pipeline) << 16;
         let header = [payload.len() as u64 | kinds << 32, self.group.0, self.id];
         out.put_slice(header.map(u64::to_le_bytes).as_flattened());
@@ -105,6 +109,10 @@ impl Record {
             return Err(ForwardingError::Malformed);
         }
         if input.len() < HEADER_BYTES + length {
+            if input.len() >= CHUNK_BYTES {
+                // Growing step by step would copy the input. The last chunk may overshoot.
+                input.reserve(HEADER_BYTES + length + CHUNK_BYTES - input.len());
+            }
             return Ok(None);
         }
         input.advance(HEADER_BYTES);
@@ -215,5 +223,19 @@ mod tests {
                 "byte {offset} = {value}"
             );
         }
+    }
+
+    #[test]
+    fn a_long_record_is_not_moved_by_the_bytes_that_follow() {
+        let reply = |bytes| Body::Outcome(Ok(vec![7; bytes].into()));
+        let (mut output, group) = (BytesMut::new(), GroupId(1));
+        Record { group, id: 1, body: reply(8 * CHUNK_BYTES) }.encode(&mut output);
+        let capacity = output.capacity();
+        Record { group, id: 2, body: reply(100) }.encode(&mut output);
+        assert_eq!(output.capacity(), capacity);
+
+        let mut input = BytesMut::from(&output[..CHUNK_BYTES]);
+        assert!(Record::take(&mut input).unwrap().is_none());
+        assert!(input.capacity() >= output.len());
     }
 }
