@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use super::batch::{self, Step};
 use super::checkpoint::{Checkpoint, KEY, Position, Stage};
-use super::commands::{BATCH_BYTES, Commands, create, describe, quote};
+use super::commands::{BATCH_BYTES, Commands, create, describe, may_diverge, quote};
 use super::commit::{Committer, Outcome, Store};
 use super::ending::local_ms;
 use super::error::{ImportError, Result, at_path};
@@ -79,7 +79,7 @@ impl<S: Store> Applier<S> {
     }
 
     /// Ends the tracking. Returns `None` if the target must be compared again, because a snapshot
-    /// has been loaded, or a command may have failed.
+    /// has been loaded, or a command may have failed or diverged.
     pub(super) fn take_tracked(&mut self) -> Option<Postponed> {
         self.postponed.take()
     }
@@ -87,7 +87,7 @@ impl<S: Store> Applier<S> {
     /// Loads the spool's snapshot if the shard needs it, or else applies one batch that ends at or
     /// before the offset `until`. Returns whether there was anything to do.
     pub(super) fn step(&mut self, shard: usize, spool: &Mutex<Spool>, until: u64) -> Result<bool> {
-        let mut window = BATCH_BYTES as u64;
+        let mut window = batch::BYTES_MAX as u64;
         loop {
             let mut spool = lock(spool);
             let (position, db) = match self.checkpoint().stage(shard) {
@@ -241,6 +241,7 @@ impl<S: Store> Applier<S> {
                 }
                 Outcome::Refused(why) => (vec![(0, why)], false),
             };
+        self.postponed.take_if(|_| commands.iter().any(|words| may_diverge(&words)));
         self.postponed.iter_mut().for_each(|postponed| postponed.observe(&commands));
         if errors.len() + skipped.len() > 0 || self.committer.lost_replies() > lost_replies {
             self.postponed = None;

@@ -1,11 +1,15 @@
 //! Divides a replication stream into batches that end between the source's transactions. Pure.
 
-use super::commands::{BATCH_COMMANDS, read_command};
+use super::commands::read_command;
 use super::error::{ImportError, Result};
 use super::rewrite::{Action, Rewriter, find_row};
 use crate::resp::number::parse_u64;
 use crate::resp::{ReadError, Reader};
 use crate::spec::ImportRule;
+
+/// The usual limits of a batch. Only one is in flight, so it is as large as those of all workers.
+pub(super) const BYTES_MAX: usize = 2 << 20;
+const COMMANDS_MAX: usize = if cfg!(test) { 8 } else { 8192 };
 
 /// One command of the stream.
 #[derive(Debug)]
@@ -43,7 +47,7 @@ pub(super) fn parse(
 ) -> Result<Vec<Step>> {
     let (mut reader, mut steps, mut is_open) = (Reader::new(input), Vec::new(), false);
     let offset_of = |reader: &Reader<'_>| offset + (input.len() - reader.rest().len()) as u64;
-    while is_open || steps.len() < BATCH_COMMANDS {
+    while is_open || steps.len() < COMMANDS_MAX {
         let start = offset_of(&reader);
         let words = match read_command(&mut reader) {
             Ok(words) => words,
