@@ -40,6 +40,16 @@ fn replies(client: &mut Client, host: &mut Host) -> String {
 }
 
 #[test]
+fn a_command_that_waits_for_earlier_ones_keeps_its_reservation() {
+    let (mut host, mut client) = start();
+    let waiting = "MSET foo 2 bar 2\r\n";
+    client.feed(&host, format!("SET foo 1\r\n{waiting}").as_bytes());
+    assert_eq!(client.protocol.expected_bytes(), waiting.len());
+    assert_eq!(replies(&mut client, &mut host), "OK OK");
+    assert_eq!(client.protocol.expected_bytes(), 0);
+}
+
+#[test]
 fn a_refusal_fences_its_group_until_it_is_written() {
     for (error, code) in [
         (MOVED, "-MOVED"),

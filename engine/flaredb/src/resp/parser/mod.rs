@@ -124,6 +124,7 @@ impl<'a> Args<'a> {
 
     /// Returns the argument at this index, or an empty slice if it is out of range.
     #[must_use]
+    #[inline]
     pub fn at(&self, number: usize) -> &'a [u8] {
         match self.places.get(number) {
             Some(&(start, end)) => &self.bytes[start as usize..end as usize],
@@ -198,7 +199,7 @@ pub struct Parser {
     at: usize,
     /// Arguments still to come, once the array's length is known.
     left: Option<usize>,
-    /// Length of the argument that is coming, once it is known.
+    /// Length of the argument that is coming, once it is known, or of a postponed command.
     bulk: Option<usize>,
     /// The unquoted words of an inline command.
     words: Vec<u8>,
@@ -236,9 +237,14 @@ impl Parser {
         Args { bytes, places: &self.places }
     }
 
-    /// Returns the size that the incomplete command is known to have.
+    /// Returns the size that the next command is known to have.
     pub(crate) fn expected_bytes(&self) -> usize {
         self.at + self.bulk.unwrap_or(0)
+    }
+
+    /// Records that the last command, of this length, stays in the input to be parsed again.
+    pub(crate) fn postpone(&mut self, length: usize) {
+        self.bulk = Some(length);
     }
 
     /// Whether the next argument is the payload of a RESTORE, which may hold many values.

@@ -43,6 +43,7 @@ impl Protocol for Connection {
                 Ok(Some(length)) => {
                     self.execute(parser.args(&input[taken..]), context);
                     if self.order.is_draining() {
+                        parser.postpone(length);
                         break;
                     }
                     if is_monitored || self.is_muted() {
