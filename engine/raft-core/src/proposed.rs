@@ -24,7 +24,7 @@ struct Run {
 pub(crate) struct Proposed(Box<[Run]>);
 
 impl Proposed {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn track(&mut self, id: LogId) {
         match self.0.last_mut() {
             Some(run) if run.term == id.term && run.last.next() == id.index => run.last = id.index,

@@ -170,7 +170,6 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    #[inline(always)]
     fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo, may_be_stale: bool) {
         let Some(replica) = self.replica(group) else { return };
         let floor = replica.newest;

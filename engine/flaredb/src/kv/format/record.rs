@@ -285,7 +285,7 @@ impl Record {
 
     /// Puts a string and a deadline in place of the present ones if the record's size stays the
     /// same and nobody else may hold it; says whether it did.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn overwrite(&mut self, value: &[u8], deadline: Option<u64>) -> bool {
         let Memory::Own(bytes) = &mut self.0 else { return false };
         let (at, _, start) = places(bytes);

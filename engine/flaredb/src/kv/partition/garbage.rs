@@ -87,9 +87,12 @@ impl Partition {
     }
 
     /// Takes a step, and frees some fields of deleted hashes. The latter is a replicated change.
+    #[inline(always)]
     pub(in crate::kv) fn free_garbage(&mut self) {
         self.fields.free_some();
-        self.garbage.free_step();
+        if !self.garbage.is_empty() {
+            self.garbage.free_step();
+        }
     }
 
     /// Frees a part of a retired partition. Returns whether more remains.

@@ -290,8 +290,11 @@ impl Fields {
     }
 
     /// Frees some fields of hashes that are gone.
+    #[inline(always)]
     pub(in crate::kv) fn free_some(&mut self) {
-        self.free_of(..COLLECTION_BIT, FREED_PER_ENTRY);
+        if !self.gone.is_empty() {
+            self.free_of(..COLLECTION_BIT, FREED_PER_ENTRY);
+        }
     }
 
     /// Frees up to `pages` pages of deleted collections.
