@@ -9,13 +9,14 @@ mod doorbell;
 mod processors;
 
 use std::cell::{Cell, OnceCell};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, SendTimeoutError};
 use glommio::{GlommioError, Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 
 use self::alarm::Alarm;
@@ -33,6 +34,8 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 /// How long after a reactor poll `yield_if_needed` starts to yield. It is set on the loop's task
 /// queue, not on the executor, whose first poll the alarm cannot guard.
 const PREEMPT_AFTER: Duration = Duration::from_millis(1);
+/// How long the first thread of a shard gets to start its executor.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The work of a shard's thread.
 pub(crate) trait EventLoop {
@@ -75,11 +78,33 @@ pub(crate) fn spawn(
     doorbell: OwnedFd,
     open: impl FnOnce() -> Option<Box<dyn EventLoop>> + Send + 'static,
 ) -> Result<ShardThread, StartError> {
-    let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
-    let open = move || Some((open()?, Doorbell::new(doorbell)));
-    let run = move || run_thread(placement, Box::new(open));
-    let thread = thread::Builder::new().name(name).spawn(run);
-    thread.map(ShardThread).map_err(thread_error)
+    let open: Open = Box::new(move || Some((open()?, Doorbell::new(doorbell))));
+    let start = |work: Receiver<Open>| {
+        let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
+        let run = move || run_thread(placement, Box::new(move || work.recv().ok()?()));
+        thread::Builder::new().name(name.clone()).spawn(run)
+    };
+    hand_over(open, START_TIMEOUT, start).map(ShardThread).map_err(thread_error)
+}
+
+/// Starts threads until one takes `work` or exits, and returns that one.
+///
+/// A thread that loses its CPU for 100 ms in glommio's first reactor poll parks before it has an
+/// [`Alarm`], and nothing can wake it. It is abandoned. One that was only late finds no work.
+fn hand_over<W, T>(
+    mut work: W,
+    mut timeout: Duration,
+    mut start: impl FnMut(Receiver<W>) -> io::Result<T>,
+) -> io::Result<T> {
+    loop {
+        let (sender, receiver) = crossbeam_channel::bounded(0);
+        let thread = start(receiver)?;
+        let Err(SendTimeoutError::Timeout(unsent)) = sender.send_timeout(work, timeout) else {
+            return Ok(thread);
+        };
+        tracing::warn!(?timeout, "shard thread did not start; starting another");
+        (work, timeout) = (unsent, 2 * timeout);
+    }
 }
 
 fn thread_error(error: impl ToString) -> StartError {
@@ -87,7 +112,7 @@ fn thread_error(error: impl ToString) -> StartError {
 }
 
 type Paused = (Box<dyn EventLoop>, Doorbell);
-type Open = Box<dyn FnOnce() -> Option<Paused>>;
+type Open = Box<dyn FnOnce() -> Option<Paused> + Send>;
 
 /// The state of a thread. It is kept outside the executor, which a panicking task unwinds.
 #[derive(Default)]
@@ -195,5 +220,30 @@ impl Driver {
             // Reading the count resets it. It includes the previous poll of this task.
             tasks_ran = glommio::executor().executor_stats().tasks_executed() > 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_does_not_take_its_work_is_replaced() {
+        let mut stuck = None;
+        let start = |work: Receiver<u8>| {
+            if stuck.is_none() {
+                stuck = Some(work);
+                return Ok(None);
+            }
+            Ok(Some(thread::spawn(move || work.recv())))
+        };
+        let thread = hand_over(7, Duration::from_millis(1), start).unwrap();
+        assert_eq!(thread.unwrap().join().unwrap(), Ok(7));
+        assert!(stuck.unwrap().recv().is_err());
+    }
+
+    #[test]
+    fn a_thread_that_fails_is_returned() {
+        assert_eq!(hand_over(7, START_TIMEOUT, |_| Ok("failed")).unwrap(), "failed");
     }
 }
