@@ -46,22 +46,38 @@ impl Kv {
     }
 
     pub(super) fn load_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let mut chunk = match self.fragments.take().map(|it| *it) {
-            Some(Fragments::Restoring(chunk)) => chunk,
-            _ => Vec::new(),
+        let begun = match self.fragments.take().map(|it| *it) {
+            Some(Fragments::Restoring(chunk)) => Some(chunk),
+            _ => None,
         };
-        match piece {
-            [FRAGMENT, data @ ..] => {
-                chunk.extend_from_slice(data);
-                self.fragments = Some(Box::new(Fragments::Restoring(chunk)));
-                Ok(())
-            }
-            [LAST_FRAGMENT, data @ ..] => {
-                chunk.extend_from_slice(data);
-                self.load_chunk(&chunk)
-            }
-            _ if chunk.is_empty() => self.load_chunk(piece),
-            _ => Err(RestoreError("incomplete fragmented chunk")),
+        let [tag @ (FRAGMENT | LAST_FRAGMENT), data @ ..] = piece else {
+            return match begun {
+                None => self.load_chunk(piece),
+                Some(_) => Err(RestoreError("incomplete fragmented chunk")),
+            };
+        };
+        let mut chunk = begun.unwrap_or_default();
+        chunk.extend_from_slice(data);
+        if *tag == LAST_FRAGMENT {
+            return self.load_chunk(&chunk);
+        }
+        self.fragments = Some(Box::new(Fragments::Restoring(chunk)));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::GroupId;
+
+    use super::*;
+
+    #[test]
+    fn a_whole_chunk_may_not_follow_a_fragment() {
+        for fragment in [&[FRAGMENT][..], &[FRAGMENT, 1]] {
+            let mut kv = Kv::create(GroupId(0), None, 0, Default::default());
+            kv.load_piece(fragment).unwrap();
+            assert_eq!(kv.load_piece(&[1]).unwrap_err().0, "incomplete fragmented chunk");
         }
     }
 }
