@@ -229,22 +229,24 @@ impl Record {
         &mut bytes[start..]
     }
 
-    /// Writes `part` into a string, which grows with zeros as needed. The other bytes are not
-    /// copied, unless a reply shares them or their allocation is too small.
-    pub(crate) fn write_at(&mut self, offset: usize, part: &[u8]) {
-        let start = places(self.packed()).2 + offset;
-        let length = self.packed().len().max(start + part.len());
-        let shared = is_shared(length, false);
+    /// Like [`Record::resize_value`], for a string. A long one stays shareable, and is copied only
+    /// if a reply shares it or its allocation is too small.
+    pub(crate) fn edit_string(&mut self, len: usize, edit: impl FnOnce(&mut [u8])) {
+        let start = places(self.packed()).2;
+        if !is_shared(start + len, false) {
+            return edit(self.resize_value(len));
+        }
         let mut bytes = match &mut self.0 {
             Memory::Shared(bytes) => Vec::from(std::mem::take(&mut **bytes)),
-            Memory::Own(bytes) if shared => [&[SHARED], &bytes[..]].concat(),
-            Memory::Own(bytes) => std::mem::take(bytes).into_vec(),
+            Memory::Own(bytes) => [&[SHARED], &bytes[..]].concat(),
         };
-        let marker = usize::from(shared);
-        bytes.reserve_exact(marker + length - bytes.len());
-        bytes.resize(marker + length, 0);
-        bytes[marker + start..][..part.len()].copy_from_slice(part);
-        *self = Self::of(bytes, shared);
+        bytes.reserve_exact((1 + start + len).saturating_sub(bytes.len()));
+        bytes.resize(1 + start + len, 0);
+        edit(&mut bytes[1 + start..]);
+        match &mut self.0 {
+            Memory::Shared(shared) => **shared = bytes.into(),
+            Memory::Own(_) => *self = Self::of(bytes, true),
+        }
     }
 
     /// Whether the value is a hash or a collection, not a string.
@@ -353,15 +355,18 @@ mod tests {
     #[test]
     fn a_long_string_is_changed_in_place_unless_a_reply_shares_it() {
         let mut record = Record::new(b"k", b"ab", b"", Some(7));
-        record.write_at(3, b"c");
+        record.edit_string(4, |it| it[3] = b'c');
         assert_eq!(record.value(), b"ab\0c");
-        record.write_at(SHARED_BYTES_MIN, b"z");
+        let long = SHARED_BYTES_MIN + 1;
+        record.edit_string(long, |it| it[long - 1] = b'z');
         let reply = record.shared().unwrap();
-        record.write_at(0, b"A");
+        assert!(!reply.is_unique());
+        record.edit_string(long, |it| it[0] = b'A');
+        assert!(reply.is_unique(), "the output limits now count it");
         assert!(Record::value_in(&reply[1..]).unwrap().starts_with(b"ab\0c"));
 
         let address = record.shared().unwrap().as_ptr();
-        record.write_at(1, b"B");
+        record.edit_string(long, |it| it[1] = b'B');
         assert_eq!(record.shared().unwrap().as_ptr(), address);
         let value = [&b"AB\0c"[..], &[0; SHARED_BYTES_MIN - 4]].concat();
         assert_eq!(record, Record::new(b"k", &value, b"z", Some(7)));

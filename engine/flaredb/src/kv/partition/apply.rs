@@ -331,16 +331,27 @@ impl Partition {
 
     /// Writes into a string, which is created or extended as needed. Returns its length.
     fn write_at(&mut self, found: Lookup<'_>, offset: usize, part: &[u8]) -> usize {
-        let Some(location) = found.location else {
+        let end = offset + part.len();
+        let Some(len) = self.value(found).map(|old| old.len().max(end)) else {
             self.replace(found, Record::new(found.key, &vec![0; offset], part, None));
-            return offset + part.len();
+            return end;
         };
+        self.edit_string(found, len, |bytes| bytes[offset..end].copy_from_slice(part));
+        len
+    }
+
+    /// Resizes and edits an existing string.
+    pub(super) fn edit_string(
+        &mut self,
+        found: Lookup<'_>,
+        len: usize,
+        edit: impl FnOnce(&mut [u8]),
+    ) {
         self.note_write(found.place, found.key);
-        let record = self.table.get_mut(location);
-        let before = record.value().len();
-        record.write_at(offset, part);
-        self.record_bytes += record.value().len() - before;
-        record.value().len()
+        let record = self.table.get_mut(found.location.unwrap_or_else(|| unreachable!("exists")));
+        debug_assert!(!record.has_head(), "the caller has checked the type");
+        self.record_bytes = self.record_bytes - record.value().len() + len;
+        record.edit_string(len, edit);
     }
 
     fn set_many(&mut self, pairs: List<'_>, only_if_none: bool, reply: &mut Vec<u8>) {

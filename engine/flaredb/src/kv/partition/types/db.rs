@@ -104,21 +104,16 @@ impl<'a> DbMut<'a> {
         CollectionMut::create(self.0, place, key, kind)
     }
 
-    /// Creates or resizes the string at a key, and returns it. The prefix and the expiry are kept,
+    /// Creates or resizes the string at a key, and edits it. The prefix and the expiry are kept,
     /// and new bytes are zero. The key must not have another type.
-    pub(crate) fn edit_string(&mut self, key: &[u8], len: usize) -> &mut [u8] {
+    pub(crate) fn edit_string(&mut self, key: &[u8], len: usize, edit: impl FnOnce(&mut [u8])) {
         let mut found = self.0.lookup(key);
         if !found.exists() {
             self.0.put_at(found, b"", None);
             found = self.0.lookup(key);
         }
-        self.0.note_write(found.place, key);
         self.0.note_string_edit();
-        let Partition { table, record_bytes, .. } = &mut *self.0;
-        let record = table.get_mut(found.location.unwrap_or_else(|| unreachable!("just added")));
-        debug_assert!(!record.has_head(), "the caller has checked the type");
-        *record_bytes = *record_bytes - record.value().len() + len;
-        record.resize_value(len)
+        self.0.edit_string(found, len, edit);
     }
 
     /// Replaces the key's value with a string.

@@ -144,12 +144,13 @@ pub(super) fn write(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     };
     reading.iter().for_each(|field| put(field.run(old).0));
     if !writing.is_empty() {
-        let bytes = db.edit_string(key, len);
-        for field in writing {
-            let (result, new) = field.run(bytes);
-            new.inspect(|new| field.put(bytes, *new));
-            put(result);
-        }
+        db.edit_string(key, len, |bytes| {
+            for field in writing {
+                let (result, new) = field.run(bytes);
+                new.inspect(|new| field.put(bytes, *new));
+                put(result);
+            }
+        });
     }
     Ok(())
 }

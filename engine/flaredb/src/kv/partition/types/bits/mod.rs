@@ -91,7 +91,7 @@ fn set_bit(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     let old = db.view().string(key)?.unwrap_or_default();
     let (len, was_set) = (extended_len(old, offset + 1, args)?, bit_at(old, offset));
     if len > old.len() || was_set != is_set {
-        put_bit(db.edit_string(key, len), offset, is_set);
+        db.edit_string(key, len, |bytes| put_bit(bytes, offset, is_set));
     }
     reply.integer(was_set.into());
     Ok(())

@@ -80,8 +80,9 @@ fn raise(
         let (len, mut values) = (dense.bytes().len(), values);
         let first = values.find(|(index, value)| *value > dense.dense_register(*index));
         let Some(first) = first else { return Ok(false) };
-        let bytes = db.edit_string(key, len);
-        [first].into_iter().chain(values).for_each(|it| _ = sketch::raise_dense(bytes, it));
+        db.edit_string(key, len, |bytes| {
+            [first].into_iter().chain(values).for_each(|it| _ = sketch::raise_dense(bytes, it));
+        });
         return Ok(true);
     }
     let mut bytes = old.map_or_else(sketch::empty, |old| old.bytes().to_vec());
@@ -94,7 +95,7 @@ fn raise(
     }
     if is_changed {
         sketch::invalidate_cache(&mut bytes);
-        db.edit_string(key, bytes.len()).copy_from_slice(&bytes);
+        db.edit_string(key, bytes.len(), |value| value.copy_from_slice(&bytes));
     }
     Ok(is_changed)
 }
@@ -148,7 +149,7 @@ fn merge(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     });
     if !raise(db, key, values, has_dense)? {
         let len = db.view().string(key)?.map_or(0, <[u8]>::len);
-        sketch::invalidate_cache(db.edit_string(key, len));
+        db.edit_string(key, len, sketch::invalidate_cache);
     }
     reply.ok();
     Ok(())
@@ -177,7 +178,7 @@ fn debug(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         reply.integer((!was_dense).into());
     }
     if !was_dense {
-        db.edit_string(args.at(2), dense.len()).copy_from_slice(&dense);
+        db.edit_string(args.at(2), dense.len(), |value| value.copy_from_slice(&dense));
     }
     Ok(())
 }
