@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use super::batch::{self, Step};
 use super::checkpoint::{Checkpoint, KEY, Position, Stage};
-use super::commands::{BATCH_BYTES, Commands, create, describe, may_diverge, quote};
+use super::commands::{BATCH_BYTES, Commands, create, describe, quote};
 use super::commit::{Committer, Outcome, Store};
 use super::ending::local_ms;
 use super::error::{ImportError, Result, at_path};
@@ -241,8 +241,7 @@ impl<S: Store> Applier<S> {
                 }
                 Outcome::Refused(why) => (vec![(0, why)], false),
             };
-        self.postponed.take_if(|_| commands.iter().any(|words| may_diverge(&words)));
-        self.postponed.iter_mut().for_each(|postponed| postponed.observe(&commands));
+        self.postponed.take_if(|postponed| !postponed.observe(&commands));
         if errors.len() + skipped.len() > 0 || self.committer.lost_replies() > lost_replies {
             self.postponed = None;
         }

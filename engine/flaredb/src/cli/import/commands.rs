@@ -94,28 +94,9 @@ pub(super) fn first_key<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
     words.get(if is("xgroup") || is("bitop") || is("msetex") { 2 } else { 1 }).copied()
 }
 
-/// Returns whether a command may succeed with another result than in the source. Redis leaves the
-/// order of equal weights unspecified in an alphabetic sort.
-pub(super) fn may_diverge(words: &[&[u8]]) -> bool {
-    let has = |name: &str| words.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    words[0].eq_ignore_ascii_case(b"sort") && has("alpha")
-}
-
 /// Names a command and its first key, without showing a value.
 pub(super) fn describe(words: &[&[u8]]) -> String {
     let name = words[0][..words[0].len().min(BYTES_SHOWN)].to_ascii_uppercase();
     let key = first_key(words).map(|key| format!(" {}", quote(key)));
     format!("{}{}", name.escape_ascii(), key.unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_alphabetic_sort_may_diverge() {
-        let test = |line: &str| may_diverge(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
-        let lines = ["SORT l BY w* ALPHA STORE d", "SORT l BY w* STORE d", "SET sort alpha"];
-        assert_eq!(lines.map(test), [true, false, false]);
-    }
 }

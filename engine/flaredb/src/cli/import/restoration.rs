@@ -53,12 +53,16 @@ pub(super) struct Postponed {
 }
 
 impl Postponed {
-    /// Adds the keys to which these commands may give a postponed time.
-    pub(super) fn observe(&mut self, commands: &Commands) {
+    /// Adds the keys to which these commands may give a postponed time. Returns false if one may
+    /// have another result than in the source, so that the keys must be compared again.
+    pub(super) fn observe(&mut self, commands: &Commands) -> bool {
         for words in commands.iter() {
             let [name, key, rest @ ..] = &words[..] else { continue };
             let name = name.to_ascii_lowercase();
-            if let (b"rename" | b"renamenx" | b"copy", [new, ..]) = (&name[..], rest) {
+            if name == b"sort" && rest.iter().any(|word| word.eq_ignore_ascii_case(b"alpha")) {
+                // Redis leaves the order of equal weights unspecified.
+                return false;
+            } else if let (b"rename" | b"renamenx" | b"copy", [new, ..]) = (&name[..], rest) {
                 for set in [&mut self.keys, &mut self.hashes] {
                     set.extend(set.contains(*key).then(|| new.to_vec()));
                 }
@@ -67,6 +71,7 @@ impl Postponed {
                 set.insert(key.to_vec());
             }
         }
+        true
     }
 
     /// Restores the keys' times after `horizon`, and keeps track of the others. `times` must be
