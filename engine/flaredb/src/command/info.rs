@@ -232,7 +232,7 @@ impl Page<'_> {
     }
 
     fn stats(&mut self) {
-        let rates = self.server.rates(self.server.totals(self.view));
+        let rates = self.server.rates(self.view);
         let totals = self.server.totals_since_reset(self.view);
         let [_, _, expired] = self.key_counts();
         self.line("total_connections_received", totals.connections);

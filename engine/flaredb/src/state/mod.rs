@@ -412,8 +412,18 @@ impl Server {
         *lock(&self.baseline) = Baseline { totals: self.totals(view), times, metrics };
     }
 
-    /// The totals of all shards.
+    /// The totals of all shards and groups.
     pub(crate) fn totals(&self, view: &NodeView) -> Totals {
+        let mut totals = self.shard_totals(view);
+        for gauges in self.groups.iter().map(|stats| &stats.gauges) {
+            totals.hits += gauges.hits.read();
+            totals.misses += gauges.misses.read();
+        }
+        totals
+    }
+
+    /// The totals without hits and misses, which take a visit to every group.
+    fn shard_totals(&self, view: &NodeView) -> Totals {
         let mut totals = Totals::default();
         for door in &self.doors {
             totals.commands += door.commands.read();
@@ -426,10 +436,6 @@ impl Server {
             totals.bytes_in += shard.client_bytes_in.read();
             totals.bytes_out += shard.client_bytes_out.read();
             totals.connections += shard.connections_accepted.read();
-        }
-        for gauges in self.groups.iter().map(|stats| &stats.gauges) {
-            totals.hits += gauges.hits.read();
-            totals.misses += gauges.misses.read();
         }
         totals
     }
@@ -445,14 +451,14 @@ impl Server {
     pub(crate) fn sample(&self, view: &NodeView, unix_ms: u64) {
         if is_due(&self.sampled, unix_ms, SAMPLE_EVERY_MS) {
             let mut rates = lock(&self.rates);
-            rates.note(self.totals(view), Instant::now());
+            rates.note(self.shard_totals(view), Instant::now());
         }
     }
 
-    /// How much these totals grew per second of late.
-    pub(crate) fn rates(&self, totals: Totals) -> Totals {
+    /// The recent growth per second of the shards' totals.
+    pub(crate) fn rates(&self, view: &NodeView) -> Totals {
         let rates = lock(&self.rates);
-        rates.until(totals, Instant::now())
+        rates.until(self.shard_totals(view), Instant::now())
     }
 }
 
