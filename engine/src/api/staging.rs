@@ -40,6 +40,8 @@ pub(crate) const LARGE_BYTES: usize = 2 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Staging {
     prefix: &'static [u8],
+    /// The last byte of `prefix`. The copy saves a cache miss per batch.
+    marker: u8,
     pending: Vec<u8>,
 }
 
@@ -64,13 +66,13 @@ impl Staging {
     #[must_use]
     pub fn new(prefix: &'static [u8]) -> Self {
         assert!(!prefix.is_empty(), "staging needs a prefix to recognize its parts");
-        Self { prefix, pending: Vec::new() }
+        Self { prefix, marker: prefix[prefix.len() - 1], pending: Vec::new() }
     }
 
     /// Applies `command` if it is a part. For any other, frees abandoned parts and returns `None`.
     #[inline]
     pub fn receive(&mut self, command: &[u8]) -> Option<Staged> {
-        let may_be_part = command.get(self.prefix.len() - 1) == self.prefix.last();
+        let may_be_part = command.get(self.prefix.len() - 1) == Some(&self.marker);
         if may_be_part || !self.pending.is_empty() { self.append(command) } else { None }
     }
 

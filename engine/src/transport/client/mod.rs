@@ -225,15 +225,10 @@ impl Connections {
                 connection.feed(shared, io);
             }
         }
-        let stalled = shared.reservations.next_stall().filter(|(at, _)| *at <= io.now);
-        if let Some(connection) = stalled.and_then(|(_, key)| self.by_key.get_mut(&key)) {
-            connection.evict_stalled(shared, io.sockets);
+        if shared.reservations.has_waiters() {
+            self.grant_reservations(io);
         }
-        if let Some(ready) =
-            shared.reservations.next_ready().and_then(|it| self.by_key.get_mut(&it))
-        {
-            ready.feed(shared, io);
-        }
+        let shared = &mut self.shared;
         // Round-robin: a connection that still has input afterwards rejoins the end of the queue.
         for _ in 0..shared.waiting.len() {
             if !shared.has_room() {
@@ -249,12 +244,26 @@ impl Connections {
         }
     }
 
+    /// Evicts a client that does not use its reservation, and feeds the next one that gets memory.
+    #[cold]
+    fn grant_reservations(&mut self, io: &mut ClientIo<'_>) {
+        let shared = &mut self.shared;
+        let stalled = shared.reservations.next_stall().filter(|(at, _)| *at <= io.now);
+        if let Some(connection) = stalled.and_then(|(_, key)| self.by_key.get_mut(&key)) {
+            connection.evict_stalled(shared, io.sockets);
+        }
+        let ready = shared.reservations.next_ready();
+        if let Some(connection) = ready.and_then(|key| self.by_key.get_mut(&key)) {
+            connection.feed(shared, io);
+        }
+    }
+
     /// Whether a connection is ready to be fed again.
     pub(crate) fn has_resumable(&self) -> bool {
         let shared = &self.shared;
         !shared.resume.is_empty()
             || !shared.waiting.is_empty() && shared.has_room()
-            || shared.reservations.next_ready().is_some()
+            || shared.reservations.has_waiters() && shared.reservations.next_ready().is_some()
     }
 
     /// Returns the time at which the next pause ends or timer expires.

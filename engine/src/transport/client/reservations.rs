@@ -80,8 +80,13 @@ impl Reservations {
             || self.bytes < self.budget && self.waiting.first().is_none_or(|first| id <= *first)
     }
 
-    /// Returns a waiting connection whose reservation may grow now.
     #[inline]
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns a waiting connection whose reservation may grow now.
+    #[cold]
     pub(super) fn next_ready(&self) -> Option<u64> {
         self.waiting.first().filter(|id| self.may_grow(**id)).map(|id| self.all[id].connection)
     }
@@ -98,7 +103,11 @@ impl Reservations {
     /// While some connection waits: the one that must send more first, and its deadline.
     #[inline]
     pub(super) fn next_stall(&self) -> Option<(Instant, u64)> {
-        self.waiting.first()?;
+        self.has_waiters().then(|| self.first_deadline())?
+    }
+
+    #[cold]
+    fn first_deadline(&self) -> Option<(Instant, u64)> {
         let granted = self.all.values().take_while(|reservation| reservation.bytes > 0);
         granted.filter_map(|it| Some((it.progress?.1, it.connection))).min()
     }

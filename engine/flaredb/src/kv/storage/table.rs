@@ -290,8 +290,15 @@ impl Table {
     }
 
     /// Saves a record for the snapshot and the journal, if they need it.
-    #[inline]
-    fn before_change(&mut self, Location { segment, slot }: Location) {
+    #[inline(always)]
+    fn before_change(&mut self, location: Location) {
+        if self.cursor.is_some() || self.journal.is_some() {
+            self.save(location);
+        }
+    }
+
+    #[inline(never)]
+    fn save(&mut self, Location { segment, slot }: Location) {
         if let Some(cursor) = &mut self.cursor {
             cursor.before_change(&mut self.segments[segment], slot);
         }
