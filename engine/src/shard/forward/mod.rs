@@ -53,8 +53,6 @@ struct Link {
     backlog_until: Tick,
     /// The peer accepts [`Body::Term`].
     takes_terms: bool,
-    /// The largest request or reply that the peer accepts.
-    payload_bytes_max: usize,
     /// The peer decodes [`RequestError::Refused`].
     takes_refusals: bool,
     /// The replica and the request ID of the last such record that has confirmed a leader here.
@@ -62,6 +60,11 @@ struct Link {
 }
 
 impl Link {
+    /// The largest request or reply that the peer accepts. The release that added terms raised it.
+    fn payload_bytes_max(&self) -> usize {
+        if self.takes_terms { PAYLOAD_BYTES_MAX } else { OLD_PAYLOAD_BYTES_MAX }
+    }
+
     fn is_congested(&self) -> bool {
         self.output.len() > CONGESTED_BYTES
     }
@@ -128,7 +131,6 @@ impl<S: Storage> Shard<S> {
             unread_bytes: 0,
             backlog_until: Tick(0),
             takes_terms: false,
-            payload_bytes_max: OLD_PAYLOAD_BYTES_MAX,
             takes_refusals: true,
             confirmed: None,
         };
@@ -147,8 +149,6 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn enable_read_terms(&mut self, peer: PeerShard) {
         if let Some(link) = self.forwarding.link(peer) {
             link.takes_terms = true;
-            // The same release has raised the limit.
-            link.payload_bytes_max = PAYLOAD_BYTES_MAX;
         }
     }
 
@@ -346,9 +346,9 @@ impl<S: Storage> Shard<S> {
             return;
         };
         let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
-        if bytes > link.payload_bytes_max && to.access.is_read() {
+        if bytes > link.payload_bytes_max() && to.access.is_read() {
             outcome = Err(RequestError::TooLarge);
-        } else if bytes > link.payload_bytes_max
+        } else if bytes > link.payload_bytes_max()
             || to.access.is_read() && bytes > SMALL_REPLY_BYTES && link.is_congested()
         {
             outcome = Err(RequestError::LOST);

@@ -366,7 +366,7 @@ impl<S: Storage> Shard<S> {
             if link.as_ref().is_some_and(|link| link.is_congested()) {
                 return stream.waiting.push_front(request);
             }
-            let is_too_large = link.is_some_and(|it| request.op.bytes() > it.payload_bytes_max);
+            let is_too_large = link.is_some_and(|it| request.op.bytes() > it.payload_bytes_max());
             let fence = self.pipelines.fence(group, &request.reply_to);
             if let Some(error) = fence.or(is_too_large.then_some(RequestError::TooLarge)) {
                 self.finish_forwarded(group, request, Err(error), io);

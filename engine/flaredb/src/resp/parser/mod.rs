@@ -199,8 +199,10 @@ pub struct Parser {
     at: usize,
     /// Arguments still to come, once the array's length is known.
     left: Option<usize>,
-    /// Length of the argument that is coming, once it is known, or of a postponed command.
+    /// Length of the argument that is coming, once it is known.
     bulk: Option<usize>,
+    /// The length of the last command, if it is to be parsed again. Otherwise zero.
+    postponed: u32,
     /// The unquoted words of an inline command.
     words: Vec<u8>,
     inline: bool,
@@ -239,12 +241,12 @@ impl Parser {
 
     /// Returns the size that the next command is known to have.
     pub(crate) fn expected_bytes(&self) -> usize {
-        self.at + self.bulk.unwrap_or(0)
+        self.at + self.bulk.unwrap_or(0) + self.postponed as usize
     }
 
     /// Records that the last command, of this length, stays in the input to be parsed again.
     pub(crate) fn postpone(&mut self, length: usize) {
-        self.bulk = Some(length);
+        self.postponed = length as u32;
     }
 
     /// Whether the next argument is the payload of a RESTORE, which may hold many values.
@@ -261,6 +263,7 @@ impl Parser {
         self.places.shrink_to(PLACES_KEPT);
         self.left = None;
         self.bulk = None;
+        self.postponed = 0;
         self.inline = false;
     }
 

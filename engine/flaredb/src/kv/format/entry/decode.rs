@@ -5,7 +5,7 @@ use super::{
     DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
     HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, LARGE_COPY, Life,
     METERED_TRANSACTION, METERED_V2, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE,
-    SetAnswer, TAKE, TRANSACTION, Write,
+    SetAnswer, TAKE, TRANSACTION, Write, is_metered,
 };
 use crate::kv::format::codec::{Reader, header};
 use crate::kv::format::ordered::plain_operation;
@@ -157,7 +157,7 @@ impl<'a> Write<'a> {
             }
             FORGET => Self::Forget(reader.varint()?),
             TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2 => {
-                if matches!(operation, METERED_TRANSACTION | METERED_V2) {
+                if is_metered(operation) {
                     u32::try_from(reader.varint()?).ok()?;
                 }
                 let watched = Reader(reader.bytes()?).list()?;
