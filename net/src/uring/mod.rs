@@ -224,7 +224,7 @@ impl Sockets {
     /// Connects to `addr`; [`SocketEvent::Connected`] or [`SocketEvent::Closed`] follows. Output
     /// can be queued immediately. A dead peer is detected within seconds.
     pub fn connect(&mut self, addr: SocketAddr) -> SocketId {
-        let role = Role::Connecting { addr: SockAddr::from(addr) };
+        let role = Role::Connecting { addr: Box::new(SockAddr::from(addr)) };
         let created =
             socket2::Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))
                 .and_then(|socket| prepare_dialed(&socket).map(|()| OwnedFd::from(socket)));
@@ -328,10 +328,11 @@ impl Sockets {
         }
     }
 
-    /// Lets one socket buffer this many bytes more than [`SocketLimits::input_bytes_max`].
+    /// Lets one socket buffer this many bytes more than [`SocketLimits::input_bytes_max`], up to
+    /// 4 GiB.
     pub fn set_extra_input(&mut self, id: SocketId, bytes: usize) {
         if let Some(socket) = self.mark_dirty(id) {
-            socket.extra_input_bytes = bytes;
+            socket.extra_input_bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         }
     }
 

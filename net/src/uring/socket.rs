@@ -20,7 +20,7 @@ pub(super) enum Role {
         stalled: bool,
     },
     Connecting {
-        addr: SockAddr,
+        addr: Box<SockAddr>,
     },
     Stream,
 }
@@ -57,7 +57,7 @@ pub(super) struct Socket {
     pub(super) dirty: bool,
     pub(super) paused: bool,
     /// Added to the limit on unread input.
-    pub(super) extra_input_bytes: usize,
+    pub(super) extra_input_bytes: u32,
     /// Whether the owner keeps it open after end of stream, to send more output.
     pub(super) held: bool,
     /// Whether the peer has sent end of stream or `close_notify`.
@@ -85,6 +85,8 @@ pub(super) struct Socket {
     /// The TLS state, if any. `input` and `filling` always hold plaintext.
     pub(super) secure: Option<Box<Secure>>,
 }
+
+const _: () = assert!(size_of::<Socket>() <= 192, "every request loads these three cache lines");
 
 impl Socket {
     pub(super) fn new(fd: Option<OwnedFd>, role: Role) -> Self {
@@ -166,7 +168,7 @@ impl Socket {
             && !self.eof
             && !self.starved
             && !self.in_flight.contains(Op::Receive)
-            && self.input.len().saturating_sub(self.extra_input_bytes) < input_bytes_max
+            && self.input.len().saturating_sub(self.extra_input_bytes as usize) < input_bytes_max
     }
 
     /// Whether a send should be armed.

@@ -18,7 +18,7 @@ pub(super) struct Login {
     user: Option<Arc<User>>,
     /// Kept to be checked again, in case the node's users were out of date.
     name: Vec<u8>,
-    password: Option<PasswordHash>,
+    password: Option<Box<PasswordHash>>,
     /// That of the users that they were last checked against.
     standing: Standing,
     /// The client may run every command without a check.
@@ -70,7 +70,7 @@ impl Session {
             self.log_refusal(Refusal::new(Reason::Auth, self.context(), command, name), now_ms);
             return Err(if users.may_be_stale(name) { LOADING } else { CommandError::WRONG_PASS });
         };
-        (self.login.name, self.login.password) = (name.to_vec(), password);
+        (self.login.name, self.login.password) = (name.to_vec(), password.map(Box::new));
         self.set_user(Some(user), users.standing());
         Ok(())
     }
@@ -80,6 +80,7 @@ impl Session {
     /// stays logged in when its user is disabled or loses that password.
     pub(crate) fn follow(&mut self, users: &Users, standing: Standing) -> bool {
         let login = &self.login;
+        let password = login.password.as_deref().copied();
         let is_settled = login.standing == standing && matches!(standing, Standing::Confirmed(_));
         let user = match &login.user {
             Some(own) if is_settled => {
@@ -89,9 +90,9 @@ impl Session {
                 Some(Arc::clone(user))
             }
             None if is_settled => users.authenticate(DEFAULT, None, is_local(self.addr)),
-            _ => users.authenticate(&login.name, login.password, is_local(self.addr)),
+            _ => users.authenticate(&login.name, password, is_local(self.addr)),
         };
-        if user.is_none() && login.password.is_some() {
+        if user.is_none() && password.is_some() {
             return false;
         }
         let [old, new] = [&login.user, &user].map(|it| it.as_ref().map(|it| it.permissions()));

@@ -44,7 +44,7 @@ pub(crate) struct Session {
     pub(crate) postponed_database: Option<Database>,
     pub(crate) replies: Replies,
     /// What was queued since MULTI.
-    pub(crate) transaction: Option<Transaction>,
+    pub(crate) transaction: Option<Box<Transaction>>,
     /// Keys that the next transaction depends on, and their versions.
     pub(crate) watched: Watched,
     /// The last result of [`Session::next_seed`].

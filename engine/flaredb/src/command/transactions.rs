@@ -47,7 +47,7 @@ fn multi(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::NESTED);
     }
     let Watched { span, is_refused, .. } = call.session.watched;
-    call.session.transaction.insert(Transaction::new(span)).failed = is_refused;
+    call.session.transaction.insert(Box::new(Transaction::new(span))).failed = is_refused;
     call.status("OK")
 }
 
@@ -60,9 +60,8 @@ fn discard(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn exec(call: &mut Call<'_>) -> CommandResult {
-    let Some(Transaction { span, steps, failed, .. }) = call.session.transaction.take() else {
-        return Err(CommandError::EXEC_ALONE);
-    };
+    let open = call.session.transaction.take().ok_or(CommandError::EXEC_ALONE)?;
+    let Transaction { span, steps, failed, .. } = *open;
     let watched = std::mem::take(&mut call.session.watched);
     if failed {
         return Err(CommandError::ABORTED);

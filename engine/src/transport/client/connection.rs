@@ -28,11 +28,11 @@ const INPUT_BYTES_FREE: usize = 64 << 10;
 /// close is a reset, which discards the replies that have not arrived.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// The connection of one client.
+/// The connection of one client. Every request loads it, so rarely used state is boxed.
 pub(super) struct Connection {
     key: u64,
     pub(super) socket: SocketId,
-    peer: SocketAddr,
+    peer: Box<SocketAddr>,
     stats: Arc<ConnectionStats>,
     protocol: Box<dyn Protocol>,
     outstanding: usize,
@@ -45,12 +45,12 @@ pub(super) struct Connection {
     /// The last result of [`Protocol::has_delegated_write`].
     has_delegated: bool,
     /// While it is over an output limit: the socket's unsent bytes, and since when they are unsent.
-    stalled: Option<(usize, Instant)>,
+    stalled: Option<Box<(usize, Instant)>>,
     /// Input bytes that the protocol has not consumed: it needs more input or more capacity.
     unread: usize,
     /// The peak of `unread` for the current buffer.
     unread_peak: usize,
-    large: Option<large_request::LargeRequest>,
+    large: Option<Box<large_request::LargeRequest>>,
     /// Unsent reply bytes, as last measured.
     output_bytes: usize,
     /// Reply bytes that the protocol buffers until the output is sent.
@@ -109,7 +109,7 @@ impl Connection {
         Self {
             key,
             socket,
-            peer,
+            peer: Box::new(peer),
             stats,
             protocol,
             outstanding: 0,
@@ -353,7 +353,7 @@ impl Connection {
         }
         let until = shared.throttle.charge(owed, rate, io.now);
         if until.is_some_and(|until| self.pause_until(until, shared)) {
-            shared.note_throttled(self.peer, io.now);
+            shared.note_throttled(*self.peer, io.now);
         }
         shared.may_read_ahead(backlog.bytes)
     }

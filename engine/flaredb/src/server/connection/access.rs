@@ -41,7 +41,7 @@ pub(super) struct Access {
     /// The ACL SETUSER or ACL DELUSER for which parsing pauses.
     change: Option<(Ticket, Arc<Proposal>)>,
     /// The last blocking command.
-    blocked: Option<(&'static Spec, KeptArgs)>,
+    blocked: Option<Box<(&'static Spec, KeptArgs)>>,
     /// The user that last sent MONITOR. The client may have logged in as another one since.
     monitor: Option<Arc<User>>,
     /// When a command was last refused for lack of confirmed users.
@@ -58,7 +58,7 @@ impl Access {
     }
 
     pub(super) fn note_blocked(&mut self, spec: &'static Spec, args: &Args<'_>) {
-        self.blocked = Some((spec, args.keep()));
+        self.blocked = Some(Box::new((spec, args.keep())));
     }
 
     pub(super) fn note_monitor(&mut self, user: Option<&Arc<User>>) {
@@ -105,7 +105,7 @@ impl Connection {
 
     /// Whether the user may still run the connection's blocked command and have its subscriptions.
     fn may_keep_waiting(&self) -> bool {
-        let blocked = self.access.blocked.as_ref().filter(|_| self.jobs.is_blocked());
+        let blocked = self.access.blocked.as_deref().filter(|_| self.jobs.is_blocked());
         let Some(permissions) = self.session.user().map(|user| user.permissions()) else {
             return blocked.is_none() && !self.is_subscribed();
         };

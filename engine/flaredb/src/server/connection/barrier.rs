@@ -57,13 +57,15 @@ impl Connection {
         let now_ms = context.unix_ms();
         if self.barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
             let is_starting = self.server.awaits_first_connections(context.view(), now_ms);
-            self.barrier.take().into_iter().for_each(Barrier::finish);
+            self.barrier.take().into_iter().for_each(|barrier| barrier.finish());
             let (sent, server) = (self.notify_peers(spec, args, context), &self.server);
-            self.barrier = sent.map(|records| Barrier {
-                server: Arc::clone(server),
-                survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),
-                started_ms: now_ms,
-                records,
+            self.barrier = sent.map(|records| {
+                Box::new(Barrier {
+                    server: Arc::clone(server),
+                    survey: (!is_starting).then(|| server.pubsub().barrier(context.waker())),
+                    started_ms: now_ms,
+                    records,
+                })
             });
         }
         let server = &self.server;
@@ -72,7 +74,7 @@ impl Connection {
             barrier.survey.is_some_and(|id| server.pubsub().poll_survey(id, is_overdue).is_some())
                 || digest_of(spec, args).is_some_and(|sha| server.scripts().get(sha).is_some())
         });
-        passed.into_iter().for_each(Barrier::finish);
+        passed.into_iter().for_each(|barrier| barrier.finish());
         if self.barrier.is_some() {
             context.wake_after(SURVEY_POLL_INTERVAL);
         }

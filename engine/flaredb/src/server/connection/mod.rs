@@ -67,7 +67,7 @@ pub struct Connection {
     access: Access,
     parser: Parser,
     /// The rest of an oversized command, which is dropped as it arrives.
-    discard: Option<Discard>,
+    discard: Option<Box<Discard>>,
     shard: usize,
     /// Replies that cannot be sent yet.
     queue: VecDeque<Pending>,
@@ -76,7 +76,7 @@ pub struct Connection {
     order: Order,
     pubsub: pubsub::PubSub,
     /// The wait of the current command for the peers.
-    barrier: Option<barrier::Barrier>,
+    barrier: Option<Box<barrier::Barrier>>,
     routing: Routing,
     /// Each with the ticket of its first command.
     jobs: Jobs<Ticket>,
@@ -88,7 +88,7 @@ pub struct Connection {
     /// Reads that wait for the group clock to be advanced.
     deferred_reads: Vec<DeferredRead>,
     /// A WATCH that has no answer yet.
-    watching: Option<PendingWatch>,
+    watching: Option<Box<PendingWatch>>,
     /// The latest clock that a request was stamped with: a clock set back a little must not
     /// reorder requests.
     now: u64,
@@ -107,6 +107,8 @@ pub struct Connection {
     protocol_error: bool,
     closing: bool,
 }
+
+const _: () = assert!(size_of::<Connection>() <= 1024, "every request loads it: box rare state");
 
 #[derive(Debug)]
 struct Pending {

@@ -4,7 +4,6 @@ use engine::ProtocolContext;
 
 use super::Connection;
 use crate::kv::LONG_STRING;
-use crate::resp::parser::Discard;
 use crate::resp::{Parser, ProtocolError};
 use crate::server::render;
 
@@ -31,7 +30,7 @@ impl Connection {
             }
         };
         *parser = Parser::default();
-        self.discard = Some(Discard::default());
+        self.discard = Some(Box::default());
         let skipped = self.skip_oversized(input, context);
         if !self.closing {
             self.fail_transaction();

@@ -186,7 +186,8 @@ impl Connection {
 
     /// The next request asks for the versions of keys. Parsing pauses until they are known.
     pub(super) fn watch(&mut self, keys: Vec<Vec<u8>>) {
-        self.watching = Some(PendingWatch { ticket: self.ticket(), effect: Effect::Watch(keys) });
+        let (ticket, effect) = (self.ticket(), Effect::Watch(keys));
+        self.watching = Some(Box::new(PendingWatch { ticket, effect }));
     }
 
     /// Makes the SELECT of a transaction take effect if the next request, its EXEC, commits.
@@ -194,7 +195,7 @@ impl Connection {
         let Some(database) = self.session.postponed_database.take() else { return };
         if is_forwarded {
             let (ticket, effect) = (self.ticket(), Effect::Select(database));
-            self.watching = Some(PendingWatch { ticket, effect });
+            self.watching = Some(Box::new(PendingWatch { ticket, effect }));
         } else {
             // On the cluster port it can only end FLARE.STOREDKEYS.
             self.session.select(database);

@@ -26,8 +26,8 @@ impl Connection {
         }
         self.pause_until(now + STALL_CHECK, shared);
         let unsent = self.output_bytes - self.kept;
-        self.stalled.take_if(|(before, _)| *before != unsent);
-        now >= self.stalled.get_or_insert((unsent, now)).1 + STALL
+        self.stalled.take_if(|stall| stall.0 != unsent);
+        now >= self.stalled.get_or_insert_with(|| Box::new((unsent, now))).1 + STALL
     }
 
     pub(super) fn note_unread(&mut self, unread: usize, shared: &mut Shared) {

@@ -56,8 +56,8 @@ impl Connection {
         let expected = self.protocol.expected_bytes();
         let is_receiving = expected > UNRESERVED_BYTES_MAX;
         // A connection that moves on to further requests may never be idle.
-        let has_moved_on =
-            self.large.is_some_and(|large| large.is_received) && (call.consumed || is_receiving);
+        let has_moved_on = self.large.as_ref().is_some_and(|large| large.is_received)
+            && (call.consumed || is_receiving);
         if call.closing || has_moved_on || !is_receiving && !self.awaits_outcome() {
             self.end_reservation(shared);
             if call.closing || !is_receiving {
@@ -65,7 +65,7 @@ impl Connection {
             }
         }
         let all = &mut shared.reservations;
-        let id = self.large.map_or_else(|| all.open(self.key), |large| large.id);
+        let id = self.large.as_ref().map_or_else(|| all.open(self.key), |large| large.id);
         let before = all.bytes_of(id);
         let is_pending = !all.grow(id, if is_receiving { expected } else { 0 });
         let bytes = all.bytes_of(id);
@@ -76,17 +76,17 @@ impl Connection {
         let awaits_client = is_receiving && !(is_pending || call.full || self.awaits_outcome());
         all.note_input(id, awaits_client.then(|| self.stats.total_input_bytes.read()), now);
         let bytes_in_flight = if self.bytes > LARGE_BYTES { self.bytes.min(bytes) } else { 0 };
-        let old =
-            self.large.replace(LargeRequest { id, is_received: !is_receiving, bytes_in_flight });
+        let large = LargeRequest { id, is_received: !is_receiving, bytes_in_flight };
+        let old = self.large.replace(Box::new(large));
         shared.reserved_in_flight += bytes_in_flight;
         shared.reserved_in_flight -= old.map_or(0, |large| large.bytes_in_flight);
         Grant { bytes, is_pending }
     }
 
     pub(super) fn end_reservation(&mut self, shared: &mut Shared) {
-        if let Some(LargeRequest { id, bytes_in_flight, .. }) = self.large.take() {
-            shared.reservations.close(id);
-            shared.reserved_in_flight -= bytes_in_flight;
+        if let Some(large) = self.large.take() {
+            shared.reservations.close(large.id);
+            shared.reserved_in_flight -= large.bytes_in_flight;
         }
     }
 
