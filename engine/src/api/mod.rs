@@ -14,6 +14,7 @@ pub(crate) mod disk_machine;
 pub(crate) mod error;
 pub(crate) mod evaluation;
 pub(crate) mod health;
+pub(crate) mod id_map;
 pub(crate) mod limits;
 pub(crate) mod log_sync;
 pub(crate) mod mailbox;

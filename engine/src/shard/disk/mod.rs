@@ -7,7 +7,6 @@
 mod checkpoint;
 mod export;
 mod files;
-mod group_map;
 mod recovery;
 mod requests;
 mod runner;
@@ -20,7 +19,6 @@ use raft_core::{GroupId, Index, SnapshotMeta, Storage, Term, Tick};
 
 use self::export::Export;
 pub use self::files::ReplicaFiles;
-pub(crate) use self::group_map::GroupMap;
 pub use self::recovery::DiskRecovery;
 use self::requests::{Callers, Unapplied};
 pub use self::runner::DiskRunner;
@@ -31,6 +29,7 @@ pub use self::task::{DiskReport, DiskTask, disk_placeholder};
 use self::task::{Job, Output, Spares};
 use super::config::ShardLimits;
 use super::{Effects, Shard};
+pub(crate) use crate::api::id_map::GroupMap;
 
 /// The first and lowest limit on the entries in one call of `apply`. A state machine may take all
 /// entries before it works on them, so a time slice alone does not bound the call.

@@ -11,7 +11,6 @@ mod slow_sender;
 mod throttle;
 mod worker;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,6 +21,7 @@ use self::connection::{Callback, Connection};
 use self::shared::Shared;
 use self::worker::Worker;
 use crate::api::connection_stats::ConnectionStats;
+use crate::api::id_map::IdMap;
 use crate::api::limits::Limits;
 use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory, Ticket};
 use crate::api::reply::Request;
@@ -52,8 +52,8 @@ pub(crate) struct Connections {
     /// The TLS configuration for clients, if enabled.
     tls: Option<ClientTls>,
     next: u64,
-    by_key: BTreeMap<u64, Connection>,
-    keys: BTreeMap<SocketId, u64>,
+    by_key: IdMap<u64, Connection>,
+    keys: IdMap<SocketId, u64>,
     worker: Option<Worker>,
     shared: Shared,
 }
@@ -84,7 +84,7 @@ impl Connections {
     ) -> Self {
         let shared = Shared::new(shard, limits, metrics, wake_queue);
         let worker = worker.map(|protocol| Worker::new(protocol, &shared));
-        Self { tls, next: 0, by_key: BTreeMap::new(), keys: BTreeMap::new(), worker, shared }
+        Self { tls, next: 0, by_key: IdMap::default(), keys: IdMap::default(), worker, shared }
     }
 
     /// The connection that a socket belongs to.
@@ -153,6 +153,10 @@ impl Connections {
         if let Some(connection) = self.by_key.remove(&key) {
             self.keys.remove(&connection.socket);
             connection.release(&mut self.shared);
+        }
+        if self.len() < self.by_key.capacity() / 8 {
+            self.by_key.shrink_to(2 * self.len());
+            self.keys.shrink_to(2 * self.len());
         }
     }
 

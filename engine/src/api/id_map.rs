@@ -1,17 +1,18 @@
-//! A hash map by group ID. Its hash function is fixed, so it is deterministic.
+//! A hash map by one-word IDs. Its hash function is fixed, so it is deterministic.
 
 use std::hash::{BuildHasherDefault, Hasher};
 
 use raft_core::GroupId;
 
-pub(crate) type GroupMap<T> = hashbrown::HashMap<GroupId, T, BuildHasherDefault<GroupHasher>>;
+pub(crate) type IdMap<K, T> = hashbrown::HashMap<K, T, BuildHasherDefault<IdHasher>>;
+pub(crate) type GroupMap<T> = IdMap<GroupId, T>;
 
 #[derive(Default)]
-pub(crate) struct GroupHasher(u64);
+pub(crate) struct IdHasher(u64);
 
-impl Hasher for GroupHasher {
+impl Hasher for IdHasher {
     fn write(&mut self, _: &[u8]) {
-        unreachable!("a group ID is one word");
+        unreachable!("an ID is one word");
     }
 
     #[inline]
