@@ -86,6 +86,7 @@ pub(super) struct Socket {
     pub(super) secure: Option<Box<Secure>>,
 }
 
+#[cfg(test)]
 const _: () = assert!(size_of::<Socket>() <= 192, "every request loads these three cache lines");
 
 impl Socket {

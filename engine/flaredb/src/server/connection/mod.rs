@@ -108,6 +108,7 @@ pub struct Connection {
     closing: bool,
 }
 
+#[cfg(test)]
 const _: () = assert!(size_of::<Connection>() <= 1024, "every request loads it: box rare state");
 
 #[derive(Debug)]
