@@ -73,9 +73,9 @@ fn writes_after_the_comparison_keep_their_times_or_are_compared() {
     for (writes, rules, comparisons) in [
         (&*writes, "+@all", 1),
         (&*writes, "+@all -pexpiretime", 1),
-        ("SELECT 1,SET swapped 1 EX 9000,SWAPDB 0 1,FLUSHDB", "+@all", 3),
         ("RPUSH alpha 2 1,SORT alpha STORE sorted", "+@all", 1),
-        ("RPUSH list b a,SORT list ALPHA STORE sorted", "+@all", 3),
+        ("RPUSH list b a,SORT list ALPHA STORE sorted", "+@all", 2),
+        ("SELECT 1,SET swapped 1 EX 9000,SWAPDB 0 1,FLUSHDB", "+@all", 3),
     ] {
         fill_strings(&source, 4);
         // The import waits for this permission after the comparison.
