@@ -189,3 +189,19 @@ pub(super) fn undo(
     })?;
     Ok(is_late)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_alphabetic_sort_requires_another_comparison() {
+        let observe = |line: &str| {
+            let mut commands = Commands::default();
+            commands.add(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
+            Postponed::default().observe(&commands)
+        };
+        let lines = ["SORT l BY w* ALPHA STORE d", "SORT l BY w* STORE d", "SET sort alpha"];
+        assert_eq!(lines.map(observe), [false, true, true]);
+    }
+}
