@@ -267,7 +267,7 @@ impl Connections {
         let shared = &self.shared;
         !shared.resume.is_empty()
             || !shared.waiting.is_empty() && shared.has_room()
-            || shared.reservations.has_waiters() && shared.reservations.next_ready().is_some()
+            || shared.reservations.next_ready().is_some()
     }
 
     /// Returns the time at which the next pause ends or timer expires.

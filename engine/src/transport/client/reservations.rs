@@ -86,8 +86,13 @@ impl Reservations {
     }
 
     /// Returns a waiting connection whose reservation may grow now.
-    #[cold]
+    #[inline]
     pub(super) fn next_ready(&self) -> Option<u64> {
+        self.has_waiters().then(|| self.first_ready())?
+    }
+
+    #[cold]
+    fn first_ready(&self) -> Option<u64> {
         self.waiting.first().filter(|id| self.may_grow(**id)).map(|id| self.all[id].connection)
     }
 

@@ -77,9 +77,14 @@ impl Connection {
         all.note_input(id, awaits_client.then(|| self.stats.total_input_bytes.read()), now);
         let bytes_in_flight = if self.bytes > LARGE_BYTES { self.bytes.min(bytes) } else { 0 };
         let large = LargeRequest { id, is_received: !is_receiving, bytes_in_flight };
-        let old = self.large.replace(Box::new(large));
         shared.reserved_in_flight += bytes_in_flight;
-        shared.reserved_in_flight -= old.map_or(0, |large| large.bytes_in_flight);
+        match &mut self.large {
+            Some(old) => {
+                shared.reserved_in_flight -= old.bytes_in_flight;
+                **old = large;
+            }
+            None => self.large = Some(Box::new(large)),
+        }
         Grant { bytes, is_pending }
     }
 
