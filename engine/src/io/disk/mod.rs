@@ -22,7 +22,8 @@ use self::files::Files;
 pub(crate) use self::files::StateDir;
 use self::pool::{Pool, Spawner};
 use crate::api::disk_machine::DiskStore;
-use crate::shard::disk::{DiskReport, DiskRunner, DiskTask, GroupMap};
+use crate::api::id_map::GroupMap;
+use crate::shard::disk::{DiskReport, DiskRunner, DiskTask};
 
 /// The interval at which a starting or stopping shard looks for reports.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -29,7 +29,7 @@ pub use self::task::{DiskReport, DiskTask, disk_placeholder};
 use self::task::{Job, Output, Spares};
 use super::config::ShardLimits;
 use super::{Effects, Shard};
-pub(crate) use crate::api::id_map::GroupMap;
+use crate::api::id_map::GroupMap;
 
 /// The first and lowest limit on the entries in one call of `apply`. A state machine may take all
 /// entries before it works on them, so a time slice alone does not bound the call.
