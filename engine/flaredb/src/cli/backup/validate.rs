@@ -21,6 +21,7 @@ const KEY_BYTES_SHOWN: usize = 1024;
 pub(super) enum Skip {
     Expired,
     Type(&'static str),
+    LongName,
     TooLarge,
     StreamEntry,
     /// The stream is restored without this state.
@@ -36,6 +37,7 @@ impl Skip {
             Self::Database(_) if filter.database.is_some() => return None,
             Self::Database(_) => "its database is out of range".to_owned(),
             Self::Type(kind) => format!("its type is {kind}"),
+            Self::LongName => "its name exceeds 3 MiB".to_owned(),
             Self::TooLarge => "it exceeds value_bytes_max".to_owned(),
             Self::StreamEntry => "an entry exceeds the size limit".to_owned(),
             Self::StreamState(state) => format!("only its {state}"),
@@ -123,18 +125,31 @@ impl Filter {
             _ if target.is_none() => Some(Skip::Database(entry.db)),
             Object::Basic(Value::Other(kind)) => Some(Skip::Type(kind)),
             Object::Stream(stream) if has_oversized_entry(stream) => Some(Skip::StreamEntry),
+            _ if self.is_long_name(&entry.key) => Some(Skip::LongName),
             object => (!self.fits(&entry.key, object)).then_some(Skip::TooLarge),
         }
+    }
+
+    /// Returns whether no setting of the nodes admits this stored key.
+    pub(crate) fn is_long_name(&self, key: &[u8]) -> bool {
+        self.name_bytes(key) > KEY_BYTES_MAX
+    }
+
+    /// Returns the length that the limits apply to.
+    fn name_bytes(&self, key: &[u8]) -> usize {
+        if self.restores_stored_keys() { Database::split(key).1.len() } else { key.len() }
+    }
+
+    fn restores_stored_keys(&self) -> bool {
+        self.is_restore && self.databases.is_some()
     }
 
     /// Returns whether clients could have stored these strings with the nodes' `value_bytes_max`.
     fn fits(&self, key: &[u8], object: &Object) -> bool {
         let max = self.value_bytes_max;
-        if !self.is_restore || self.databases.is_none() {
-            return object.longest() <= max && key.len() <= max.min(KEY_BYTES_MAX);
-        }
-        let fits = |value: &[u8]| value.len() <= max || is_computed(value);
-        Database::split(key).1.len() <= max.min(KEY_BYTES_MAX)
+        let fits =
+            |value: &[u8]| value.len() <= max || self.restores_stored_keys() && is_computed(value);
+        self.name_bytes(key) <= max
             && match object {
                 Object::Basic(Value::String(value)) => fits(value),
                 Object::Basic(Value::Hash(fields)) => {
@@ -264,6 +279,7 @@ impl Contents {
             Skip::Type(kind) => {
                 format!("{count} keys of unsupported type {kind} (first: `{first}`)")
             }
+            Skip::LongName => format!("{count} keys with a name above 3 MiB (first: `{first}`)"),
             Skip::TooLarge => format!(
                 "{count} keys with a name, field or value above the nodes' value_bytes_max of {} \
                  (first: `{first}`)",
@@ -288,4 +304,21 @@ impl Contents {
 
 fn list(names: &BTreeSet<String>) -> String {
     Vec::from_iter(names.iter().map(String::as_str)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_name_is_blamed_on_value_bytes_max_only_if_raising_it_helps() {
+        let loss = |name_bytes, value_bytes_max| {
+            let filter = Filter::new(None, value_bytes_max).with_databases(Some(16));
+            let (key, object) = (vec![b'k'; name_bytes], Object::Basic(Value::String(vec![1])));
+            filter.apply(&mut ObjectEntry { db: 1, key, deadline: None, object })?.loss(&filter)
+        };
+        assert_eq!(loss(3 << 20, 16 << 20), None);
+        assert_eq!(loss(3 << 20, 1 << 20).unwrap(), "it exceeds value_bytes_max");
+        assert_eq!(loss((3 << 20) + 1, 16 << 20).unwrap(), "its name exceeds 3 MiB");
+    }
 }

@@ -286,6 +286,7 @@ pub(super) fn omission(filter: Filter, entry: &ObjectEntry, is_accepted: bool) -
         (_, None) if filter.database().is_some() => return None,
         (_, None) => format!("its database {} is out of range", entry.db),
         (Object::Basic(Value::Other(kind)), _) => format!("its type {kind} is not supported"),
+        _ if filter.is_long_name(&entry.key) => "its name exceeds 3 MiB".to_owned(),
         _ => format!("it is too large for a value_bytes_max of {}", filter.value_bytes_max()),
     };
     Some(format!("skipped key {}: {why}", quote(&entry.key)))

@@ -269,6 +269,9 @@ impl<'a> Rewriter<'a> {
         }
         let mut entry = ObjectEntry { db, key: key.to_vec(), deadline, object };
         if !self.filter.accepts(&mut entry) {
+            if self.filter.is_long_name(&entry.key) {
+                return Err("its name exceeds 3 MiB".into());
+            }
             return Err("its type is not supported, or an element is above value_bytes_max".into());
         }
         postpone_entry(&mut entry);
