@@ -21,7 +21,7 @@ use crate::state::topology::local_slots;
 use crate::sync::lock;
 
 const NOT_UPGRADED: CommandError = CommandError::of(
-    "ERR KEYS and SCAN in scripts need command version 7 on every node; finish the upgrade",
+    "ERR keyspace commands in scripts and MULTI need 0.1.1 on every node; finish the upgrade",
 );
 
 /// An error is the answer of a group.
