@@ -30,6 +30,8 @@ SERVERS = {
     "etcd": "etcd",
     "NATS": "nats-server",
 }
+# The start of the error that invalidates a round through no fault of its server.
+CLIENT_BOUND = "the load generator was the bottleneck"
 CRATES = {
     "omnipaxos": "omnipaxos",
     "raft-rs": "raft",
@@ -104,10 +106,25 @@ def load(section: Json) -> list[Json]:
     return [json.loads(result_path(section, it).read_text()) for it in numbers]
 
 
+def is_client_bound(row: Json) -> bool:
+    return (row["errors"]["first"] or "").startswith(CLIENT_BOUND)
+
+
+def invalid_rounds(result: Json) -> list[str]:
+    """Describes the rounds that have no figure, without the advice in their errors."""
+    errors = result.get("invalid", [])
+    if "rtt_ms" in result:
+        rows = filter(is_client_bound, result["rows"])
+        errors = [f"{it['system']} {it['row']}: {it['errors']['first']}" for it in rows]
+    return [" ".join(error.split(";")[0].split()) for error in errors]
+
+
 def deployed_figures(result: Json) -> Figures:
-    """Names the rates of `bench deployed`. Exits if a row had errors."""
+    """Names the rates of `bench deployed`. Exits if a server returned errors."""
     figures = {}
     for row in result["rows"]:
+        if is_client_bound(row):
+            continue
         what = row["row"] + (", per key" if result["order"] == "key" else "")
         who = row["system"] + (f" {row['groups']}" if row["groups"] else "")
         if row["errors"]["count"] > 0:
@@ -192,9 +209,7 @@ def render(plan: Json) -> None:
         parts.append("\n".join(["```", *section["commands"], "```"]))
         parts += [render_table(it, figures[section["name"]]) for it in section["table"]]
         for result in results[section["name"]]:
-            reasons = (
-                " ".join(it.split(";")[0].split()) for it in result.get("invalid", [])
-            )
+            reasons = invalid_rounds(result)
             parts += [f"An invalid round is left out: {it}." for it in reasons]
         parts += [section["notes"]] if "notes" in section else []
     readme = (ROOT / "README.md").read_text()
