@@ -178,7 +178,8 @@ def render_table(table: Json, figures: Figures) -> str:
             if table.get("p99") and (f"{what}, p99", who) in figures:
                 cells[place] += f" ({shown(figures[f'{what}, p99', who])})"
         if "ratio" in table:
-            ours, theirs = (values[place] for place in table["ratio"][1:])
+            ours, *peers = (values[place] for place in table["ratio"][1:])
+            theirs = max(peer or 0 for peer in peers)
             cells.append(ratio(ours, theirs) if ours and theirs else "")
         rows.append([label, *cells])
     for heading, *cells in zip(*rows):
@@ -187,11 +188,14 @@ def render_table(table: Json, figures: Figures) -> str:
     return markdown_table(rows, "--:")
 
 
-def render_headline(rows: list[list[str]], figures: dict[str, Figures]) -> str:
+def render_headline(plan: Json, figures: dict[str, Figures]) -> str:
     table = [["Workload", "Per second", "Compared with", "Per second", "Ratio"]]
-    for label, peer, section, what, who, peer_what, peer_who in rows:
+    for label, section, what, who, peer_what, kind in plan["headline"]:
         ours = figures[section][what, who]
-        theirs = figures[section][peer_what or what, peer_who]
+        theirs, peer = max(
+            (figures[section][peer_what or what, system], name)
+            for system, name in plan["peers"][kind].items()
+        )
         table.append([label, shown(ours), peer, shown(theirs), ratio(ours, theirs)])
     return markdown_table(table, "---")
 
@@ -214,7 +218,7 @@ def render(plan: Json) -> None:
         parts += [section["notes"]] if "notes" in section else []
     readme = (ROOT / "README.md").read_text()
     old = re.findall(r"(?m)^\| Workload .*(?:\n\|.*)+", readme)[0]
-    new = render_headline(plan["headline"], figures)
+    new = render_headline(plan, figures)
     (ROOT / "README.md").write_text(readme.replace(old, new))
     (BENCH / "RESULTS.md").write_text("\n\n".join(it.strip() for it in parts) + "\n")
     shutil.copyfile(OUTPUT / CHART, BENCH / CHART)
