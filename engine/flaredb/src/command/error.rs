@@ -104,6 +104,8 @@ impl CommandError {
         BAD_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255";
         LONG_VALUE = LONG_STRING;
         LONG_MESSAGE = "ERR the channel and the message exceed 15 MiB";
+        SENTINEL_CHANNEL = "ERR cannot publish on a channel of Sentinel, whose clients would take \
+            the message for a failover event; use another channel";
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";
         LONG_RESTORE = "ERR RESTORE of this value exceeds 96 MiB or 4194304 elements; load it \
             from an RDB file with flaredb restore";

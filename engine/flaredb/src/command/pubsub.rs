@@ -8,6 +8,7 @@ use crate::resp::{Args, Writer};
 use crate::spec::{FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_SCRIPT, PUBSUB, STALE};
 use crate::state::pubsub::{
     Kind, LONG_PATTERN, Message, Operation, PATTERN_BYTES_MAX, Tally, channel_kind,
+    is_sentinel_channel,
 };
 
 const ALWAYS: Flags = PUBSUB | LOADING | STALE;
@@ -84,7 +85,7 @@ fn not_in_multi(_: &mut Call<'_>) -> CommandResult {
 
 /// The reply to a PUBLISH in a transaction. The connection publishes after the commit.
 fn count_receivers(call: &mut Call<'_>) -> CommandResult {
-    check_size(&call.args)?;
+    check(call.spec, &call.args)?;
     let receivers = call.server().receivers(call.args.at(1), call.spec.publishes_to_shard());
     call.reply_integer(receivers as i64)
 }
@@ -126,9 +127,12 @@ impl ReplyForm {
     }
 }
 
-/// Fails unless the arguments fit into a message to another node.
-pub(crate) fn check_size(args: &Args<'_>) -> Result<(), CommandError> {
+/// Fails if the command publishes on a reserved channel, or does not fit into a node message.
+pub(crate) fn check(spec: &Spec, args: &Args<'_>) -> Result<(), CommandError> {
     const _: () = assert!(MESSAGE_BYTES_MAX < engine::Messenger::MESSAGE_BYTES_MAX);
+    if spec.publishes() && is_sentinel_channel(args.at(1)) {
+        return Err(CommandError::SENTINEL_CHANNEL);
+    }
     let bytes = args.from(1).map(<[u8]>::len).sum::<usize>();
     if bytes > MESSAGE_BYTES_MAX { Err(CommandError::LONG_MESSAGE) } else { Ok(()) }
 }
@@ -138,7 +142,7 @@ pub(crate) fn request<'a>(
     spec: &Spec,
     args: &Args<'a>,
 ) -> Result<Option<(Message<'a>, ReplyForm)>, CommandError> {
-    check_size(args)?;
+    check(spec, args)?;
     let name = spec.sub(args)?.map_or(spec.name, |sub| sub.name);
     let kind = channel_kind(name.starts_with('s'));
     Ok(Some(match name {

@@ -6,6 +6,7 @@
 
 mod inbox;
 mod registry;
+mod reserved;
 mod subscriber;
 mod survey;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use engine::{ConnectionWaker, Messenger, NodeId};
 
 pub(crate) use self::inbox::InboxGauge;
 use self::registry::Registry;
+pub(crate) use self::reserved::is_sentinel_channel;
 pub(crate) use self::subscriber::{LONG_PATTERN, Subscriber};
 use self::survey::Surveys;
 pub(crate) use self::survey::Tally;
@@ -60,8 +62,13 @@ impl Server {
     }
 
     /// Publishes a message to the subscribers on all nodes, like `PUBLISH` or, if `sharded`,
-    /// `SPUBLISH`. Returns the number of receivers on this node. Never blocks.
+    /// `SPUBLISH`. Returns the number of receivers on this node. Never blocks. A message on a
+    /// channel of Redis Sentinel is dropped.
     pub fn publish(&self, channel: &[u8], payload: &[u8], sharded: bool) -> u64 {
+        // An older leader may have run the script, and older peers would deliver the message.
+        if is_sentinel_channel(channel) {
+            return 0;
+        }
         let message = Message::new(Operation::Publish, channel_kind(sharded), [channel, payload]);
         let tally = self.pubsub.answer(&message);
         self.pubsub.broadcast(&message);

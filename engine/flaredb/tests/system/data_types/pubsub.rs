@@ -240,3 +240,36 @@ fn a_slow_subscriber_is_disconnected_but_an_idle_one_is_not() {
     assert_eq!(ask(addr, &["CLIENT", "KILL", "TYPE", "pubsub"]).unwrap().integer(), 1);
     assert!(fast.is_closed_soon());
 }
+
+#[test]
+fn no_client_or_script_publishes_on_a_channel_of_sentinel() {
+    // Jedis and ioredis listen to the first, go-redis to the first two, and Lettuce to the rest.
+    const CHANNELS: &str = "+switch-master +replica-reconf-done +slave +sdown -sdown -odown \
+        +sentinel +elected-leader +reset-master +convert-to-slave +role-change fix-slave-config \
+        failover-end failover-end-for-timeout";
+    const SCRIPT: &str = "EVAL return(redis.call(unpack(ARGV)))";
+    let cluster = start("pubsub-sentinel");
+    let mut listener = subscribe(cluster.standalone_addr(2), "PSUBSCRIBE *");
+    for addr in [cluster.client(1), cluster.standalone_addr(1)] {
+        let mut client = connect(addr);
+        for (channel, verb) in
+            CHANNELS.split(' ').flat_map(|it| [(it, "PUBLISH"), (it, "SPUBLISH")])
+        {
+            let publish = format!("{verb} {channel} m");
+            for lines in [
+                publish.clone(),
+                format!("MULTI; {publish}; EXEC"),
+                format!("{SCRIPT} 0 {publish}"),
+                format!("MULTI; {publish}; {SCRIPT} 0 PING; EXEC"),
+                format!("MULTI; {SCRIPT} 0 {publish}; EXEC"),
+            ] {
+                let reply = call(&mut client, &lines);
+                assert!(reply.contains("a channel of Sentinel"), "{lines}: {reply}");
+            }
+        }
+        for channel in ["+1", "sentinel", "+switch-master:app"] {
+            call(&mut client, &format!("PUBLISH {channel} m"));
+            assert_eq!(next(&mut listener), format!("pmessage * {channel} m"));
+        }
+    }
+}

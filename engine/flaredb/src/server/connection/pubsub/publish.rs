@@ -204,7 +204,7 @@ impl Connection {
 fn message_of(step: &Queued) -> Option<(&'static Spec, Args<'_>)> {
     match step {
         Queued::Command(spec, args)
-            if spec.publishes() && pubsub::check_size(&args.args()).is_ok() =>
+            if spec.publishes() && pubsub::check(spec, &args.args()).is_ok() =>
         {
             Some((spec, args.args()))
         }
