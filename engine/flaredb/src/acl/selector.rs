@@ -55,6 +55,12 @@ impl Selector {
         rule.map_or(self.allows_others, |rule| rule.allows)
     }
 
+    /// Returns the first arguments of a command that have a rule of their own.
+    pub(crate) fn first_arguments(&self, command: &str) -> impl Iterator<Item = &[u8]> {
+        let rests = self.commands.iter().filter_map(|it| it.name.strip_prefix(command.as_bytes()));
+        rests.filter_map(|rest| rest.strip_prefix(b"|"))
+    }
+
     pub(crate) fn command_rules(&self) -> usize {
         self.commands.len()
     }
@@ -98,7 +104,7 @@ impl Selector {
     }
 
     /// Applies a rule. Names are not checked, because a later version may have written them.
-    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
+    pub(crate) fn apply(&mut self, rule: &[u8]) -> Result<(), &'static str> {
         if !is_one_word(rule) {
             return Err(SYNTAX);
         }

@@ -227,13 +227,13 @@ impl Spec {
     }
 
     /// Returns `None` for the command itself, then its subcommands with HELP.
-    pub(super) fn rows(&self) -> impl Iterator<Item = Option<&'static Self>> + use<> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Option<&'static Self>> + use<> {
         let help = (!self.subs.is_empty()).then_some(&HELP);
         [None].into_iter().chain(self.subs.iter().chain(help).map(Some))
     }
 
     /// The ACL categories of the command or of one of its subcommands. They equal those in Redis.
-    pub(super) fn categories(&self, sub: Option<&Self>) -> Categories {
+    pub(crate) fn categories(&self, sub: Option<&Self>) -> Categories {
         const SLOW: Categories = category(b"slow");
         let (_, group) = self.category.names();
         let mut flags = self.flags | sub.map_or(0, |sub| sub.flags);

@@ -73,7 +73,8 @@ impl<'a, 'f> CutOver<'a, 'f> {
             if self.options.skip_users {
                 Ok((times, None))
             } else {
-                Ok((times, users::copy(&source, self.destination, self.dir)?))
+                let database = self.options.database;
+                Ok((times, users::copy(&source, database, self.destination, self.dir)?))
             }
         });
         let (times, skipped_users) = result.inspect_err(|error| {

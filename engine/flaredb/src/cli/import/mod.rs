@@ -32,6 +32,7 @@ mod link;
 #[cfg(test)]
 mod model;
 mod pause;
+mod permissions;
 mod psync;
 mod restoration;
 mod rewrite;
@@ -159,7 +160,7 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     })?;
     ending::revert(&mut committer, &destination, &dir)?;
     if !options.cut_over && !options.skip_users {
-        users::announce(&source);
+        users::announce(&source, options.database);
     }
     let filter = filter(options.database, &destination)?;
     let mut applier = Applier::new(committer, filter, options.skip_unsupported);

@@ -3,12 +3,13 @@
 //! They are copied only at the cut-over, so a user that the source revokes before it never exists
 //! in the target. If the cut-over fails, it or the next run deletes them. No other user is changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::commands::quote;
 use super::error::{ImportError, Result};
+use super::permissions::{CommandTable, Narrowed, Rules, narrow};
 use super::source::Source;
 use super::state_dir::StateDir;
 use crate::acl::DEFAULT;
@@ -22,37 +23,53 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Rules that describe every user of FlareDB.
 const IMPLIED: [&[u8]; 3] = [b"sanitize-payload", b"skip-sanitize-payload", b"alldbs"];
 const INITIAL_DEFAULT: &[u8] = b"on nopass ~* &* +@all";
+const NO_TABLE: &str = "the source refuses COMMAND INFO, so the user might gain commands; allow \
+                        +command|info there";
 
-type Rules = Vec<Vec<u8>>;
 /// The rules of each user, or why it is not imported.
-type Users = BTreeMap<Vec<u8>, Result<Rules, &'static str>>;
+type Users = BTreeMap<Vec<u8>, Result<Narrowed, &'static str>>;
 
 /// Prints what the cut-over will do with each user.
-pub(super) fn announce(source: &Source) {
-    match read(source) {
-        Ok(users) => users.iter().flatten().for_each(|(name, rules)| match rules {
-            Ok(_) => eprintln!("user {} is left for the cut-over", quote(name)),
+pub(super) fn announce(source: &Source, database: Option<u64>) {
+    match read(source, database) {
+        Ok(users) => users.iter().flatten().for_each(|(name, user)| match user {
+            Ok(Narrowed { removed, .. }) => {
+                let loss = describe(removed).map(|it| format!(", which will remove {it}"));
+                eprintln!(
+                    "user {} is left for the cut-over{}",
+                    quote(name),
+                    loss.unwrap_or_default()
+                );
+            }
             Err(why) => eprintln!("user {} will be skipped: {why}", quote(name)),
         }),
         Err(error) => eprintln!("cannot list the users yet: {error}"),
     }
 }
 
+/// Lists the commands that a user is denied in addition, if there are any.
+fn describe(removed: &BTreeSet<String>) -> Option<String> {
+    let names = Vec::from_iter(removed.iter().map(String::as_str)).join(" ");
+    (!removed.is_empty()).then(|| format!("{names} (its rules allow these only in FlareDB)"))
+}
+
 /// Creates the users that the target lacks, and names each. Returns how many it has skipped, or
 /// `None` if the source refuses to list them.
 pub(super) fn copy(
     source: &Source,
+    database: Option<u64>,
     destination: &Destination,
     dir: &StateDir,
 ) -> Result<Option<u64>> {
-    let Some(users) = read(source)? else { return Ok(None) };
+    let Some(users) = read(source, database)? else { return Ok(None) };
     let mut skipped = 0;
-    for (name, rules) in users {
-        let outcome = match rules {
-            Ok(rules) => create(destination, dir, &name, rules)?,
-            Err(why) => Err(why.to_owned()),
+    for (name, user) in users {
+        let (outcome, removed) = match user {
+            Ok(user) => (create(destination, dir, &name, user.rules)?, describe(&user.removed)),
+            Err(why) => (Err(why.to_owned()), None),
         };
         skipped += u64::from(outcome.is_err());
+        let removed = removed.filter(|_| outcome.is_ok());
         match outcome {
             Ok(dropped) if dropped.is_empty() => println!("imported user {}", quote(&name)),
             Ok(dropped) => println!(
@@ -62,6 +79,7 @@ pub(super) fn copy(
             ),
             Err(why) => println!("skipped user {}: {why}", quote(&name)),
         }
+        removed.iter().for_each(|it| println!("removed from user {}: {it}", quote(&name)));
     }
     Ok(Some(skipped))
 }
@@ -92,7 +110,9 @@ pub(super) fn roll_back(destination: &Destination, dir: &StateDir) -> Result<()>
     Err(ImportError::LeftoverUsers(why, dir.users_path()))
 }
 
-fn read(source: &Source) -> Result<Option<Users>> {
+/// `database` is the only one that is imported, if any.
+fn read(source: &Source, database: Option<u64>) -> Result<Option<Users>> {
+    let mut tables = Vec::new();
     let (shards, mut copies) = (source.shards()?, BTreeMap::<_, Vec<Rules>>::new());
     for slots in &shards {
         let addr = source.primary(slots)?;
@@ -100,6 +120,7 @@ fn read(source: &Source) -> Result<Option<Users>> {
             eprintln!("no users are imported: {addr} refuses ACL LIST; allow +acl|list there");
             return Ok(None);
         };
+        tables.push(CommandTable::read(source, addr)?);
         for line in lines.iter().filter_map(Reply::as_bytes) {
             let mut words = line.split(|byte| *byte == b' ').skip(1);
             let name = words.next().unwrap_or_default().to_vec();
@@ -110,7 +131,8 @@ fn read(source: &Source) -> Result<Option<Users>> {
     copies.retain(|name, all| {
         name != DEFAULT || all.iter().any(|it| it.join(&b' ') != INITIAL_DEFAULT)
     });
-    let decide = |(name, mut all): (Vec<u8>, Vec<Rules>)| {
+    let tables = Option::<Vec<_>>::from_iter(tables);
+    let decide = |(name, all): (Vec<u8>, Vec<Rules>)| {
         let has = |flag: &[u8]| all[0].iter().any(|rule| rule == flag);
         let rules = if name == DEFAULT {
             Err("FlareDB keeps its own default user; change it with ACL SETUSER")
@@ -119,7 +141,10 @@ fn read(source: &Source) -> Result<Option<Users>> {
         } else if has(b"on") && has(b"nopass") {
             Err("it has no password, so anyone could log in; create it with ACL SETUSER")
         } else {
-            Ok(all.swap_remove(0))
+            tables
+                .as_deref()
+                .ok_or(NO_TABLE)
+                .and_then(|it| narrow(&all[0], it, database.unwrap_or(0)))
         };
         (name, rules)
     };

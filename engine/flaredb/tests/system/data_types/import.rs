@@ -5,6 +5,7 @@ mod failover;
 mod harness;
 mod last_copy;
 mod omissions;
+mod permissions;
 mod workload;
 
 use std::fs;
