@@ -47,7 +47,8 @@ pub(crate) struct Imported {
     /// The contents of a snapshot file.
     pub(crate) snapshot: Vec<u8>,
     pub(crate) revision: i64,
-    /// A summary of the users and roles, if there are any.
+    /// A summary of the users and roles, if there are any, and a line for each permission that
+    /// was removed.
     pub(crate) users: Option<String>,
 }
 
@@ -59,12 +60,21 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
     }
     let database = Database::open(&file, verify_digest(&file)?)?;
     let mut store = load(&database)?;
-    let auth = store.auth();
+    let mut auth = load_auth(&database)?;
+    let removed = auth.remove_invalid_permissions().into_iter().map(|(role, permission)| {
+        let [key, end] = [&permission.key, &permission.range_end].map(|it| it.escape_ascii());
+        format!(
+            "\nremoved from role {role:?}: the invalid permission for [\"{key}\", \"{end}\"), \
+             which matches no key in etcd"
+        )
+    });
+    let removed = String::from_iter(removed);
     let users = (!auth.is_empty()).then(|| {
         let (users, roles) = (auth.users().len(), auth.roles().len());
         let state = if auth.is_enabled() { "enabled" } else { "disabled" };
-        format!("imported users: {users}, roles: {roles}; authentication is {state}")
+        format!("imported users: {users}, roles: {roles}; authentication is {state}{removed}")
     });
+    store.import_auth(auth);
     let revision = store.revision();
     // Restoring replaces the membership.
     let last = LogId::new(Term(1), Index(revision as u64));
@@ -172,6 +182,5 @@ fn load(database: &Database<'_>) -> Result<Store, ImportError> {
         return Err(ImportError::Corrupt("it has no `key` bucket"));
     }
     store.import_compaction(compacted);
-    store.import_auth(load_auth(database)?);
     Ok(store)
 }

@@ -389,7 +389,13 @@ fn users_are_imported_from_etcd() {
         return;
     }
     let etcd = Cluster::start(Etcd, 1, "");
+    // etcd 3.4 accepts a range that starts at the empty key, and lets it match no key.
+    etcd.put(0, "other", "value");
+    etcd.call_as(0, "", "auth/role/add", json!({ "name": "role" })).unwrap();
+    let invalid = json!({ "name": "role", "perm": { "permType": "READ", "range_end": "AA==" } });
+    let has_invalid = etcd.call_as(0, "", "auth/role/grant", invalid).is_ok();
     etcd.enable("app");
+    assert_eq!(etcd.get_as(0, &etcd.login(0, "app"), "other"), Err(DENIED.to_owned()));
     let file = etcd.dir.path().join("etcd.db");
     let mut save = Command::new("etcdctl");
     save.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", etcd.clients[0]));
@@ -401,6 +407,9 @@ fn users_are_imported_from_etcd() {
     let summary = "imported users: 2, roles: 1; authentication is enabled";
     assert!(String::from_utf8_lossy(&output.stdout).contains(summary), "{output:?}");
     cluster.boot_all();
+    assert_eq!(cluster.get_as(0, &cluster.login(0, "app"), "other"), Err(DENIED.to_owned()));
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(text.contains("removed from role \"role\""), has_invalid, "{text}");
     cluster.assert_enabled();
 }
 

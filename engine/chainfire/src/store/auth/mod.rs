@@ -200,6 +200,20 @@ impl Auth {
         (has_root || !enabled).then_some(auth)
     }
 
+    /// Removes the permissions that a grant would refuse, and returns each with its role.
+    /// Older releases of etcd store them and let them match no key. Here, an empty key would start
+    /// a range before all keys.
+    pub(crate) fn remove_invalid_permissions(&mut self) -> Vec<(String, Permission)> {
+        let mut removed = Vec::new();
+        for (name, role) in &mut self.roles {
+            let (valid, invalid): (_, Vec<_>) =
+                role.permissions.drain(..).partition(Permission::is_valid);
+            role.permissions = valid;
+            removed.extend(invalid.into_iter().map(|permission| (name.clone(), permission)));
+        }
+        removed
+    }
+
     pub(crate) const fn is_enabled(&self) -> bool {
         self.enabled
     }
