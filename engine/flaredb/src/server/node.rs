@@ -49,7 +49,9 @@ impl Node {
         let values = config.values();
         let http_tls = values.http_tls.map(|tls| tls.files().load()).transpose()?;
         let is_loopback = config.http.is_some_and(|addr| addr.ip().is_loopback());
-        let access = Access::new(values.http_password.as_deref(), http_tls, is_loopback);
+        let needs_certificate = config.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
+        let readers_are_clients = is_loopback && !needs_certificate;
+        let access = Access::new(values.http_password.as_deref(), http_tls, readers_are_clients);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
         server.set_sentinel_name(values.sentinel_name);

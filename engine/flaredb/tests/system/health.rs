@@ -6,6 +6,7 @@ mod degraded;
 mod expiry;
 mod failover;
 mod full_disks;
+mod key_names;
 mod memory;
 mod readiness;
 mod replay;

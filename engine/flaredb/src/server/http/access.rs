@@ -7,19 +7,26 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::ClientTls;
 
-use crate::acl::{PasswordHash, Users};
+use crate::acl::{DEFAULT, PasswordHash, Users};
+use crate::command;
 
 /// What a request needs, unless it is a probe.
 #[derive(Clone)]
 pub(crate) struct Access {
     password: Option<PasswordHash>,
     tls: Option<ClientTls>,
-    is_loopback: bool,
+    /// Whoever reaches this port can also connect to a client port as a local client.
+    readers_are_clients: bool,
 }
 
 impl Access {
-    pub(crate) fn new(password: Option<&str>, tls: Option<ClientTls>, is_loopback: bool) -> Self {
-        Self { password: password.map(|text| PasswordHash::of(text.as_bytes())), tls, is_loopback }
+    pub(crate) fn new(
+        password: Option<&str>,
+        tls: Option<ClientTls>,
+        readers_are_clients: bool,
+    ) -> Self {
+        let password = password.map(|text| PasswordHash::of(text.as_bytes()));
+        Self { password, tls, readers_are_clients }
     }
 
     pub(super) fn tls(&self) -> Option<&ClientTls> {
@@ -33,7 +40,7 @@ impl Access {
 
     /// Whether responses may name keys: their readers have a password, or could list all keys.
     pub(super) fn shows_keys(&self, users: &Users) -> bool {
-        self.password.is_some() || self.is_loopback && users.is_default_passwordless()
+        self.password.is_some() || self.readers_are_clients && lists_keys_without_login(users)
     }
 
     fn admits(&self, headers: &HeaderMap) -> bool {
@@ -41,6 +48,17 @@ impl Access {
             presented_password(headers).is_some_and(|given| PasswordHash::of(&given) == expected)
         })
     }
+}
+
+/// Whether a local client that sends no credentials may run `KEYS`, and read every key.
+fn lists_keys_without_login(users: &Users) -> bool {
+    let user = users.authenticate(DEFAULT, None, true).filter(|_| users.is_confirmed());
+    user.zip(command::find(b"keys")).is_some_and(|(user, keys)| {
+        user.permissions().selectors().iter().any(|selector| {
+            selector.reads_all_keys()
+                && selector.allows_command(keys.name, b"*", keys.categories(None))
+        })
+    })
 }
 
 /// Returns a bearer token, or the password of basic authentication with any user name.
