@@ -20,12 +20,14 @@ use crate::state::Server;
 /// A running node. Dropping it shuts it down.
 #[derive(Debug)]
 pub struct Node {
-    // The threads are dropped before the engine, which they use.
+    // These threads are dropped before the engine, which they use.
     http: Option<Http>,
     threads: Vec<Periodic>,
-    users: Thread<users::Stop>,
     responder: Thread<cluster::Stop>,
     engine: Engine,
+    /// Outlives the engine, which serves clients during its shutdown. They may change users, and
+    /// must lose the permissions that are revoked meanwhile.
+    users: Thread<users::Stop>,
     server: Arc<Server>,
 }
 
@@ -109,7 +111,7 @@ impl Node {
         ];
         let threads = threads.into_iter().collect::<Result<_, _>>().map_err(no_thread)?;
         let http = listener.map(|listener| Http::start(listener, source, access)).transpose();
-        Ok(Self { http: http.map_err(no_thread)?, threads, users, responder, engine, server })
+        Ok(Self { http: http.map_err(no_thread)?, threads, responder, engine, users, server })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
@@ -163,8 +165,9 @@ impl Node {
 
     /// Stops the node, blocking until requests in flight have completed or received an error.
     pub fn shutdown(self) {
-        drop((self.http, self.threads, self.users, self.responder));
+        drop((self.http, self.threads, self.responder));
         self.engine.shutdown();
+        drop(self.users);
     }
 }
 

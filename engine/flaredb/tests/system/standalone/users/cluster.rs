@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use test_support::wait::wait_for;
 
@@ -9,7 +10,7 @@ use super::{field, is_error, log_in, set_user, wait_until_stored};
 use crate::standalone::{call, connect, start, text};
 use crate::support::cluster::Cluster;
 use crate::support::node::ask;
-use crate::support::resp::Reply;
+use crate::support::resp::{Reply, command};
 
 /// Starts a node, and asserts that the default user never gets at the data.
 fn start_closed(cluster: &mut Cluster, node: usize) {
@@ -98,6 +99,42 @@ fn users_survive_failover_restarts_and_a_wiped_node() {
     fs::remove_dir_all(cluster.data(third)).unwrap();
     start_closed(&mut cluster, third);
     (1..=3).for_each(|node| assert_eq!(list(&cluster, node), users));
+}
+
+#[test]
+fn a_node_that_shuts_down_changes_users_until_it_takes_no_more_commands() {
+    let mut cluster = start("users-shutdown");
+    set_user(&mut connect(cluster.client(1)), "first");
+    let mut names = (0..).map(|number| format!("u{number}"));
+    // On a busy machine, the node may close its connections before any change arrives.
+    wait_for("a change is served during a shutdown", || {
+        cluster.wait_until_each_node_leads();
+        let mut clients = [(); 20].map(|()| connect(cluster.client(1)));
+        clients.iter_mut().for_each(|client| _ = client.retry(&["ACL", "WHOAMI"]));
+        cluster.process(1).signal(libc::SIGTERM);
+        wait_for("the shutdown begins", || cluster.process(1).output().contains("shutting down"));
+        let sent = Vec::from_iter(clients.iter_mut().zip(&mut names).map(|(client, name)| {
+            // If this fails, so does the read of the reply.
+            let _ = client.send(&command(&["ACL", "SETUSER", &name]));
+            std::thread::sleep(Duration::from_millis(10));
+            (client, name)
+        }));
+        let mut served = Vec::new();
+        for (client, name) in sent {
+            let Ok(reply) = client.receive() else { continue };
+            if !is_error(&reply, "CLUSTERDOWN") && !is_error(&reply, "UNCERTAIN") {
+                assert_eq!(reply, text("OK"));
+                served.push(text(&name));
+            }
+        }
+        assert!(cluster.process(1).wait().success());
+        let users = connect(cluster.client(2)).retry(&["ACL", "USERS"]);
+        assert!(served.iter().all(|name| users.list().contains(name)), "{users:?}");
+        cluster.forget_process(1);
+        cluster.start_node(1);
+        cluster.wait_until_ready();
+        !served.is_empty()
+    });
 }
 
 #[test]
