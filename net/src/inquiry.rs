@@ -25,7 +25,7 @@ use crate::versions::{FEATURE_VERSIONS, NodeVersions};
 /// The feature bit that makes an inquiry a busy notice.
 const BUSY: u32 = 1 << 12;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long [`ask_versions`] waits for the first reply, and then for the others.
+/// How long [`ask_all`] waits for the first reply, and then for the others.
 const REPLY_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(250));
 
 impl Hello {
@@ -87,25 +87,42 @@ pub fn ask_versions(
     tls: Option<&Tls>,
 ) -> NodeVersions {
     let inquiry = Hello { features: FEATURE_VERSIONS, ..Hello::inquiry(cluster_id, node) };
+    let tls = tls.cloned();
+    let ask = move |peer, addr| inquire(&inquiry, peer, addr, tls.as_ref());
+    let mut all = NodeVersions::default();
+    for (_, versions) in ask_all(peers.into_iter().filter(|(peer, _)| *peer != node), ask, |_| true)
+    {
+        all.merge(&versions, |_| false);
+    }
+    all
+}
+
+/// Calls `ask` for all `peers` at once, and returns the replies that arrive in time. After a reply
+/// that `is_enough`, the others have only a short time left.
+pub(crate) fn ask_all<T: Send + 'static>(
+    peers: impl IntoIterator<Item = (NodeId, SocketAddr)>,
+    ask: impl Fn(NodeId, SocketAddr) -> io::Result<T> + Clone + Send + 'static,
+    is_enough: impl Fn(&T) -> bool,
+) -> Vec<T> {
     let (sender, replies) = mpsc::channel();
-    for (peer, addr) in peers.into_iter().filter(|(peer, _)| *peer != node) {
-        let (sender, tls) = (sender.clone(), tls.cloned());
-        let ask = move || match inquire(&inquiry, peer, addr, tls.as_ref()) {
+    for (peer, addr) in peers {
+        let (sender, ask) = (sender.clone(), ask.clone());
+        let ask = move || match ask(peer, addr) {
             // Fails only if the reply is too late.
-            Ok((_, versions)) => drop(sender.send(versions)),
-            Err(error) => {
-                tracing::debug!(%peer, %addr, %error, "failed to ask a peer for versions")
-            }
+            Ok(reply) => drop(sender.send(reply)),
+            Err(error) => tracing::debug!(%peer, %addr, %error, "inquiry failed"),
         };
         if let Err(error) = std::thread::Builder::new().name("inquiry".into()).spawn(ask) {
-            tracing::warn!(%peer, %error, "failed to start a thread to ask a peer for versions");
+            tracing::warn!(%peer, %error, "failed to start a thread for an inquiry");
         }
     }
     drop(sender);
-    let (mut all, mut until) = (NodeVersions::default(), Instant::now() + REPLY_TIMEOUTS.0);
+    let (mut all, mut until) = (Vec::new(), Instant::now() + REPLY_TIMEOUTS.0);
     while let Ok(reply) = replies.recv_timeout(until.saturating_duration_since(Instant::now())) {
-        all.merge(&reply, |_| false);
-        until = until.min(Instant::now() + REPLY_TIMEOUTS.1);
+        if is_enough(&reply) {
+            until = until.min(Instant::now() + REPLY_TIMEOUTS.1);
+        }
+        all.push(reply);
     }
     all
 }
@@ -121,46 +138,56 @@ pub fn inquire(
     addr: SocketAddr,
     tls: Option<&Tls>,
 ) -> io::Result<(Hello, NodeVersions)> {
+    let begin = |out: &mut Vec<u8>| encode_hello(inquiry, out);
+    converse((peer, addr), tls, begin, |(), input, _| read_reply(inquiry, peer, input))
+}
+
+/// Connects to a peer, sends the output of `begin`, and passes the input to `read` until that has
+/// a result. Both append the bytes to send to their last argument.
+pub(crate) fn converse<S, T>(
+    (peer, addr): (NodeId, SocketAddr),
+    tls: Option<&Tls>,
+    begin: impl Fn(&mut Vec<u8>) -> S,
+    read: impl Fn(&mut S, &mut BytesMut, &mut Vec<u8>) -> io::Result<Option<T>>,
+) -> io::Result<T> {
+    let exchange = |socket: TcpStream, tls: Option<&Tls>| {
+        let secure = tls.map(|tls| tls.dial(peer)).transpose().map_err(io::Error::other)?;
+        socket.set_nodelay(true)?;
+        let mut stream = BlockingStream::new(socket, secure, HANDSHAKE_TIMEOUT)?;
+        let (started, mut output, mut input) = (Instant::now(), Vec::new(), BytesMut::new());
+        let mut state = begin(&mut output);
+        loop {
+            stream.send(&std::mem::take(&mut output))?;
+            receive(&mut stream, &mut input)?;
+            match read(&mut state, &mut input, &mut output)? {
+                Some(reply) => return Ok(reply),
+                None if input.len() > crate::NOTE_BYTES_MAX => {
+                    return Err(io::Error::other("its reply is too long"));
+                }
+                None => in_time(started.elapsed()).map_err(io::Error::other)?,
+            }
+        }
+    };
     let connect = || TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT);
-    match exchange(inquiry, peer, connect()?, tls) {
-        Err(_) if tls.is_some_and(Tls::is_optional) => exchange(inquiry, peer, connect()?, None),
+    match exchange(connect()?, tls) {
+        Err(_) if tls.is_some_and(Tls::is_optional) => exchange(connect()?, None),
         result => result,
     }
 }
 
-fn exchange(
-    inquiry: &Hello,
-    peer: NodeId,
-    socket: TcpStream,
-    tls: Option<&Tls>,
-) -> io::Result<(Hello, NodeVersions)> {
-    let secure = tls.map(|tls| tls.dial(peer)).transpose().map_err(io::Error::other)?;
-    let mut stream = BlockingStream::new(socket, secure, HANDSHAKE_TIMEOUT)?;
-    let started = Instant::now();
-    let (mut output, mut input) = (Vec::new(), BytesMut::new());
-    encode_hello(inquiry, &mut output);
-    stream.send(&output)?;
-    loop {
-        match stream.receive(&mut input, |error, _| io::Error::other(error)) {
-            Ok(true) => {}
-            Ok(false) => return Err(rejected()),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            Err(error) => return Err(error),
+fn receive(stream: &mut BlockingStream, input: &mut BytesMut) -> io::Result<()> {
+    match stream.receive(input, |error, _| io::Error::other(error)) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(rejected()),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(io::ErrorKind::TimedOut.into())
         }
-        match read_reply(inquiry, peer, &input)? {
-            Some(reply) => return Ok(reply),
-            None if input.len() > crate::NOTE_BYTES_MAX => {
-                return Err(io::Error::other("its reply is too long"));
-            }
-            None => in_time(started.elapsed()).map_err(io::Error::other)?,
-        }
+        Err(error) => Err(error),
     }
 }
 
 /// Returns `None` if more bytes are needed.
-fn read_reply(
+pub(crate) fn read_reply(
     inquiry: &Hello,
     peer: NodeId,
     input: &[u8],

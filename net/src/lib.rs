@@ -40,6 +40,8 @@ pub mod frame;
 #[doc(hidden)]
 pub mod health;
 #[doc(hidden)]
+pub mod identity;
+#[doc(hidden)]
 pub mod prometheus;
 #[doc(hidden)]
 pub mod relay;

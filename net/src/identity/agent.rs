@@ -1,0 +1,176 @@
+//! The thread that polls peers and stores the [`IdentityState`]. It sleeps once the UUID is known,
+//! unless a peer without one needs to be called back.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use raft_core::NodeId;
+
+use super::ClusterIdentity;
+use super::handshake::Inquiry;
+use super::state::{IDENTITY_FILE, IdentityState};
+use super::verifier::Verifier;
+use crate::inquiry::converse;
+use crate::tls::Tls;
+
+/// The time before the first warning about awaited peers, and between warnings.
+const WARNING_DELAYS: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(60));
+/// The time between attempts to store the state, as on a full disk.
+const STORE_RETRY: Duration = Duration::from_secs(5);
+
+type Addresses = dyn Fn(NodeId) -> Vec<SocketAddr> + Send + Sync;
+type Store = dyn FnMut(&IdentityState) -> io::Result<()> + Send;
+
+/// The running thread. Dropping this stops it.
+#[derive(Debug)]
+pub struct Agent {
+    identity: ClusterIdentity,
+    is_stopping: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Worker {
+    identity: ClusterIdentity,
+    tls: Option<Tls>,
+    addresses: Arc<Addresses>,
+    store: Box<Store>,
+    remedy: &'static str,
+    store_at: Duration,
+    warn_at: Duration,
+}
+
+impl Agent {
+    /// Starts driving `identity`, whose members must be set. `addresses` returns where to find a
+    /// peer, and `store` makes a state durable; both may block. `remedy` ends the warning of a
+    /// founder that waits for the others.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be started.
+    pub fn start(
+        identity: ClusterIdentity,
+        tls: Option<Tls>,
+        addresses: impl Fn(NodeId) -> Vec<SocketAddr> + Send + Sync + 'static,
+        store: impl FnMut(&IdentityState) -> io::Result<()> + Send + 'static,
+        remedy: &'static str,
+    ) -> io::Result<Self> {
+        let worker = Worker {
+            identity: identity.clone(),
+            tls,
+            addresses: Arc::new(addresses),
+            store: Box::new(store),
+            remedy,
+            store_at: Duration::ZERO,
+            warn_at: WARNING_DELAYS.0,
+        };
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let (name, stop) =
+            (format!("n{}-identity", identity.lock().own().node), is_stopping.clone());
+        let thread = thread::Builder::new().name(name).spawn(move || worker.run(&stop))?;
+        Ok(Self { identity, is_stopping, thread: Some(thread) })
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.identity.update(|_| self.is_stopping.store(true, Ordering::Relaxed));
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            tracing::error!("cluster identity thread exited abnormally");
+        }
+    }
+}
+
+impl Worker {
+    fn run(mut self, is_stopping: &AtomicBool) {
+        let (started, identity) = (Instant::now(), self.identity.clone());
+        loop {
+            let mut verifier = identity.lock();
+            if is_stopping.load(Ordering::Relaxed) {
+                return;
+            }
+            let now = started.elapsed();
+            let next = verifier.advance(now).filter(|_| now >= self.store_at);
+            let polls = if next.is_none() { verifier.take_polls(now) } else { Vec::new() };
+            if next.is_none() && polls.is_empty() {
+                if now >= self.warn_at {
+                    self.warn(&verifier, now);
+                }
+                // The lock is held since the work was checked, so no wake-up is lost.
+                let wait = verifier.next_wait().unwrap_or(Duration::MAX);
+                let woken = identity.0.changed.wait_timeout(verifier, wait);
+                drop(woken.unwrap_or_else(PoisonError::into_inner));
+                continue;
+            }
+            drop(verifier);
+            next.into_iter().for_each(|state| self.store(state, started));
+            polls.into_iter().for_each(|peer| self.poll(peer));
+        }
+    }
+
+    fn store(&mut self, state: IdentityState, started: Instant) {
+        if let Err(error) = (self.store)(&state) {
+            tracing::warn!(%error, "failed to write {IDENTITY_FILE}; the node has no cluster UUID");
+            self.store_at = started.elapsed() + STORE_RETRY;
+            return;
+        }
+        self.identity.stored(state, started.elapsed());
+        if let Some(uuid) = state.uuid() {
+            tracing::info!(uuid = %format_args!("{uuid:032x}"), "cluster UUID recorded");
+        }
+    }
+
+    /// Polls `peer` on a thread of its own, so that a slow peer delays no other.
+    fn poll(&self, peer: NodeId) {
+        let (identity, tls) = (self.identity.clone(), self.tls.clone());
+        let addresses = Arc::clone(&self.addresses);
+        let poll = move || {
+            let ask = |addr| {
+                let begin = |out: &mut Vec<u8>| Inquiry::new(identity.clone(), peer, out);
+                let asked = converse((peer, addr), tls.as_ref(), begin, Inquiry::read);
+                asked
+                    .inspect_err(|error| tracing::debug!(%peer, %addr, %error, "poll failed"))
+                    .is_ok()
+            };
+            // Of several addresses, some may be stale and belong to another cluster.
+            let replies = addresses(peer).into_iter().filter(|addr| ask(*addr)).count();
+            identity.poll_ended(peer, replies > 0);
+        };
+        if let Err(error) = thread::Builder::new().name("identity-poll".into()).spawn(poll) {
+            tracing::warn!(%peer, %error, "failed to start a thread to poll a peer");
+            self.identity.poll_ended(peer, false);
+        }
+    }
+
+    fn warn(&mut self, verifier: &Verifier, now: Duration) {
+        self.warn_at = now + WARNING_DELAYS.1;
+        let numbers = |nodes: Vec<NodeId>| Vec::from_iter(nodes.into_iter().map(|node| node.0));
+        let (nodes, disagreeing) = (numbers(verifier.awaited()), numbers(verifier.disagreeing()));
+        if !disagreeing.is_empty() {
+            tracing::warn!(
+                nodes = ?disagreeing,
+                "cannot found a cluster with these nodes: they and this one disagree about the \
+                 voters or the number of the initial groups. Give all founders the same nodes, \
+                 groups, replicas and cores, and restart them"
+            );
+        }
+        if nodes.is_empty() {
+            return;
+        }
+        match verifier.state().is_new() {
+            true => tracing::warn!(
+                ?nodes,
+                "waiting for these nodes to start: the data directory is new, and the founders of \
+                 a cluster must reach each other's peer ports. {}",
+                self.remedy
+            ),
+            false => tracing::warn!(
+                ?nodes,
+                "cannot verify that these nodes belong to this cluster, which has no UUID yet; \
+                 check that each can dial the other's peer port"
+            ),
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The record with which a node shows a peer which cluster it belongs to.
+
+use bytes::{Buf, BufMut, BytesMut};
+use raft_core::NodeId;
+
+use super::RunStatus;
+use super::agreement::{Ballot, Founding, Vote};
+use crate::error::Refusal;
+
+const MAGIC: [u8; 8] = *b"FLRCREDS";
+/// The magic number, the length of the body and its checksum.
+const HEADER_BYTES: usize = 16;
+const BODY_BYTES_MAX: usize = 1 << 17;
+/// Maximum runs that a node vouches for. They fit into [`BODY_BYTES_MAX`].
+pub(super) const VOUCHED_MAX: usize = 4096;
+
+const NEW: u64 = 1;
+const HAS_GROUPS: u64 = 1 << 1;
+const HAS_ACCEPTED: u64 = 1 << 2;
+const HAS_ACCEPTED_GROUPS: u64 = 1 << 3;
+const DECIDED: u64 = 1 << 4;
+const MAY_HAVE_VOTED: u64 = 1 << 5;
+
+/// The sender's answer to the receiver's credentials.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// It has not seen them, or cannot decide yet.
+    #[default]
+    Pending,
+    Accepted,
+    Refused,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Credentials {
+    pub(super) node: NodeId,
+    /// Zero from a node that has not started yet.
+    pub(super) incarnation: u64,
+    pub(super) is_new: bool,
+    pub(super) may_have_voted: bool,
+    /// The receiver's latest incarnation that the sender has recorded; zero if none.
+    pub(super) seen: u64,
+    /// What the sender makes of the receiver's `seen`.
+    pub(super) status: RunStatus,
+    pub(super) verdict: Verdict,
+    /// The number of nodes in the sender's cluster.
+    pub(super) members: u64,
+    pub(super) key_groups: u32,
+    /// The digest of the configuration from which the sender has created its groups.
+    pub(super) groups: Option<u64>,
+    pub(super) vote: Vote,
+    /// The runs of earlier releases that the sender has accepted as peers.
+    pub(super) vouched: Vec<(NodeId, u64)>,
+}
+
+impl Credentials {
+    pub(super) fn uuid(&self) -> Option<u128> {
+        self.vote.decision().map(|founding| founding.uuid)
+    }
+
+    /// Appends the record to `out`. `PROTOCOL.md` has the layout.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let Vote { promised, accepted, is_decided } = self.vote;
+        let flag = |is_set: bool, bit: u64| if is_set { bit } else { 0 };
+        let (ballot, founding) = accepted.unzip();
+        let (ballot, uuid) = (ballot.unwrap_or_default(), founding.map_or(0, |it| it.uuid));
+        let accepted_groups = founding.and_then(|founding| founding.groups);
+        let flags = flag(self.is_new, NEW)
+            | flag(self.groups.is_some(), HAS_GROUPS)
+            | flag(accepted.is_some(), HAS_ACCEPTED)
+            | flag(accepted_groups.is_some(), HAS_ACCEPTED_GROUPS)
+            | flag(is_decided, DECIDED)
+            | flag(self.may_have_voted, MAY_HAVE_VOTED);
+        let words = [
+            [self.node.0, self.incarnation, flags, self.seen],
+            [self.status as u64, self.verdict as u64, self.members, self.key_groups.into()],
+            [self.groups.unwrap_or(0), promised.round, promised.proposer.0, ballot.round],
+            [ballot.proposer.0, uuid as u64, (uuid >> 64) as u64, accepted_groups.unwrap_or(0)],
+        ];
+        let mut body = Vec::new();
+        words.as_flattened().iter().for_each(|word| body.put_u64_le(*word));
+        body.put_u64_le(self.vouched.len() as u64);
+        for (node, incarnation) in &self.vouched {
+            body.put_u64_le(node.0);
+            body.put_u64_le(*incarnation);
+        }
+        out.put_slice(&MAGIC);
+        out.put_u32_le(body.len() as u32);
+        out.put_u32_le(flaredb_checksum::crc32c(&body));
+        out.append(&mut body);
+    }
+
+    /// Returns whether `input` may start with credentials, as opposed to a hello.
+    pub(super) fn may_start(input: &[u8]) -> bool {
+        input.iter().zip(MAGIC).all(|(byte, expected)| *byte == expected)
+    }
+
+    /// Consumes a record from the front of `input`. Returns `None` if more bytes are needed.
+    pub(super) fn take(input: &mut BytesMut) -> Result<Option<Self>, Refusal> {
+        if !Self::may_start(input) {
+            return Err(Refusal::NotOurs);
+        }
+        let Some(mut header) = input.get(MAGIC.len()..HEADER_BYTES) else { return Ok(None) };
+        let (length, checksum) = (header.get_u32_le() as usize, header.get_u32_le());
+        if length > BODY_BYTES_MAX {
+            return Err(Refusal::NotOurs);
+        }
+        let Some(body) = input.get(HEADER_BYTES..HEADER_BYTES + length) else { return Ok(None) };
+        let decoded = Self::decode(body).filter(|_| flaredb_checksum::crc32c(body) == checksum);
+        input.advance(HEADER_BYTES + length);
+        decoded.map(Some).ok_or(Refusal::NotOurs)
+    }
+
+    /// Ignores the flags and the trailing bytes that later versions add.
+    fn decode(mut body: &[u8]) -> Option<Self> {
+        let mut word = || body.try_get_u64_le().ok();
+        let (node, incarnation, flags, seen) = (NodeId(word()?), word()?, word()?, word()?);
+        let is_set = |bit| flags & bit != 0;
+        let status = match word()? {
+            0 => RunStatus::Unrecorded,
+            1 => RunStatus::Listed,
+            2 => RunStatus::Unlisted,
+            _ => RunStatus::Missing,
+        };
+        let verdict = match word()? {
+            0 => Verdict::Pending,
+            1 => Verdict::Accepted,
+            _ => Verdict::Refused,
+        };
+        let (members, key_groups) = (word()?, u32::try_from(word()?).ok()?);
+        let groups = Some(word()?).filter(|_| is_set(HAS_GROUPS));
+        let promised = Ballot { round: word()?, proposer: NodeId(word()?) };
+        let ballot = Ballot { round: word()?, proposer: NodeId(word()?) };
+        let uuid = u128::from(word()?) | u128::from(word()?) << 64;
+        let founding =
+            Founding { uuid, groups: Some(word()?).filter(|_| is_set(HAS_ACCEPTED_GROUPS)) };
+        let accepted = is_set(HAS_ACCEPTED).then_some((ballot, founding));
+        let vote = Vote { promised, accepted, is_decided: is_set(DECIDED) && accepted.is_some() };
+        let vouched = (0..word()?).map(|_| Some((NodeId(word()?), word()?)));
+        let (vouched, is_new) = (vouched.collect::<Option<_>>()?, is_set(NEW));
+        Some(Self {
+            node,
+            incarnation,
+            is_new,
+            may_have_voted: is_set(MAY_HAVE_VOTED),
+            seen,
+            status,
+            verdict,
+            members,
+            key_groups,
+            groups,
+            vote,
+            vouched,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_credentials_do_not_change_and_every_corruption_is_detected() {
+        let founding = Founding { uuid: 7 << 64 | 8, groups: Some(9) };
+        let accepted = Some((Ballot { round: 4, proposer: NodeId(3) }, founding));
+        let promised = Ballot { round: 5, proposer: NodeId(2) };
+        let credentials = Credentials {
+            node: NodeId(1),
+            incarnation: 10,
+            is_new: true,
+            may_have_voted: true,
+            seen: 20,
+            status: RunStatus::Missing,
+            verdict: Verdict::Accepted,
+            members: 3,
+            key_groups: 6,
+            groups: Some(9),
+            vote: Vote { promised, accepted, is_decided: false },
+            vouched: vec![(NodeId(2), 30)],
+        };
+        let mut bytes = Vec::new();
+        credentials.encode(&mut bytes);
+        let words = [1, 10, 47, 20, 3, 1, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 1, 2, 30];
+        assert_eq!(&bytes[..12], b"FLRCREDS\x98\0\0\0");
+        assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());
+        let take = |bytes: &[u8]| Credentials::take(&mut bytes.into());
+        assert_eq!(take(&bytes), Ok(Some(credentials)));
+        for bit in 0..8 * bytes.len() {
+            let mut corrupt = bytes.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(!matches!(take(&corrupt), Ok(Some(_))), "bit {bit}");
+            assert_eq!(take(&bytes[..bit / 8]), Ok(None), "{} bytes", bit / 8);
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! The exchange of credentials, which lies between the dialer's hello and the reply to it.
+//!
+//! 1. The acceptor sends its credentials.
+//! 2. The dialer sends its own, with its verdict.
+//! 3. If both accept, the acceptor replies with its hello. Otherwise it sends its credentials
+//!    again, with its verdict, and closes the connection. In an inquiry it always sends them, before
+//!    the reply.
+//!
+//! A peer of an earlier release has no credentials. Its frames are searched for its report of this
+//! node's incarnation, and are not processed before that report has been checked.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use raft_core::NodeId;
+
+use super::credentials::{Credentials, Verdict};
+use super::error::HandshakeError;
+use super::verifier::Direction;
+use super::{ClusterIdentity, FEATURE_IDENTITY};
+use crate::bulk::Bulk;
+use crate::error::Refusal;
+use crate::inbox::Inbox;
+use crate::inquiry::read_reply;
+use crate::session::{Hello, Session, SessionEvent, encode_hello};
+use crate::versions::{FEATURE_VERSIONS, NodeVersions};
+
+/// Maximum bytes that a peer of an earlier release may send before its report.
+const UNVERIFIED_BYTES_MAX: usize = 64 << 20;
+
+impl ClusterIdentity {
+    /// Takes the last credentials of an exchange, and returns the verdict of both sides.
+    fn conclude(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
+        match (self.update(|verifier| verifier.conclude(theirs)), theirs.verdict) {
+            (Ok(()), Verdict::Accepted) => Ok(()),
+            (Ok(()) | Err(HandshakeError::Pending), Verdict::Refused) => {
+                Err(HandshakeError::RefusedByPeer)
+            }
+            (Ok(()), Verdict::Pending) => Err(HandshakeError::Pending),
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// Takes the first credentials of an exchange, and appends the reply to `out`.
+    fn answer(&self, theirs: &Credentials, direction: Direction, out: &mut Vec<u8>) {
+        self.update(|verifier| {
+            verifier.observe(theirs, direction);
+            verifier.credentials(theirs.node, Some(theirs)).encode(out);
+        });
+    }
+}
+
+/// The check of a peer that runs an earlier release.
+#[derive(Debug)]
+struct ReportCheck {
+    hello: Hello,
+    direction: Direction,
+    /// Decodes a copy of the input, of which it has been fed `scanned` bytes.
+    inbox: Inbox,
+    scanned: usize,
+    messages: Vec<Bytes>,
+}
+
+impl ReportCheck {
+    fn begin(
+        identity: &ClusterIdentity,
+        hello: Hello,
+        direction: Direction,
+    ) -> Result<Box<Self>, HandshakeError> {
+        identity.update(|verifier| verifier.observe_earlier(&hello, direction))?;
+        Ok(Box::new(Self {
+            hello,
+            direction,
+            inbox: Inbox::new(),
+            scanned: 0,
+            messages: Vec::new(),
+        }))
+    }
+
+    /// Returns whether the peer is accepted. `input` is everything after its hello.
+    fn is_done(
+        &mut self,
+        identity: &ClusterIdentity,
+        input: &[u8],
+    ) -> Result<bool, HandshakeError> {
+        let history = identity.lock().history().clone();
+        let seen = match history.sends_report(&self.hello) {
+            true => history.find_report(self.scan(input)?),
+            false => Some(0),
+        };
+        let Some(seen) = seen else { return Ok(false) };
+        identity.update(|verifier| verifier.conclude_earlier(&self.hello, self.direction, seen))?;
+        Ok(true)
+    }
+
+    /// Returns all control messages in `input`.
+    fn scan(&mut self, input: &[u8]) -> Result<&[Bytes], Refusal> {
+        if input.len() > UNVERIFIED_BYTES_MAX {
+            return Err(Refusal::NotOurs);
+        }
+        self.inbox.feed(&input[std::mem::replace(&mut self.scanned, input.len())..]);
+        self.inbox.decode(usize::MAX, |_, _| {}).map_err(|_| Refusal::NotOurs)?;
+        while let Some(bulk) = self.inbox.take_bulk() {
+            if let Bulk::Note(message) = bulk {
+                self.messages.push(message);
+            }
+        }
+        Ok(&self.messages)
+    }
+}
+
+/// The dialing side of the handshake of a peer connection.
+#[derive(Debug)]
+pub struct Dialer {
+    identity: ClusterIdentity,
+    session: Session,
+    peer: NodeId,
+    theirs: Option<Box<Credentials>>,
+    report: Option<Box<ReportCheck>>,
+}
+
+impl Dialer {
+    /// Starts a handshake with `peer`, and appends the hello to `out`. `session` must dial that
+    /// node with a hello that has [`FEATURE_IDENTITY`].
+    pub fn new(
+        identity: ClusterIdentity,
+        mut session: Session,
+        peer: NodeId,
+        out: &mut Vec<u8>,
+    ) -> Self {
+        // Cannot fail without input: the session only writes its hello.
+        let _ = session.on_bytes(&mut BytesMut::new(), out);
+        Self { identity, session, peer, theirs: None, report: None }
+    }
+
+    /// Consumes handshake bytes from `input`, and appends bytes to send to `out`. Returns the
+    /// peer's hello once the connection is established. Frames stay in `input`, also before that.
+    ///
+    /// # Errors
+    /// Any [`HandshakeError`]; close the connection.
+    pub fn on_bytes(
+        &mut self,
+        input: &mut BytesMut,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Hello>, HandshakeError> {
+        if let Some(report) = &mut self.report {
+            return Ok(report.is_done(&self.identity, input)?.then_some(report.hello));
+        }
+        while Credentials::may_start(input) {
+            let Some(theirs) = take_from(self.peer, input)? else { return Ok(None) };
+            if self.theirs.is_some() {
+                return Err(self
+                    .identity
+                    .conclude(&theirs)
+                    .err()
+                    .unwrap_or(HandshakeError::Pending));
+            }
+            self.identity.answer(&theirs, Direction::Outbound, out);
+            self.theirs = Some(Box::new(theirs));
+        }
+        let SessionEvent::Established(hello) = self.session.on_bytes(input, out)? else {
+            return Ok(None);
+        };
+        match self.theirs.take() {
+            Some(theirs) if theirs.incarnation == hello.incarnation => {
+                self.identity.conclude(&Credentials { verdict: Verdict::Accepted, ..*theirs })?;
+                Ok(Some(hello))
+            }
+            None if hello.features & FEATURE_IDENTITY == 0 => {
+                self.report = Some(ReportCheck::begin(&self.identity, hello, Direction::Outbound)?);
+                self.on_bytes(input, out)
+            }
+            _ => Err(Refusal::NotOurs.into()),
+        }
+    }
+}
+
+/// Consumes credentials, which must be those of `node`.
+fn take_from(node: NodeId, input: &mut BytesMut) -> Result<Option<Credentials>, Refusal> {
+    match Credentials::take(input)? {
+        Some(theirs) if theirs.node != node => {
+            Err(Refusal::WrongNode { expected: node, theirs: theirs.node })
+        }
+        taken => Ok(taken),
+    }
+}
+
+/// The accepting side of the exchange. Run it after a hello has been [validated](crate::validate)
+/// or found to be an inquiry from this cluster, and before the reply to that hello.
+#[derive(Debug)]
+pub struct Acceptor {
+    identity: ClusterIdentity,
+    hello: Hello,
+    has_begun: bool,
+    report: Option<Box<ReportCheck>>,
+}
+
+impl Acceptor {
+    /// Creates the exchange that follows the dialer's `hello`.
+    #[must_use]
+    pub fn new(identity: ClusterIdentity, hello: Hello) -> Self {
+        Self { identity, hello, has_begun: false, report: None }
+    }
+
+    /// Returns the dialer's hello.
+    #[must_use]
+    pub fn hello(&self) -> Hello {
+        self.hello
+    }
+
+    /// Consumes handshake bytes from `input`, and appends bytes to send to `out`. Call it at once,
+    /// and then whenever data arrives. Returns true if the dialer is accepted; reply then, unless
+    /// [`ClusterIdentity::replies_early`]. In that case, frames stay in `input`.
+    ///
+    /// # Errors
+    /// Any [`HandshakeError`]; send `out` and close the connection.
+    pub fn on_bytes(
+        &mut self,
+        own: &Hello,
+        input: &mut BytesMut,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, HandshakeError> {
+        let (identity, hello) = (&self.identity, self.hello);
+        let (is_first_call, is_inquiry) = (!self.has_begun, hello.shards == 0);
+        self.has_begun = true;
+        if hello.features & FEATURE_IDENTITY == 0 {
+            if is_first_call && !is_inquiry {
+                self.report = Some(ReportCheck::begin(identity, hello, Direction::Inbound)?);
+                if identity.replies_early(&hello) {
+                    encode_hello(&own.answer_to(&hello), out);
+                }
+            }
+            return self.report.as_mut().map_or(Ok(true), |check| check.is_done(identity, input));
+        }
+        if is_first_call {
+            identity.lock().credentials(hello.node, None).encode(out);
+        }
+        let Some(theirs) = take_from(hello.node, input)? else { return Ok(false) };
+        if theirs.incarnation != hello.incarnation || !input.is_empty() {
+            return Err(Refusal::NotOurs.into());
+        }
+        let mut reply = Vec::new();
+        identity.answer(&theirs, Direction::Inbound, &mut reply);
+        let verdict = identity.conclude(&theirs);
+        if is_inquiry || verdict.is_err() {
+            out.append(&mut reply);
+        }
+        if is_inquiry { Ok(true) } else { verdict.map(|()| true) }
+    }
+}
+
+/// The reply to an [`Inquiry`].
+#[derive(Debug)]
+pub(super) struct Reply {
+    pub(super) hello: Hello,
+    pub(super) versions: NodeVersions,
+    /// `None` from an earlier release.
+    pub(super) credentials: Option<Credentials>,
+}
+
+/// An inquiry in which two nodes exchange their credentials, whether or not they may connect.
+#[derive(Debug)]
+pub struct Inquiry {
+    /// `None` before the node has started.
+    identity: Option<ClusterIdentity>,
+    hello: Hello,
+    peer: NodeId,
+    theirs: Option<Credentials>,
+}
+
+impl Inquiry {
+    /// Starts a poll of `peer`, and appends the hello to `out`.
+    pub fn new(identity: ClusterIdentity, peer: NodeId, out: &mut Vec<u8>) -> Self {
+        let own = identity.lock().own();
+        let inquiry = Hello::inquiry(own.cluster_id, own.node);
+        let hello = Hello { incarnation: own.incarnation, features: FEATURE_IDENTITY, ..inquiry };
+        encode_hello(&hello, out);
+        Self { identity: Some(identity), hello, peer, theirs: None }
+    }
+
+    /// Starts the inquiry of a node that is about to start, which also asks for the versions.
+    pub(super) fn before_start(
+        cluster_id: u128,
+        node: NodeId,
+        peer: NodeId,
+        out: &mut Vec<u8>,
+    ) -> Self {
+        let features = FEATURE_IDENTITY | FEATURE_VERSIONS;
+        let hello = Hello { features, ..Hello::inquiry(cluster_id, node) };
+        encode_hello(&hello, out);
+        Self { identity: None, hello, peer, theirs: None }
+    }
+
+    /// Consumes bytes from `input`, and appends bytes to send to `out`. Returns whether the reply
+    /// is complete.
+    ///
+    /// # Errors
+    /// Fails if the reply is malformed or from another node.
+    pub fn on_bytes(&mut self, input: &mut BytesMut, out: &mut Vec<u8>) -> io::Result<bool> {
+        Ok(self.read(input, out)?.is_some())
+    }
+
+    pub(super) fn read(
+        &mut self,
+        input: &mut BytesMut,
+        out: &mut Vec<u8>,
+    ) -> io::Result<Option<Reply>> {
+        while Credentials::may_start(input) {
+            let Some(theirs) = take_from(self.peer, input).map_err(io::Error::other)? else {
+                return Ok(None);
+            };
+            match (&self.identity, &self.theirs) {
+                (Some(identity), None) => identity.answer(&theirs, Direction::Outbound, out),
+                (None, None) => Credentials { node: self.hello.node, ..<_>::default() }.encode(out),
+                // A poll only gathers evidence, so its verdict does not matter.
+                (Some(identity), Some(_)) => drop(identity.conclude(&theirs)),
+                (None, Some(_)) => {}
+            }
+            self.theirs = Some(theirs);
+        }
+        let Some((hello, versions)) = read_reply(&self.hello, self.peer, input)? else {
+            return Ok(None);
+        };
+        if let (Some(identity), None) = (&self.identity, &self.theirs) {
+            let _ =
+                identity.update(|verifier| verifier.observe_earlier(&hello, Direction::Outbound));
+        }
+        Ok(Some(Reply { hello, versions, credentials: self.theirs.take() }))
+    }
+}

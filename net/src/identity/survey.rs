@@ -1,0 +1,130 @@
+//! Asks the configured peers about their cluster before this node starts, with blocking I/O.
+
+use std::net::SocketAddr;
+
+use raft_core::NodeId;
+
+use super::handshake::{Inquiry, Reply};
+use super::state::IdentityState;
+use super::verifier::find_cluster;
+use crate::inquiry::{ask_all, converse};
+use crate::tls::Tls;
+use crate::versions::NodeVersions;
+
+/// The replies of the peers of a node that is about to start.
+#[derive(Debug)]
+pub struct Survey {
+    node: NodeId,
+    /// The number of configured nodes, including this one.
+    listed: usize,
+    replies: Vec<Reply>,
+}
+
+impl Reply {
+    fn uuid(&self) -> Option<u128> {
+        self.credentials.as_ref()?.uuid()
+    }
+
+    fn is_new(&self) -> bool {
+        self.credentials.as_ref().is_some_and(|theirs| theirs.is_new)
+    }
+}
+
+impl Survey {
+    /// Asks all `peers` at once; a node may be listed with several addresses. Blocks for up to
+    /// about two seconds. A node that `is_new` waits for more replies if it finds a running peer.
+    ///
+    /// Call it before listening, or nodes that start together wait for each other.
+    #[must_use]
+    pub fn take(
+        (cluster_id, node): (u128, NodeId),
+        peers: impl IntoIterator<Item = (NodeId, SocketAddr)>,
+        tls: Option<&Tls>,
+        is_new: bool,
+    ) -> Self {
+        let peers = Vec::from_iter(peers.into_iter().filter(|(peer, _)| *peer != node));
+        let listed = 1 + std::collections::BTreeSet::from_iter(peers.iter().map(|it| it.0)).len();
+        let tls = tls.cloned();
+        let ask = move |peer, addr| {
+            let begin = |out: &mut Vec<u8>| Inquiry::before_start(cluster_id, node, peer, out);
+            converse((peer, addr), tls.as_ref(), begin, Inquiry::read)
+        };
+        let mut replies = ask_all(peers, ask, |reply: &Reply| !is_new || reply.uuid().is_none());
+        replies.sort_by_key(|reply| (reply.hello.node, reply.uuid()));
+        replies.dedup_by_key(|reply| (reply.hello.node, reply.uuid()));
+        Self { node, listed, replies }
+    }
+
+    #[cfg(test)]
+    pub(super) fn of(node: NodeId, listed: usize, replies: Vec<Reply>) -> Self {
+        Self { node, listed, replies }
+    }
+
+    /// Returns the replies of the members of a running cluster, if there is one.
+    fn running_cluster(&self) -> Vec<&Reply> {
+        let answers = Vec::from_iter(self.replies.iter().filter_map(|it| it.credentials.as_ref()));
+        let uuid = find_cluster(&answers, self.listed).and_then(|found| found.member.uuid());
+        let members = self.replies.iter().filter(|it| it.uuid() == uuid && !it.is_new());
+        let members = Vec::from_iter(members);
+        // Without a UUID, only the memory of this node tells a running cluster from a new one.
+        let remembers = members.iter().any(|it| it.versions.incarnation(self.node) > 0);
+        let is_running = uuid.is_some() || remembers && 2 * members.len() > self.listed;
+        if is_running { members } else { Vec::new() }
+    }
+
+    /// Returns the number of key groups of the running cluster, if one was found and has a count.
+    #[must_use]
+    pub fn key_groups(&self) -> Option<u32> {
+        self.running_cluster().iter().map(|reply| reply.hello.key_groups).find(|count| *count > 0)
+    }
+
+    /// Returns the number of key groups of any peer that is past its first start. Use it if the
+    /// node is known to join, and [`Self::key_groups`] has no answer.
+    #[must_use]
+    pub fn any_key_groups(&self) -> Option<u32> {
+        let running = self.replies.iter().filter(|reply| !reply.is_new());
+        running.map(|reply| reply.hello.key_groups).find(|count| *count > 0)
+    }
+
+    /// Returns the state with which a node starts that has `key_groups`. A new node that finds a
+    /// running cluster [joins](IdentityState::joins) it, unless it is a founder that has never run.
+    #[must_use]
+    pub fn apply(&self, state: IdentityState, key_groups: u32) -> IdentityState {
+        let members = self.running_cluster();
+        if !state.is_new() || members.is_empty() {
+            return state;
+        }
+        let credentials = || members.iter().filter_map(|reply| reply.credentials.as_ref());
+        let has_same_count = key_groups == 0 || self.key_groups().is_none_or(|it| it == key_groups);
+        let is_certain = has_same_count && 2 * members.len() > self.listed;
+        match credentials().find_map(|theirs| theirs.vote.decision()).filter(|_| is_certain) {
+            Some(founding) => state.adopt(founding, credentials().any(|theirs| theirs.seen > 0)),
+            None => IdentityState { joins: true, groups: None, ..state },
+        }
+    }
+
+    /// Returns the highest incarnation that a peer knows of this node, which the next must exceed.
+    #[must_use]
+    pub fn latest_incarnation(&self) -> u64 {
+        self.merge(|_| true).incarnation(self.node)
+    }
+
+    /// Returns the versions that the peers of this node's cluster know. `previous` is the last
+    /// incarnation of the data directory.
+    #[must_use]
+    pub fn versions(&self, state: &IdentityState, previous: Option<u64>) -> NodeVersions {
+        self.merge(|reply| match state.uuid().zip(reply.uuid()) {
+            Some((ours, theirs)) => ours == theirs,
+            None if previous.is_none() => reply.uuid().is_none(),
+            None => Some(reply.versions.incarnation(self.node)) == previous,
+        })
+    }
+
+    fn merge(&self, is_wanted: impl Fn(&Reply) -> bool) -> NodeVersions {
+        let mut all = NodeVersions::default();
+        for reply in self.replies.iter().filter(|reply| is_wanted(reply)) {
+            all.merge(&reply.versions, |_| false);
+        }
+        all
+    }
+}

@@ -1,0 +1,228 @@
+//! Finds the UUID of a running cluster or takes part in choosing one.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+
+use super::Verifier;
+use crate::identity::agreement::{Ballot, Founding, Vote};
+use crate::identity::credentials::Credentials;
+use crate::identity::state::IdentityState;
+
+/// How long a proposer waits for the first poll of each peer to end.
+const FIRST_POLL_WAIT: Duration = Duration::from_secs(2);
+/// How long a new node waits for a running peer to be verified, before it goes on without it.
+const VERIFICATION_WAIT: Duration = Duration::from_secs(5);
+/// The time without progress after which a node starts a ballot, per round and per lower node ID.
+const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of rounds after which that timeout stops growing.
+const BACKOFF_ROUNDS_MAX: u64 = 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    stored_at: Duration,
+    /// When a peer with a UUID, which is not verified, first answered.
+    unverified_at: Option<Duration>,
+    /// When a peer of an earlier release was first found.
+    earlier_release_at: Option<Duration>,
+}
+
+/// A running cluster that a new node has found at its configured addresses.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::identity) struct Found<'a> {
+    pub(in crate::identity) member: &'a Credentials,
+    /// It answers at most of the addresses. Otherwise most of its own members answer, which is
+    /// enough to found nothing, but not to take its UUID.
+    pub(in crate::identity) is_certain: bool,
+}
+
+/// Looks for a cluster among the `answers` of `listed` nodes. One member of a larger cluster, at a
+/// reused address, does not count.
+pub(in crate::identity) fn find_cluster<'a>(
+    answers: &[&'a Credentials],
+    listed: usize,
+) -> Option<Found<'a>> {
+    let count = |uuid| answers.iter().filter(|answer| answer.uuid() == uuid).count() as u64;
+    let running = answers.iter().copied().filter(|answer| answer.uuid().is_some());
+    let majorities = running.filter(|it| 2 * count(it.uuid()) > it.members.min(listed as u64));
+    let member = majorities.max_by_key(|answer| count(answer.uuid()))?;
+    Some(Found { member, is_certain: 2 * count(member.uuid()) > listed as u64 })
+}
+
+fn quorum(electors: usize, needs_all: bool) -> usize {
+    if needs_all { electors } else { electors / 2 + 1 }
+}
+
+impl Verifier {
+    /// Returns the nodes that choose the UUID.
+    pub(super) fn electors(&self) -> &[NodeId] {
+        let is_founder = self.state.is_new && self.state.groups.is_some();
+        if is_founder { &self.settings.founders } else { &self.members }
+    }
+
+    /// Whether the node still has to find or choose a UUID.
+    pub(super) fn is_searching(&self) -> bool {
+        self.state.uuid().is_none() && !self.state.needs_restart()
+    }
+
+    pub(in crate::identity) fn advance(&mut self, now: Duration) -> Option<IdentityState> {
+        if !self.is_searching() {
+            return None;
+        }
+        // A cluster does not dial a node that it has not added yet, so that cannot verify it.
+        let found = find_cluster(&Vec::from_iter(self.answers()), self.members.len());
+        let found = found.filter(|_| self.state.is_new);
+        let verified = self.verified().find(|theirs| theirs.uuid().is_some());
+        let member = verified.or(found.filter(|found| found.is_certain).map(|found| found.member));
+        let next = if let Some(member) = member {
+            self.join(member)
+        } else if !self.state.joins && (found.is_some() || self.finds_other_key_groups()) {
+            self.without_founding()
+        } else if self.state.is_new && self.finds_cluster_without_uuid(now) {
+            IdentityState { may_have_voted: true, ..self.state.with_data() }
+        } else if self.is_rolled_back && !self.state.may_have_voted {
+            IdentityState { may_have_voted: true, ..self.state }
+        } else {
+            let vote = self.next_vote(now);
+            let state = IdentityState { vote, ..self.state };
+            vote.decision().map_or(state, |founding| state.adopt(founding, false))
+        };
+        (next != self.state).then_some(next)
+    }
+
+    pub(in crate::identity) fn stored(&mut self, state: IdentityState, now: Duration) {
+        (self.state, self.timers.stored_at) = (state, now);
+        self.poll_upgraded_members();
+    }
+
+    pub(super) fn verified(&self) -> impl Iterator<Item = &Credentials> {
+        self.peers.values().filter_map(|peer| peer.verified.as_ref())
+    }
+
+    fn answers(&self) -> impl Iterator<Item = &Credentials> {
+        self.peers.values().filter_map(|peer| peer.answer.as_ref())
+    }
+
+    fn has_replicas(&self) -> bool {
+        self.state.groups.is_some() && self.settings.has_initial_replicas
+    }
+
+    pub(super) fn has_other_groups(&self, theirs: &Credentials) -> bool {
+        theirs.groups.zip(self.state.groups).is_some_and(|(theirs, ours)| theirs != ours)
+    }
+
+    fn has_key_groups(&self, count: u32) -> bool {
+        let own = self.settings.own.key_groups;
+        own == count || own == 0 || count == 0
+    }
+
+    /// Returns the state of a new node that must not use the groups of its configuration.
+    fn without_founding(&self) -> IdentityState {
+        let groups = self.state.groups.filter(|_| self.has_replicas());
+        IdentityState { joins: true, groups, ..self.state }
+    }
+
+    /// Whether this node is new, and most members have recorded another number of key groups.
+    fn finds_other_key_groups(&self) -> bool {
+        let counts = self.peers.values().filter_map(|peer| peer.key_groups);
+        let others = counts.filter(|count| !self.has_key_groups(*count)).count();
+        self.state.is_new && 2 * others > self.members.len()
+    }
+
+    /// Returns the state after this node has found the cluster of `member`.
+    fn join(&self, member: &Credentials) -> IdentityState {
+        let Some(founding) = member.vote.decision() else { return self.state };
+        let mut known = self.verified().chain(self.answers());
+        let is_remembered = known.any(|it| it.uuid() == member.uuid() && it.seen > 0);
+        let has_same_count = self.has_key_groups(member.key_groups);
+        // An upgraded cluster does not know its initial groups, so it trusts a former member's.
+        let has_same_groups =
+            founding.groups.map_or(is_remembered, |it| Some(it) == self.state.groups);
+        if self.state.is_new && self.has_replicas() && !(has_same_groups && has_same_count) {
+            self.without_founding()
+        } else if self.state.is_new && !has_same_count {
+            // The handshake reports the mismatch, and a restart can still correct the count.
+            self.state
+        } else {
+            self.state.adopt(founding, is_remembered)
+        }
+    }
+
+    /// Whether a new node must connect without a UUID, because its cluster is being upgraded.
+    fn finds_cluster_without_uuid(&mut self, now: Duration) -> bool {
+        let is_earlier = |node: &&NodeId| {
+            let peer = self.peers.get(node).filter(|peer| peer.is_earlier_release);
+            peer.is_some_and(|peer| self.has_key_groups(peer.key_groups.unwrap_or(0)))
+        };
+        let (electors, earlier) =
+            (self.electors().len(), self.electors().iter().filter(is_earlier).count());
+        if earlier > 0 {
+            let since = *self.timers.earlier_release_at.get_or_insert(now);
+            let lacks_quorum =
+                electors - earlier < quorum(electors, self.settings.needs_all_founders);
+            if lacks_quorum || now >= since + VERIFICATION_WAIT {
+                return true;
+            }
+        }
+        self.verified().any(|theirs| !theirs.is_new && self.has_key_groups(theirs.key_groups))
+    }
+
+    fn next_vote(&mut self, now: Duration) -> Vote {
+        let (own, state) = (self.settings.own.node, self.state);
+        let may_propose = self.may_propose(now);
+        let electors = self.electors();
+        if !electors.contains(&own) || state.is_new && state.joins {
+            return state.vote;
+        }
+        // New nodes with different groups cannot found one cluster.
+        let is_voter = |theirs: &&Credentials| {
+            electors.contains(&theirs.node)
+                && theirs.is_new == state.is_new
+                && !(state.is_new && self.has_other_groups(theirs))
+        };
+        let mut voters = Vec::from_iter(self.verified().filter(is_voter));
+        // A forgotten vote may be part of a decision that only an absent member knows.
+        if 1 + voters.len() < electors.len() {
+            if state.may_have_voted {
+                return state.vote;
+            }
+            voters.retain(|theirs| !theirs.may_have_voted);
+        }
+        let is_joining = state.is_new && state.groups.is_none();
+        let needs_all = state.is_new && self.settings.needs_all_founders
+            || is_joining
+            || state.may_have_voted
+            || voters.iter().any(|theirs| theirs.may_have_voted);
+        // This node may not have heard of all members yet.
+        let sizes =
+            voters.iter().map(|theirs| usize::try_from(theirs.members).unwrap_or(usize::MAX));
+        let quorum = quorum(sizes.fold(electors.len(), usize::max), needs_all);
+        let votes = Vec::from_iter(voters.iter().map(|theirs| theirs.vote));
+        let highest = votes.iter().map(|vote| vote.promised).fold(state.vote.promised, Ballot::max);
+        let rank = voters.iter().filter(|theirs| theirs.node < own).count() as u64;
+        let timeout = BALLOT_TIMEOUT * (highest.round.min(BACKOFF_ROUNDS_MAX) + rank) as u32;
+        let is_stalled = highest == state.vote.promised && now >= self.timers.stored_at + timeout;
+        // A node that is set to join proposes only if all are, so that there is no founder.
+        let lacks_founder = !voters.is_empty() && voters.iter().all(|it| it.groups.is_none());
+        let may_propose = may_propose && (!is_joining || lacks_founder);
+        let starts_ballot = may_propose && is_stalled && 1 + votes.len() >= quorum;
+        let fresh = Founding { uuid: self.settings.proposal, groups: state.groups };
+        let next = state.vote.next(own, (&votes, quorum), false, fresh);
+        match starts_ballot && next == state.vote {
+            true => state.vote.next(own, (&votes, quorum), true, fresh),
+            false => next,
+        }
+    }
+
+    /// A new node first looks for a running cluster, whose other members may have lost their disks.
+    fn may_propose(&mut self, now: Duration) -> bool {
+        if !self.state.is_new {
+            return true;
+        }
+        if self.answers().any(|answer| answer.uuid().is_some()) {
+            return now >= *self.timers.unverified_at.get_or_insert(now) + VERIFICATION_WAIT;
+        }
+        let is_polled = |node| self.peers.get(&node).is_some_and(|peer| peer.has_been_polled);
+        now >= FIRST_POLL_WAIT || self.other_members().into_iter().all(is_polled)
+    }
+}

@@ -1,0 +1,334 @@
+//! Decides which peers belong to this node's cluster.
+
+mod founding;
+mod polls;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::NodeId;
+
+use self::founding::Timers;
+pub(super) use self::founding::find_cluster;
+use super::credentials::{Credentials, VOUCHED_MAX, Verdict};
+use super::error::HandshakeError;
+use super::state::IdentityState;
+use super::{History, RunStatus};
+use crate::session::Hello;
+use crate::versions::FEATURE_VERSIONS;
+
+/// The runs of one node ID that are remembered as having dialed this node.
+const CALLERS_MAX: usize = 4;
+/// Above this many peers, those that are no members are forgotten.
+const PEERS_MAX: usize = 4096;
+
+/// The settings of a [`ClusterIdentity`](super::ClusterIdentity).
+#[derive(Clone, Debug)]
+pub struct Settings {
+    own: Hello,
+    proposal: u128,
+    founders: Vec<NodeId>,
+    needs_all_founders: bool,
+    has_initial_replicas: bool,
+    accepts_rollback: bool,
+}
+
+impl Settings {
+    /// Returns the settings of the node that sends the hello `own`. It proposes the random number
+    /// `proposal` as the UUID. `founders` are the voters of the initial groups.
+    #[must_use]
+    pub fn new(own: Hello, proposal: u128, founders: Vec<NodeId>) -> Self {
+        Self {
+            own,
+            proposal,
+            founders,
+            needs_all_founders: false,
+            has_initial_replicas: false,
+            accepts_rollback: false,
+        }
+    }
+
+    /// Sets whether a new cluster needs all of its founders, instead of a majority.
+    #[must_use]
+    pub fn needs_all_founders(self, needs_all_founders: bool) -> Self {
+        Self { needs_all_founders, ..self }
+    }
+
+    /// Sets whether a founder has created replicas that it must discard if the cluster turns out to
+    /// have other groups. See [`IdentityState::needs_restart`].
+    #[must_use]
+    pub fn has_initial_replicas(self, has_initial_replicas: bool) -> Self {
+        Self { has_initial_replicas, ..self }
+    }
+
+    /// Sets whether the operator has declared the directory valid, whichever runs it lacks.
+    #[must_use]
+    pub fn accepts_rollback(self, accepts_rollback: bool) -> Self {
+        Self { accepts_rollback, ..self }
+    }
+}
+
+/// Which side has dialed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Direction {
+    /// The peer has found this node at its address.
+    Inbound,
+    /// This node has found the peer at its address.
+    Outbound,
+}
+
+/// The evidence about one node ID, which runs of several clusters may use.
+#[derive(Debug, Default)]
+struct Peer {
+    /// The latest runs that have dialed this node.
+    callers: VecDeque<u64>,
+    /// The run that has last answered at the node's address.
+    answered: u64,
+    /// The credentials of that run, which may be of another cluster.
+    answer: Option<Credentials>,
+    /// The latest credentials of a run that belongs to this cluster.
+    verified: Option<Credentials>,
+    /// The number of key groups of the run that has last answered, unless it is new.
+    key_groups: Option<u32>,
+    /// The latest run has an earlier release.
+    is_earlier_release: bool,
+    /// The run of an earlier release that this node has accepted.
+    accepted: Option<u64>,
+    /// The run of an earlier release that a verified peer has accepted.
+    vouched: Option<u64>,
+    /// The node has connected since this one started, and has not reported a rollback.
+    has_confirmed: bool,
+    /// The node's latest report names a run that the data directory cannot confirm.
+    disputes: bool,
+    wants_poll: bool,
+    is_polling: bool,
+    has_been_polled: bool,
+    polled_at: Option<Duration>,
+}
+
+impl Peer {
+    /// Whether each of the two nodes has found the other at the address that it knows. A node of
+    /// another cluster that has taken over an address does not dial this cluster's addresses.
+    fn is_mutual(&self, incarnation: u64) -> bool {
+        self.answered == incarnation && self.callers.contains(&incarnation)
+    }
+}
+
+pub(super) struct Verifier {
+    settings: Settings,
+    history: Arc<dyn History>,
+    /// Only a durable state is shown to peers.
+    state: IdentityState,
+    /// An accepted peer has reported a rollback in this run.
+    is_rolled_back: bool,
+    members: Vec<NodeId>,
+    peers: BTreeMap<NodeId, Peer>,
+    timers: Timers,
+}
+
+impl Verifier {
+    pub(super) fn new(settings: Settings, state: IdentityState, history: Arc<dyn History>) -> Self {
+        let state = state.in_run(settings.own.incarnation);
+        let (members, peers, timers) = (Vec::new(), BTreeMap::new(), Timers::default());
+        Self { settings, history, state, is_rolled_back: false, members, peers, timers }
+    }
+
+    pub(super) fn own(&self) -> Hello {
+        self.settings.own
+    }
+
+    pub(super) fn state(&self) -> IdentityState {
+        self.state
+    }
+
+    pub(super) fn history(&self) -> &Arc<dyn History> {
+        &self.history
+    }
+
+    pub(super) fn set_members(&mut self, members: Vec<NodeId>) {
+        self.members = members;
+    }
+
+    fn peer(&mut self, node: NodeId) -> &mut Peer {
+        if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&node) {
+            self.peers.retain(|node, _| self.members.contains(node));
+        }
+        self.peers.entry(node).or_default()
+    }
+
+    fn status_of(&self, seen: u64) -> RunStatus {
+        if seen == 0 { RunStatus::Unrecorded } else { self.history.status(seen) }
+    }
+
+    /// Returns this node's credentials for `node`, with its answer to `theirs` if they are known.
+    pub(super) fn credentials(&self, node: NodeId, theirs: Option<&Credentials>) -> Credentials {
+        let accepted = self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.accepted?)));
+        Credentials {
+            node: self.settings.own.node,
+            incarnation: self.settings.own.incarnation,
+            is_new: self.state.is_new,
+            may_have_voted: self.state.may_have_voted || self.is_rolled_back,
+            seen: self.history.seen(node),
+            status: self.status_of(theirs.map_or(0, |theirs| theirs.seen)),
+            verdict: match theirs.map(|theirs| self.admit(theirs)) {
+                None | Some(Err(HandshakeError::Pending)) => Verdict::Pending,
+                Some(Ok(())) => Verdict::Accepted,
+                Some(Err(_)) => Verdict::Refused,
+            },
+            members: self.electors().len() as u64,
+            key_groups: self.settings.own.key_groups,
+            groups: self.state.groups,
+            vote: self.state.vote,
+            vouched: accepted.take(VOUCHED_MAX).collect(),
+        }
+    }
+
+    /// Records that a run has dialed this node, or has answered at the address of its node ID.
+    fn observe_run(&mut self, node: NodeId, incarnation: u64, direction: Direction) -> &mut Peer {
+        let peer = self.peer(node);
+        match direction {
+            Direction::Outbound => (peer.answered, peer.answer) = (incarnation, None),
+            Direction::Inbound if peer.callers.contains(&incarnation) => {}
+            Direction::Inbound => {
+                peer.callers.push_front(incarnation);
+                peer.callers.truncate(CALLERS_MAX);
+            }
+        }
+        peer
+    }
+
+    /// Records the first credentials of an exchange, which may not have a `status` yet.
+    pub(super) fn observe(&mut self, theirs: &Credentials, direction: Direction) {
+        if theirs.incarnation == 0 || theirs.node == self.settings.own.node {
+            return;
+        }
+        let (own_uuid, status) = (self.state.uuid(), self.status_of(theirs.seen));
+        let peer = self.observe_run(theirs.node, theirs.incarnation, direction);
+        peer.is_earlier_release = false;
+        if direction == Direction::Outbound {
+            peer.answer = Some(theirs.clone());
+            peer.key_groups = Some(theirs.key_groups).filter(|_| !theirs.is_new);
+        }
+        match own_uuid.zip(theirs.uuid()) {
+            Some((own, uuid)) if own == uuid => peer.disputes = status == RunStatus::Missing,
+            Some(_) => {}
+            // A call in the other direction completes the evidence for both nodes.
+            None => peer.wants_poll |= peer.answered != theirs.incarnation,
+        }
+    }
+
+    /// Records the last credentials of an exchange. Returns whether the nodes may connect.
+    pub(super) fn conclude(&mut self, theirs: &Credentials) -> Result<(), HandshakeError> {
+        self.verify(theirs)?;
+        for (node, incarnation) in &theirs.vouched {
+            self.peer(*node).vouched = Some(*incarnation);
+        }
+        let confirms = self.status_of(theirs.seen) != RunStatus::Missing;
+        self.is_rolled_back |= !confirms;
+        let peer = self.peer(theirs.node);
+        (peer.verified, peer.accepted) = (Some(theirs.clone()), None);
+        peer.has_confirmed |= confirms;
+        peer.disputes &= !confirms;
+        self.admit(theirs)
+    }
+
+    fn admit(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
+        self.verify(theirs)?;
+        if self.state.is_new || theirs.is_new { Err(HandshakeError::Pending) } else { Ok(()) }
+    }
+
+    /// Checks that a run with credentials belongs to this cluster.
+    fn verify(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
+        let Some(peer) = self.peers.get(&theirs.node).filter(|_| theirs.incarnation > 0) else {
+            return Err(HandshakeError::Pending);
+        };
+        let status = self.status_of(theirs.seen);
+        let reports_rollback = status == RunStatus::Missing;
+        let is_unrelated = status.is_unconfirmed() && theirs.status.is_unconfirmed();
+        match self.state.uuid().zip(theirs.uuid()) {
+            Some((ours, theirs)) if ours != theirs => {
+                Err(HandshakeError::OtherCluster { theirs, ours })
+            }
+            // Of two old copies, the later one contains every run that the earlier one has met.
+            Some(_) if reports_rollback && theirs.status == RunStatus::Missing => {
+                Err(HandshakeError::Diverged)
+            }
+            // A directory is not rolled back under a running process.
+            Some(_) if reports_rollback && peer.has_confirmed && self.disputing() < 2 => {
+                Err(HandshakeError::Contradiction)
+            }
+            Some(_) => Ok(()),
+            None if is_unrelated && !self.settings.accepts_rollback => {
+                Err(HandshakeError::Diverged)
+            }
+            None if status == RunStatus::Listed
+                || self.is_known(theirs.node, theirs.incarnation)
+                || peer.is_mutual(theirs.incarnation) =>
+            {
+                Ok(())
+            }
+            None if self.state.is_new || status == RunStatus::Unrecorded => {
+                Err(HandshakeError::Pending)
+            }
+            None => Err(HandshakeError::Unverified),
+        }
+    }
+
+    /// Whether this node or a verified peer has accepted this very run before.
+    fn is_known(&self, node: NodeId, incarnation: u64) -> bool {
+        let is_accepted = |peer: &Peer| [peer.accepted, peer.vouched].contains(&Some(incarnation));
+        incarnation > 0 && self.history.seen(node) == incarnation
+            || self.peers.get(&node).is_some_and(is_accepted)
+    }
+
+    fn disputing(&self) -> usize {
+        self.peers.values().filter(|peer| peer.disputes).count()
+    }
+
+    /// Records a hello without [`FEATURE_IDENTITY`](super::FEATURE_IDENTITY). Fails if this node
+    /// may not connect to any peer yet.
+    pub(super) fn observe_earlier(
+        &mut self,
+        hello: &Hello,
+        direction: Direction,
+    ) -> Result<(), HandshakeError> {
+        let peer = self.observe_run(hello.node, hello.incarnation, direction);
+        peer.is_earlier_release = true;
+        if direction == Direction::Outbound {
+            peer.key_groups = Some(hello.key_groups);
+        }
+        if self.state.is_new { Err(HandshakeError::Pending) } else { Ok(()) }
+    }
+
+    /// Checks that a run of an earlier release belongs to this cluster. `seen` is its record of
+    /// this node, or zero.
+    pub(super) fn conclude_earlier(
+        &mut self,
+        hello: &Hello,
+        direction: Direction,
+        seen: u64,
+    ) -> Result<(), HandshakeError> {
+        let (status, is_known) =
+            (self.status_of(seen), self.is_known(hello.node, hello.incarnation));
+        let peer = self.peer(hello.node);
+        peer.disputes = status.is_unconfirmed();
+        let answers_inquiries = hello.features & FEATURE_VERSIONS != 0;
+        let is_at_address = direction == Direction::Outbound || peer.answered == hello.incarnation;
+        if !is_known && status == RunStatus::Unrecorded && answers_inquiries && !is_at_address {
+            peer.wants_poll = true;
+            return Err(HandshakeError::Pending);
+        }
+        // Where no peer can vouch, a lost disk shows in that most of the peers agree.
+        let disputing = self.disputing();
+        let is_corroborated =
+            self.state.uuid().is_none() && disputing >= 2 && 2 * disputing >= self.members.len();
+        if !is_known && status.is_unconfirmed() && !is_corroborated {
+            self.poll_upgraded_members();
+            return Err(HandshakeError::Unverified);
+        }
+        self.is_rolled_back |= status == RunStatus::Missing;
+        self.peer(hello.node).accepted = Some(hello.incarnation);
+        Ok(())
+    }
+}
