@@ -111,7 +111,7 @@ pub use node::client::{Client, Pending};
 pub use node::cluster_admin::{ClusterAdmin, ClusterAdminError};
 pub use node::cut::{CutReader, CutTransport};
 pub use node::engine::Engine;
-pub use node::inquiry::ask_key_groups;
+pub use node::inquiry::{ClusterDiscovery, ask_key_groups, find_cluster};
 pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
 pub use node::session::Session;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use crate::data_dir;
 
-/// Checks that a new cluster has a name. The name is all that keeps the nodes of two clusters
-/// apart, and an empty one is usually an unset variable.
+/// Checks that a new cluster has a name. Until it has a UUID, the name keeps other clusters
+/// away, and an empty one is usually an unset variable.
 ///
 /// A cluster cannot be renamed and earlier releases accepted an empty name, so a node that has
 /// data or joins may keep it.

@@ -18,7 +18,8 @@ use super::view::{GroupSpec, NodeSpec};
 pub struct EngineConfig {
     /// The ID of this node. Must be nonzero and listed in `nodes`.
     pub node: NodeId,
-    /// The cluster ID. Peers with a different ID are refused. Default: 0.
+    /// The cluster ID. Peers with a different ID are refused, and so are those with another
+    /// [UUID](crate::NodeView::cluster_uuid). Default: 0.
     pub cluster_id: u128,
     /// All nodes of the cluster, in ascending order of ID.
     pub nodes: Vec<NodeSpec>,
@@ -32,7 +33,9 @@ pub struct EngineConfig {
     /// [`key_groups_of`]: crate::key_groups_of
     pub key_groups: u32,
     /// Joins a running cluster: the node starts without replicas and gets them through
-    /// administrative operations. Default: `false`.
+    /// administrative operations. A node on an empty data directory also joins if it
+    /// [finds](crate::find_cluster) a running cluster, unless it is a founder that starts late.
+    /// Default: `false`.
     pub join: bool,
     /// The data directory, which holds all persistent state of the node.
     pub data: PathBuf,

@@ -117,6 +117,7 @@ impl Host {
                 self.step_messages(id, peer);
             }
             Ok(PeerEvent::Messages(peer)) => self.step_messages(id, peer),
+            Err((_, refusal)) if refusal.is_pending() => self.sockets.close(id, false),
             Err((peer, refusal)) => {
                 self.peers.log_refusal(peer, &refusal, self.work.now);
                 self.refuse(id);
@@ -189,7 +190,10 @@ impl Host {
 
     fn adopt_peer(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
         match self.peers.accept(hello, rest, socket, self.work.now, &mut self.sockets) {
-            Ok(peer) => self.peer_connected(peer),
+            Ok(peer) => {
+                self.peer_connected(peer);
+                self.step_messages(socket, peer);
+            }
             Err(refusal) => {
                 self.peers.log_refusal(hello.node, &refusal, self.work.now);
                 self.metrics.peers_refused.add(1);

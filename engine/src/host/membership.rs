@@ -65,6 +65,7 @@ impl Host {
         }
         let nodes = Arc::new(self.shard.nodes());
         self.view.note_nodes(nodes.to_vec());
+        self.peers.cluster().set_members(nodes.iter().map(|node| node.id));
         for shard in 1..self.mesh.shards() {
             // A full queue drains quickly, so retry in the next turn.
             let message = ShardMessage::Nodes(Arc::clone(&nodes));

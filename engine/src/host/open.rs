@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use net::identity::ClusterIdentity;
 use net::{ClientTls, Hello, Tls};
 use raft_core::{BootError, ConfState, Index};
 use wal::{SnapshotTable, WalConfig, WalStorage};
@@ -62,6 +63,7 @@ pub(crate) struct ShardInit {
     pub(crate) index: usize,
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) identity: Identity,
+    pub(crate) cluster: ClusterIdentity,
     pub(crate) repair: NodeRepair,
     /// For shard 0.
     pub(crate) versions: Option<KnownVersions>,
@@ -81,6 +83,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         index,
         config,
         identity,
+        cluster,
         repair,
         versions,
         view,
@@ -212,8 +215,11 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     if node_messages.is_some() {
         own.features |= net::FEATURE_NODE_MESSAGES;
     }
+    if index == 0 {
+        cluster.set_members(shard.nodes().iter().map(|node| node.id));
+    }
     let peers = PeerConnections::new(
-        own,
+        (own, cluster.clone()),
         &view.nodes(),
         &config.limits,
         tls.clone(),
@@ -227,7 +233,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         ring,
         wal,
         sockets,
-        handshakes: Handshakes::new(tls),
+        handshakes: Handshakes::new(cluster, tls),
         relays: Default::default(),
         worker,
         disk,
@@ -323,7 +329,8 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
             | net::FEATURE_READ_TERMS
             | net::FEATURE_REPAIR
             | net::FEATURE_VERSIONS
-            | net::health::FEATURE_HEALTH,
+            | net::health::FEATURE_HEALTH
+            | net::identity::FEATURE_IDENTITY,
         command_version: config.command_version,
         key_groups: config.key_groups,
     }

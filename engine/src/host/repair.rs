@@ -55,6 +55,19 @@ impl NodeRepair {
         Ok(repair)
     }
 
+    pub(crate) fn is_automatic(&self) -> bool {
+        self.is_automatic
+    }
+
+    pub(crate) fn accepts_rollback(&self) -> bool {
+        self.accepts_rollback
+    }
+
+    /// Returns the incarnations of this node and of its peers.
+    pub(crate) fn history(&self) -> Arc<dyn net::identity::History> {
+        self.incarnations.clone()
+    }
+
     /// Whether a shard without a catalogue is new, and creates the configured groups.
     pub(super) fn is_first_start(&self, config: &EngineConfig) -> Result<bool, StartError> {
         let is_quarantined = quarantine::has_moved_shard(&config.data, self.identity.store)

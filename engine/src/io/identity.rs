@@ -8,9 +8,10 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use net::identity::IdentityState;
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 
-use super::layout;
+use super::{cluster, layout, quarantine};
 use crate::api::config::EngineConfig;
 use crate::api::error::{ForeignDirectory, StartError};
 use crate::shard::layout::Layout;
@@ -81,6 +82,10 @@ impl Record {
         replace_atomically(data, &self.format())
     }
 
+    pub(super) fn belongs_to(&self, config: &EngineConfig) -> bool {
+        (self.cluster, self.node) == (config.cluster_id, config.node.0)
+    }
+
     fn owner(&self) -> String {
         format!("node {} of cluster {:032x}", self.node, self.cluster)
     }
@@ -124,19 +129,22 @@ pub(crate) fn of(data: &Path) -> Option<Record> {
 }
 
 /// Returns the [`EngineConfig::key_groups`] stored in a data directory: 0 if it stores none, and
-/// `None` if the engine has not initialized the directory.
+/// `None` if the engine has not initialized the directory or its peers have not agreed yet.
 #[must_use]
 pub fn key_groups_of(data: &Path) -> Option<u32> {
     match fs::read_to_string(data.join(KEY_GROUPS)) {
         Ok(text) => Some(text.trim().parse().unwrap_or(0)),
+        Err(_) if matches!(cluster::state_of(data), Ok(Some(state)) if state.is_new()) => None,
         Err(_) => (data.join(FILE).exists() && check_data_directory(data).is_ok()).then_some(0),
     }
 }
 
-/// Stores the number of key groups, or checks it against the stored one.
-fn keep_key_groups(config: &EngineConfig) -> Result<(), StartError> {
+/// Checks the number of key groups against the stored one. If there is none, stores it once it
+/// `is_agreed`.
+pub(crate) fn keep_key_groups(config: &EngineConfig, is_agreed: bool) -> Result<(), StartError> {
     let (path, expected) = (config.data.clone(), config.key_groups);
     match key_groups_of(&path).unwrap_or(0) {
+        0 if !is_agreed => Ok(()),
         0 if expected > 0 => {
             let kept = write_in_place(&path.join(KEY_GROUPS), &format!("{expected}\n"));
             match kept.and_then(|()| File::open(&path)?.sync_all()) {
@@ -184,10 +192,7 @@ pub(crate) fn record_bootstrap(config: &EngineConfig) -> Result<(), StartError> 
     let shards = match of(&config.data) {
         None if !config.data.join(FILE).exists() => config.shards,
         // An earlier version created it, so its count has never changed.
-        Some(record)
-            if (record.cluster, record.node) == (config.cluster_id, config.node.0)
-                && bootstrap_of(&config.data).is_none() =>
-        {
+        Some(record) if record.belongs_to(config) && bootstrap_of(&config.data).is_none() => {
             record.layout.shards
         }
         _ => return Ok(()),
@@ -209,9 +214,33 @@ fn bootstrap_of(data: &Path) -> Option<u32> {
     fs::read_to_string(data.join(BOOTSTRAP)).ok()?.trim().parse().ok()
 }
 
+/// Makes a new directory empty again, because it has created other groups than it should have. They
+/// have never had a quorum; their shards are moved into the quarantine all the same.
+pub(crate) fn reset(data: &Path) -> Result<(), StartError> {
+    let Some(record) = of(data) else { return Ok(()) };
+    let reset = || {
+        for shard in layout::unmark_started(data)? {
+            quarantine::move_dir(data, &shard, record.incarnation)?;
+        }
+        // The identity is last, so that the next start repeats an interrupted reset.
+        for name in [KEY_GROUPS, BOOTSTRAP, super::incarnations::FILE, FILE] {
+            super::remove_durably(data, name)?;
+        }
+        Ok(())
+    };
+    reset().map_err(|error| StartError::Folder { path: data.to_owned(), error })?;
+    tracing::warn!("the initial groups of an earlier start were never used, and are quarantined");
+    Ok(())
+}
+
 /// Creates or validates the data directory, brings it to the configured shard count, and records a
-/// new incarnation. That exceeds `latest`, the highest one known from other sources.
-pub(crate) fn open(config: &EngineConfig, mut latest: u64) -> Result<Identity, StartError> {
+/// new incarnation. That exceeds `latest`, the highest one known from other sources. Also stores
+/// `state`, if that has changed or is new.
+pub(crate) fn open(
+    config: &EngineConfig,
+    mut latest: u64,
+    state: IdentityState,
+) -> Result<Identity, StartError> {
     check_data_directory(&config.data)?;
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
     fs::create_dir_all(&config.data).map_err(failed)?;
@@ -228,23 +257,25 @@ pub(crate) fn open(config: &EngineConfig, mut latest: u64) -> Result<Identity, S
     match fs::read_to_string(&path) {
         Ok(text) => {
             let found = Record::parse(&text);
-            let same = |f: &Record| (f.cluster, f.node) == (record.cluster, record.node);
-            let Some(before) = found.as_ref().filter(|f| same(f)) else {
+            let Some(before) = found.as_ref().filter(|found| found.belongs_to(config)) else {
                 let found = found
                     .map_or_else(|| format!("an unknown node ({FILE} is corrupt)"), |f| f.owner());
                 let path = config.data.clone();
                 return Err(StartError::Foreign { path, found, expected: record.owner() });
             };
-            keep_key_groups(config)?;
+            keep_key_groups(config, !state.is_new())?;
             layout::change(config, before.clone())?;
             record.store = before.store;
             latest = latest.max(before.incarnation);
         }
         // This comes first, because the `NODE` file marks the directory as initialized.
-        Err(e) if e.kind() == io::ErrorKind::NotFound => keep_key_groups(config)?,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => keep_key_groups(config, !state.is_new())?,
         Err(e) => return Err(failed(e)),
     }
     record.incarnation = net::next_incarnation(clock, latest, random_id().map_err(failed)? as u32);
+    if state.is_new() || cluster::state_of(&config.data).map_err(failed)? != Some(state) {
+        cluster::store(&config.data, &state.in_run(record.incarnation)).map_err(failed)?;
+    }
     record.write(&config.data).map_err(failed)?;
     let bootstrap_shards = bootstrap_of(&config.data).unwrap_or(0);
     Ok(Identity { store: record.store, incarnation: record.incarnation, bootstrap_shards })
@@ -273,7 +304,7 @@ fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-fn random_id() -> io::Result<u128> {
+pub(crate) fn random_id() -> io::Result<u128> {
     let mut bytes = [0u8; 16];
     io::Read::read_exact(&mut File::open("/dev/urandom")?, &mut bytes)?;
     Ok(u128::from_le_bytes(bytes))
@@ -287,7 +318,7 @@ mod tests {
     use crate::api::config::EngineConfig;
 
     fn open(config: &EngineConfig) -> Result<Identity, StartError> {
-        super::open(config, 0)
+        super::open(config, 0, IdentityState::default())
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::shard::bare::{IncarnationHistory, Incarnations};
 
-const FILE: &str = "INCARNATIONS";
+pub(super) const FILE: &str = "INCARNATIONS";
 /// An operator creates this file to make the node run on an old copy of its directory.
 const ACCEPT: &str = "ACCEPT_ROLLBACK";
 

@@ -66,6 +66,13 @@ pub(crate) fn mark_started(data: &Path) {
     }
 }
 
+/// Undoes [`mark_started`], and returns the directories that hold the shards.
+pub(super) fn unmark_started(data: &Path) -> io::Result<Vec<PathBuf>> {
+    super::remove_durably(data, STARTED)?;
+    let shards = shards_in(data)?.into_iter().map(|shard| data.join(name(shard)));
+    Ok(shards.chain(Some(data.join(STAGING)).filter(|dir| dir.exists())).collect())
+}
+
 /// Fails if a shard that has started before has lost its whole directory.
 pub(crate) fn check_shards_exist(config: &EngineConfig) -> Result<(), StartError> {
     let data = &config.data;

@@ -53,9 +53,14 @@ pub(crate) fn move_shard(
 ) -> io::Result<PathBuf> {
     fs::write(data.join(MARKER), format!("{store:032x}"))?;
     sync(&data.join(MARKER))?;
-    let target = create(data)?.join(format!("{}-{incarnation}", name_of(shard)));
-    fs::rename(shard, &target)?;
-    [&data.join(DIR), shard.parent().unwrap_or(data)].into_iter().try_for_each(sync)?;
+    move_dir(data, shard, incarnation)
+}
+
+/// Moves a directory into the quarantine, without marking the store as having lost a shard.
+pub(super) fn move_dir(data: &Path, dir: &Path, incarnation: u64) -> io::Result<PathBuf> {
+    let target = create(data)?.join(format!("{}-{incarnation}", name_of(dir)));
+    fs::rename(dir, &target)?;
+    [&data.join(DIR), dir.parent().unwrap_or(data)].into_iter().try_for_each(sync)?;
     Ok(target)
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId};
 
+use super::cluster_identity;
 use super::engine::Engine;
 use super::listeners::Listeners;
 use crate::api::config::EngineConfig;
@@ -20,7 +21,7 @@ use crate::host::open::{Application, own_hello};
 use crate::host::repair::NodeRepair;
 use crate::io::disk::SharedStore;
 use crate::io::versions::KnownVersions;
-use crate::io::{identity, incarnations, log, ring, runtime};
+use crate::io::{cluster, identity, incarnations, log, ring, runtime};
 use crate::shard::LeaderPolicy;
 use crate::shard::disk::disk_placeholder;
 use crate::telemetry::events::{EventStream, Subscriber};
@@ -221,18 +222,26 @@ impl EngineBuilder {
         ring::probe().map_err(StartError::Uring)?;
         let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let tls = tls.map(|tls| tls.optional(is_tls_optional));
-        let peers = config.nodes.iter().map(|peer| (peer.id, peer.peer_addr));
-        let reported = net::ask_versions(config.cluster_id, config.node, peers, tls.as_ref());
+        let survey = cluster::survey(&config, tls.as_ref(), cluster::load(&config)?.is_new());
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;
         let _lock = identity::StartLock::acquire(&config.data);
         identity::check_not_lost(&config.data)?;
+        let stored = cluster::load(&config)?;
+        let state = cluster::plan_start(&config, stored, &survey);
+        if stored.groups() != state.groups() {
+            identity::reset(&config.data)?;
+        }
+        if state.joins() && !stored.joins() && !config.join {
+            tracing::info!("the cluster is already running, so this node joins it");
+        }
+        let config = EngineConfig { join: config.join || cluster::joins(&state), ..config };
         if placed_by_shards {
             identity::record_bootstrap(&config)?;
         }
         let previous = identity::of(&config.data).map(|record| record.incarnation);
-        let latest = reported.incarnation(config.node).max(incarnations::latest(&config.data));
-        let identity = identity::open(&config, latest)?;
+        let latest = survey.latest_incarnation().max(incarnations::latest(&config.data));
+        let identity = identity::open(&config, latest, state)?;
         let repair = NodeRepair::open(&config, identity, previous, auto_repair)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
@@ -256,11 +265,14 @@ impl EngineBuilder {
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
         subscribers.into_iter().for_each(|subscriber| view.events().attach(subscriber));
         let own = own_hello(0, &config, identity);
+        let cluster_identity = cluster_identity::open(&config, own, state, &repair)?;
+        cluster_identity::publish(&state, &view);
+        let reported = survey.versions(&state, previous);
         let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine::new(view, mesh);
-        let stored = (identity, repair, versions);
+        let stored = (identity, cluster_identity, repair, versions);
         let application = Application { machines, store, node_messages, worker, leaders };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
         Ok(engine)

@@ -4,12 +4,13 @@ use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use net::identity::{Agent, ClusterIdentity};
 use net::{ClientTlsFiles, Tls};
 
 use super::client::Client;
 use super::listeners::Listeners;
 use super::prometheus::Metrics;
-use super::watchdog;
+use super::{cluster_identity, watchdog};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::view::{GroupSpec, NodeView};
@@ -31,12 +32,13 @@ pub struct Engine {
     mesh: Mesh,
     threads: Vec<ShardThread>,
     _watchdog: Option<net::Watchdog>,
+    identity_agent: Option<Agent>,
 }
 
 impl Engine {
     /// Creates a node whose shards are not [running](Engine::spawn) yet.
     pub(super) fn new(view: Arc<NodeView>, mesh: Mesh) -> Self {
-        Self { view, mesh, threads: Vec::new(), _watchdog: None }
+        Self { view, mesh, threads: Vec::new(), _watchdog: None, identity_agent: None }
     }
 
     /// Returns this node's view of the cluster.
@@ -153,7 +155,8 @@ impl Engine {
     }
 
     /// Returns `false` once any shard has stopped because of a WAL failure, an io_uring failure or
-    /// a panic.
+    /// a panic. It also does if a new node has found its cluster only after creating other groups
+    /// than the founders; start it again, and it joins.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.view.shards().iter().any(|s| s.failed.read() != 0)
@@ -174,7 +177,10 @@ impl Engine {
     fn end(&mut self, message: fn() -> ShardMessage) {
         let (mesh, threads) = (self.mesh.clone(), std::mem::take(&mut self.threads));
         let (view, may_block) = (self.view(), threads.is_empty() || !blocking::is_forbidden());
+        let identity_agent = self.identity_agent.take();
         let stop = move || {
+            // It writes to the data directory, which only the shards keep locked.
+            drop(identity_agent);
             stop_shards(&mesh, threads, message);
             view.events().close();
         };
@@ -188,7 +194,12 @@ impl Engine {
     pub(super) fn spawn(
         &mut self,
         config: EngineConfig,
-        (identity, repair, versions): (Identity, NodeRepair, KnownVersions),
+        (identity, cluster, repair, versions): (
+            Identity,
+            ClusterIdentity,
+            NodeRepair,
+            KnownVersions,
+        ),
         receivers: Vec<MeshReceiver>,
         application: &Application,
         mut listeners: Listeners,
@@ -205,6 +216,7 @@ impl Engine {
                 index,
                 config: Arc::clone(&config),
                 identity,
+                cluster: cluster.clone(),
                 repair: repair.clone(),
                 versions: versions.take(),
                 view: Arc::clone(&self.view),
@@ -227,9 +239,14 @@ impl Engine {
             reports.recv().map_err(|_| StartError::Thread("it exited early".into()))??;
         }
         layout::mark_started(&config.data);
+        let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
+        let cluster = (cluster, repair.is_automatic());
+        let agent =
+            cluster_identity::start_agent(Arc::clone(&config), cluster, tls.clone(), self.view());
+        self.identity_agent = Some(agent.map_err(no_thread)?);
         let (own, view) = (own_hello(0, &config, identity), Arc::clone(&self.view));
         let watchdog = watchdog::start(&config, &own, tls, view, self.mesh.clone());
-        self._watchdog = Some(watchdog.map_err(|error| StartError::Thread(error.to_string()))?);
+        self._watchdog = Some(watchdog.map_err(no_thread)?);
         Ok(())
     }
 }

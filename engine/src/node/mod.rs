@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod builder;
 pub(crate) mod client;
 pub(crate) mod cluster_admin;
+mod cluster_identity;
 mod comparison;
 pub(crate) mod cut;
 pub(crate) mod engine;

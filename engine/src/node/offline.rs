@@ -157,6 +157,12 @@ impl OfflineNode {
         self.cluster
     }
 
+    /// Returns the [cluster UUID](crate::NodeView::cluster_uuid), if the directory has one.
+    #[must_use]
+    pub fn cluster_uuid(&self) -> Option<u128> {
+        crate::io::cluster::uuid_of(&self.path)
+    }
+
     /// Returns the stored number of key groups, or 0 if there is none. See [`key_groups_of`].
     #[must_use]
     pub fn key_groups(&self) -> u32 {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::identity::Dialer;
 use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, Outbox, OutboxLimits,
-    REVERSE_DIAL_WAIT, Session, SocketId,
+    REVERSE_DIAL_WAIT, SocketId,
 };
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
@@ -31,7 +32,7 @@ pub(super) enum State {
     /// The TCP connection is being opened.
     Dialing { socket: SocketId, until: Instant },
     /// The local hello was sent, and the peer's is pending.
-    Handshaking { socket: SocketId, session: Session, until: Instant },
+    Handshaking { socket: SocketId, dialer: Box<Dialer>, until: Instant },
     /// Established.
     Up { socket: SocketId },
 }

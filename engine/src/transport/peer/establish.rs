@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
+use net::identity::{Dialer, HandshakeError};
 use net::relay::FEATURE_RELAYED;
 use net::{
-    FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SessionEvent, SocketId,
-    Sockets, Tls,
+    FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SocketId, Sockets, Tls,
 };
 use raft_core::NodeId;
 
@@ -28,6 +28,8 @@ const RECV_BYTES: NonZeroU32 = NonZeroU32::new(64 << 10).unwrap();
 pub(crate) enum HelloError {
     #[error(transparent)]
     Refused(#[from] Refusal),
+    #[error(transparent)]
+    Handshake(#[from] HandshakeError),
     #[error(
         "the peer placed the cluster's initial groups for {theirs} cores, this node for {ours}, so \
          they disagree about the voters; create all nodes with the same count and change it \
@@ -40,6 +42,13 @@ pub(crate) enum HelloError {
          the peer addresses"
     )]
     AlreadyConnected,
+}
+
+impl HelloError {
+    /// Whether this is a normal part of a first start, which is neither logged nor counted.
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(self, Self::Handshake(error) if error.is_pending())
+    }
 }
 
 fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
@@ -147,19 +156,16 @@ impl PeerConnections {
         let relayed = if connection.is_relayed { FEATURE_RELAYED } else { 0 };
         let features = self.own.features | reverse | relayed;
         let hello = Hello { shard: connection.number, features, ..self.own };
-        let mut session = Session::dial(hello, peer).not_before(known);
-        self.hello.clear();
-        // Cannot fail without input: the session only writes its hello.
-        let _ = session.on_bytes(&mut BytesMut::new(), &mut self.hello);
-        if let Some(output) = sockets.output(id) {
-            output.extend_from_slice(&self.hello);
-        }
+        let session = Session::dial(hello, peer).not_before(known);
+        let Some(output) = sockets.output(id) else { return };
+        let dialer = Box::new(Dialer::new(self.cluster.clone(), session, peer, output));
         connection.state =
-            State::Handshaking { socket: id, session, until: now + HANDSHAKE_TIMEOUT };
+            State::Handshaking { socket: id, dialer, until: now + HANDSHAKE_TIMEOUT };
     }
 
-    /// Accepts an inbound peer and replies to its hello. Replaces any older connection to that
-    /// peer.
+    /// Accepts an inbound peer whose credentials have been checked, and replies to its hello.
+    /// Replaces any older connection to that peer. Then take the messages in `rest` with
+    /// [`PeerConnections::take_messages`].
     pub(crate) fn accept(
         &mut self,
         hello: &Hello,
@@ -168,7 +174,8 @@ impl PeerConnections {
         now: Instant,
         sockets: &mut Sockets,
     ) -> Result<PeerShard, HelloError> {
-        if !rest.is_empty() {
+        let has_replied = self.cluster.replies_early(hello);
+        if !rest.is_empty() && !has_replied {
             // Sending data before the hello is acknowledged violates the protocol.
             return Err(Refusal::NotOurs.into());
         }
@@ -179,12 +186,14 @@ impl PeerConnections {
             return Err(HelloError::AlreadyConnected);
         }
         // Reply even if the next check fails, so that both nodes log the cause.
-        if let Some(output) = sockets.output(socket) {
+        if let Some(output) = sockets.output(socket).filter(|_| !has_replied) {
             net::encode_hello(&self.own.answer_to(hello), output);
         }
         check_bootstrap(hello, &self.own)?;
         let place = self.establish(hello, socket, now, sockets);
-        Ok(self.connections[place.ok_or(Refusal::UnknownNode { node: hello.node })?].peer)
+        let connection = &mut self.connections[place.ok_or(Refusal::UnknownNode { node })?];
+        connection.inbox.feed(rest);
+        Ok(connection.peer)
     }
 
     /// Processes received bytes. Then take the messages with [`PeerConnections::next_message`].
@@ -206,11 +215,12 @@ impl PeerConnections {
         }
         connection.metrics.bytes_received.add(input.len() as u64);
         let (node, mut event) = (connection.peer.node(), PeerEvent::None);
-        if let State::Handshaking { session, .. } = &mut connection.state {
-            let hello = match session.on_bytes(input, &mut self.hello) {
-                Ok(SessionEvent::Waiting) => return Ok(PeerEvent::None),
-                Ok(SessionEvent::Established(hello)) => hello,
-                Err(refusal) => return Err((node, refusal.into())),
+        if let State::Handshaking { dialer, .. } = &mut connection.state {
+            let Some(output) = sockets.output(id) else { return Ok(PeerEvent::None) };
+            let Some(hello) =
+                dialer.on_bytes(input, output).map_err(|error| (node, error.into()))?
+            else {
+                return Ok(PeerEvent::None);
             };
             check_bootstrap(&hello, &self.own).map_err(|error| (node, error))?;
             // Another connection may have reached a later incarnation since this one was dialed.

@@ -1,6 +1,6 @@
 //! Inbound connections on the peer port that have not completed the handshake.
 //!
-//! Each must send one hello, and nothing else, within five seconds. It then becomes a peer
+//! Each must send its hello and its credentials within five seconds. It then becomes a peer
 //! connection of this shard, moves to the shard that the hello names, or is rejected. A hello
 //! with zero shards is an inquiry or a busy notice, which only gets a reply, or a relay request.
 
@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
+use bytes::BytesMut;
+use net::identity::{Acceptor, ClusterIdentity, HandshakeError};
 use net::{HANDSHAKE_TIMEOUT, Hello, NodeVersions, Peers, Refusal, SocketId, Sockets, Tls};
+use raft_core::NodeId;
 
 use crate::telemetry::log_limiter::LogLimiter;
 
@@ -18,6 +21,8 @@ const PENDING_MAX: usize = 256;
 struct PendingHandshake {
     peer: SocketAddr,
     until: Instant,
+    /// Set once the hello is valid.
+    acceptor: Option<Acceptor>,
     /// Set while the connection is moving to another shard.
     leaving: Option<(usize, Hello)>,
 }
@@ -25,6 +30,7 @@ struct PendingHandshake {
 /// The pending inbound handshakes.
 pub(crate) struct Handshakes {
     by_socket: BTreeMap<SocketId, PendingHandshake>,
+    cluster: ClusterIdentity,
     tls: Option<Tls>,
     log_limiter: LogLimiter<IpAddr>,
 }
@@ -41,15 +47,49 @@ pub(crate) enum HandshakeEvent {
     Ours(Hello),
 }
 
-/// Whether the acceptor sends its hello before it closes the connection.
-fn is_explained(refusal: &Refusal) -> bool {
-    matches!(refusal, Refusal::ShardCount { .. })
+/// Checks the hello of a peer connection, an inquiry or a relay request.
+fn validate(hello: &Hello, own: &Hello, peers: &Peers, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    if hello.relay_target().is_some() {
+        return net::relay::validate(hello, own, peers);
+    } else if hello.shards == 0 && hello.cluster_id == own.cluster_id {
+        return Ok(());
+    }
+    net::validate(hello, own, peers).inspect_err(|refusal| {
+        if matches!(refusal, Refusal::ShardCount { .. }) {
+            // With the reply, the dialer finds and logs the same cause.
+            net::encode_hello(&own.answer_to(hello), out);
+        }
+    })
+}
+
+impl PendingHandshake {
+    /// Returns the dialer's hello once it has been accepted.
+    fn advance(
+        &mut self,
+        (own, peers, cluster): (&Hello, &Peers, &ClusterIdentity),
+        speaks_for: impl Fn(NodeId) -> bool,
+        input: &mut BytesMut,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Hello>, HandshakeError> {
+        let acceptor = match &mut self.acceptor {
+            Some(acceptor) => acceptor,
+            None => {
+                let Some(hello) = net::read_hello(input)? else { return Ok(None) };
+                if !speaks_for(hello.node) {
+                    return Err(Refusal::Certificate { node: hello.node }.into());
+                }
+                validate(&hello, own, peers, out)?;
+                self.acceptor.insert(Acceptor::new(cluster.clone(), hello))
+            }
+        };
+        Ok(acceptor.on_bytes(own, input, out)?.then(|| acceptor.hello()))
+    }
 }
 
 impl Handshakes {
     /// Creates an empty set.
-    pub(crate) fn new(tls: Option<Tls>) -> Self {
-        Self { by_socket: BTreeMap::new(), tls, log_limiter: LogLimiter::new() }
+    pub(crate) fn new(cluster: ClusterIdentity, tls: Option<Tls>) -> Self {
+        Self { by_socket: BTreeMap::new(), cluster, tls, log_limiter: LogLimiter::new() }
     }
 
     /// Starts the handshake of an accepted connection.
@@ -68,8 +108,8 @@ impl Handshakes {
                 sockets.close(id, false);
             }
         }
-        self.by_socket
-            .insert(id, PendingHandshake { peer, until: now + HANDSHAKE_TIMEOUT, leaving: None });
+        let until = now + HANDSHAKE_TIMEOUT;
+        self.by_socket.insert(id, PendingHandshake { peer, until, acceptor: None, leaving: None });
     }
 
     /// Logs a rejected handshake, rate-limited per IP address and reason.
@@ -100,58 +140,42 @@ impl Handshakes {
         if pending.leaving.is_some() {
             return HandshakeEvent::None;
         }
-        let Some(input) = sockets.input(id) else {
+        let Some(mut input) = sockets.input(id).map(std::mem::take) else {
             return HandshakeEvent::None;
         };
-        let hello = match net::read_hello(input) {
+        let (local, mut out) = ((own, peers, &self.cluster), Vec::new());
+        let result =
+            pending.advance(local, |node| sockets.speaks_for(id, node), &mut input, &mut out);
+        sockets.input(id).into_iter().for_each(|place| std::mem::swap(place, &mut input));
+        sockets.output(id).into_iter().for_each(|output| output.extend_from_slice(&out));
+        let hello = match result {
             Ok(None) => return HandshakeEvent::None,
-            Ok(Some(hello)) if !sockets.speaks_for(id, hello.node) => {
-                Err(Refusal::Certificate { node: hello.node })
-            }
-            Ok(Some(hello)) if hello.relay_target().is_some() => {
-                net::relay::validate(&hello, own, peers).map(|()| hello)
-            }
-            Ok(Some(hello)) => {
-                if let Some(mut reply) = own.reply_to_inquiry(&hello, versions) {
-                    self.by_socket.remove(&id);
-                    sockets.output(id).into_iter().for_each(|out| out.append(&mut reply));
-                    sockets.close(id, true);
-                    return match hello.is_busy_notice() {
-                        true => HandshakeEvent::Busy(hello),
-                        false => HandshakeEvent::None,
-                    };
-                }
-                net::validate(&hello, own, peers).map(|()| hello).inspect_err(|refusal| {
-                    // With the reply, the dialer finds and logs the same cause.
-                    let output = sockets.output(id).filter(|_| is_explained(refusal));
-                    output
-                        .into_iter()
-                        .for_each(|out| net::encode_hello(&own.answer_to(&hello), out));
-                })
-            }
-            Err(refusal) => Err(refusal),
-        };
-        match hello {
-            // A relay needs the socket without its TLS session, even on this shard.
-            Ok(hello)
-                if hello.shard % own.shards == own.shard && hello.relay_target().is_none() =>
-            {
-                self.by_socket.remove(&id);
-                HandshakeEvent::Ours(hello)
-            }
-            Ok(hello) => {
-                pending.leaving = Some(((hello.shard % own.shards) as usize, hello));
-                sockets.release(id);
-                HandshakeEvent::None
-            }
-            Err(refusal) => {
+            Ok(Some(hello)) => hello,
+            Err(error) => {
                 let from = pending.peer;
                 self.by_socket.remove(&id);
-                sockets.close(id, is_explained(&refusal));
-                self.log_refusal(from, &refusal, now);
-                HandshakeEvent::Refused
+                sockets.close(id, !out.is_empty());
+                if error.is_pending() {
+                    return HandshakeEvent::None;
+                }
+                self.log_refusal(from, &error, now);
+                return HandshakeEvent::Refused;
             }
+        };
+        let shard = hello.shard % own.shards;
+        // A relay needs the socket without its TLS session, even on this shard.
+        if hello.relay_target().is_some() || hello.shards > 0 && shard != own.shard {
+            pending.leaving = Some((shard as usize, hello));
+            sockets.release(id);
+            return HandshakeEvent::None;
         }
+        self.by_socket.remove(&id);
+        let Some(mut reply) = own.reply_to_inquiry(&hello, versions) else {
+            return HandshakeEvent::Ours(hello);
+        };
+        sockets.output(id).into_iter().for_each(|output| output.append(&mut reply));
+        sockets.close(id, true);
+        if hello.is_busy_notice() { HandshakeEvent::Busy(hello) } else { HandshakeEvent::None }
     }
 
     /// Returns the target shard and hello of a connection that was released from the ring.

@@ -16,6 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use multi_raft::PeerShard;
+use net::identity::ClusterIdentity;
 use net::{
     Bulk, FEATURE_BEATS, FEATURE_UNEQUAL_SHARDS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls,
 };
@@ -33,11 +34,11 @@ const LINEAR_SEARCH_MAX: usize = 8;
 /// The peer connections of one shard.
 pub(crate) struct PeerConnections {
     own: Hello,
+    cluster: ClusterIdentity,
     /// The nodes allowed to connect, with the latest incarnation seen of each.
     peers: Peers,
     /// Sorted by node, then by number.
     connections: Vec<PeerConnection>,
-    hello: Vec<u8>,
     outbox: OutboxLimits,
     /// Maximum bytes per peer that the kernel has not accepted. Above it, messages wait in the
     /// outbox, and are dropped once that is full.
@@ -61,7 +62,7 @@ pub(crate) enum PeerEvent {
 
 impl PeerConnections {
     pub(crate) fn new(
-        own: Hello,
+        (own, cluster): (Hello, ClusterIdentity),
         nodes: &[NodeSpec],
         limits: &Limits,
         tls: Option<Tls>,
@@ -79,9 +80,9 @@ impl PeerConnections {
         let unsent_bytes_max = limits.peer_unsent_bytes;
         Self {
             own,
+            cluster,
             peers,
             connections,
-            hello: Vec::new(),
             outbox,
             unsent_bytes_max,
             is_congested: false,
@@ -157,6 +158,10 @@ impl PeerConnections {
     /// Returns this shard's hello.
     pub(crate) fn own(&self) -> &Hello {
         &self.own
+    }
+
+    pub(crate) fn cluster(&self) -> &ClusterIdentity {
+        &self.cluster
     }
 
     /// Returns the nodes allowed to connect.

@@ -7,6 +7,9 @@ use raft_core::NodeId;
 
 use crate::plant::Plant;
 
+/// The incarnations up to the floor that stay listed.
+const OLD_RUNS_MAX: usize = 64;
+
 /// The durable state of rollback detection. The default is that of a directory from a release that
 /// kept none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,7 +18,8 @@ pub struct IncarnationHistory {
     pub(super) is_founding: bool,
     /// Incarnations up to this one are accounted for: they ran here, or no replica relies on them.
     floor: u64,
-    /// The later incarnations that ran on this directory.
+    /// The later incarnations that ran on this directory, and the last few up to the floor. A peer
+    /// that reports one of them shows that it belongs to this cluster.
     own: BTreeSet<u64>,
     peers: BTreeMap<NodeId, u64>,
 }
@@ -80,10 +84,19 @@ impl IncarnationHistory {
         incarnation <= self.floor || self.own.contains(&incarnation)
     }
 
+    /// Whether `incarnation` is known to have run on this directory. The floor is such a run too.
+    pub(super) fn lists(&self, incarnation: u64) -> bool {
+        incarnation == self.floor || self.own.contains(&incarnation)
+    }
+
     /// Accepts every incarnation up to `floor` from now on.
     pub(super) fn raise_floor(&mut self, floor: u64) {
+        // Earlier releases list no run up to the floor.
+        self.own.extend(Some(self.floor).filter(|previous| (1..floor).contains(previous)));
         self.floor = self.floor.max(floor);
-        self.own.retain(|incarnation| *incarnation > floor);
+        if let Some(oldest) = self.own.range(..=self.floor).nth_back(OLD_RUNS_MAX - 1).copied() {
+            self.own.retain(|incarnation| *incarnation >= oldest);
+        }
     }
 
     /// The latest recorded incarnation of `peer`; zero if none.
@@ -164,6 +177,16 @@ mod tests {
         assert_eq!(history.seen(NodeId(2)), 7);
         history.follow_run(20);
         assert_eq!(history.seen(NodeId(2)), 0);
+    }
+
+    #[test]
+    fn the_last_runs_stay_listed_below_the_floor() {
+        let mut history = IncarnationHistory::since(5);
+        history.raise_floor(10);
+        assert!(history.lists(5) && history.lists(10) && !history.lists(7));
+        (11..=100).for_each(|incarnation| history.add(incarnation));
+        history.raise_floor(100);
+        assert!(history.lists(37) && !history.lists(36) && history.includes(36));
     }
 
     #[test]

@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
+use net::Hello;
+use net::identity::RunStatus;
 use raft_core::NodeId;
 
 use super::history::IncarnationHistory;
+use super::wire::{NodeNote, RepairMessage};
 use crate::api::view::NodeSpec;
 use crate::plant::Plant;
 
@@ -152,6 +156,32 @@ impl Incarnations {
         let state = self.state();
         let is_settled = !self.is_rolled_back() || state.shards_left == 0;
         state.is_stored && !state.history.is_founding && is_settled
+    }
+}
+
+impl net::identity::History for Incarnations {
+    fn seen(&self, peer: NodeId) -> u64 {
+        Self::seen(self, peer)
+    }
+
+    fn status(&self, incarnation: u64) -> RunStatus {
+        let history = &self.state().history;
+        match (history.lists(incarnation), history.includes(incarnation)) {
+            (true, _) => RunStatus::Listed,
+            (false, true) => RunStatus::Unlisted,
+            (false, false) => RunStatus::Missing,
+        }
+    }
+
+    fn sends_report(&self, hello: &Hello) -> bool {
+        hello.features & net::FEATURE_REPAIR != 0
+    }
+
+    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
+        messages.iter().find_map(|message| match RepairMessage::decode(message)? {
+            RepairMessage::Node(NodeNote::Seen(incarnation)) => Some(incarnation),
+            _ => None,
+        })
     }
 }
 

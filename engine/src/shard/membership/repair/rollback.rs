@@ -154,6 +154,10 @@ impl<S: Storage> Shard<S> {
             self.raft.advance_to(self.now);
         } else if self.index == 0 && repair.check.founding.is_some_and(|at| at <= self.now) {
             repair.check.founding = Some(next_warning);
+            if awaited.len() == peers.len() {
+                // No peer connects before the cluster has a UUID, and that wait has its own warning.
+                return;
+            }
             tracing::warn!(
                 nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
                 "waiting for these nodes to start: the data directory is new, and only they can \

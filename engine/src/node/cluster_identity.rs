@@ -1,0 +1,74 @@
+//! Connects a node's [`ClusterIdentity`] to its data directory and its view.
+
+use std::io;
+use std::sync::Arc;
+
+use net::identity::{Agent, ClusterIdentity, IdentityState, Settings};
+use net::{Hello, Tls};
+
+use crate::api::config::EngineConfig;
+use crate::api::error::StartError;
+use crate::api::view::NodeView;
+use crate::host::repair::NodeRepair;
+use crate::io::{cluster, identity};
+
+/// Creates the identity that the shards share. `own` is the hello of shard 0.
+pub(super) fn open(
+    config: &EngineConfig,
+    own: Hello,
+    state: IdentityState,
+    repair: &NodeRepair,
+) -> Result<ClusterIdentity, StartError> {
+    let proposal = identity::random_id()
+        .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+    let has_replicas = config.groups.iter().any(|group| group.replicas.contains(&config.node));
+    let settings = Settings::new(own, proposal, cluster::founders(config))
+        .needs_all_founders(repair.is_automatic())
+        .accepts_rollback(repair.accepts_rollback())
+        .has_initial_replicas(has_replicas);
+    Ok(ClusterIdentity::new(settings, state, repair.history()))
+}
+
+/// Starts the thread that finds the cluster UUID. The shards must be running.
+pub(super) fn start_agent(
+    config: Arc<EngineConfig>,
+    (cluster_identity, repairs): (ClusterIdentity, bool),
+    tls: Option<Tls>,
+    view: Arc<NodeView>,
+) -> io::Result<Agent> {
+    let listing = Arc::clone(&view);
+    let addresses = move |node| {
+        let nodes = listing.nodes();
+        let listed = nodes.iter().find(|spec| spec.id == node);
+        listed.map(|spec| listing.addrs_of(node, spec.peer_addr)).unwrap_or_default()
+    };
+    let store = move |state: &IdentityState| {
+        if !state.is_new() {
+            identity::keep_key_groups(&config, true).map_err(io::Error::other)?;
+        }
+        cluster::store(&config.data, state)?;
+        publish(state, &view);
+        Ok(())
+    };
+    let remedy = match repairs {
+        true => {
+            "Only they can confirm that the directory does not replace a lost one. If it does, \
+             start with --join. To create a cluster without them, start once with \
+             on_wal_corruption = \"fail\""
+        }
+        false => "A majority of them is enough. To join a running cluster, start with --join",
+    };
+    Agent::start(cluster_identity, tls, addresses, store, remedy)
+}
+
+/// Shows a durable state in the view.
+pub(super) fn publish(state: &IdentityState, view: &NodeView) {
+    state.uuid().into_iter().for_each(|uuid| view.set_cluster_uuid(uuid));
+    if state.needs_restart() {
+        tracing::error!(
+            "the cluster is running, and was founded with other groups than this node has created \
+             from its configuration. They have no data. Restart the node; it then joins the cluster"
+        );
+        view.shards()[0].failed.set(1);
+    }
+}
