@@ -42,7 +42,8 @@ impl From<io::Error> for BootstrapError {
 /// members in `config` become the voters. `rewrite` may edit each chunk, to remove state specific
 /// to the old group such as member addresses.
 ///
-/// Use a new [`NodeConfig::cluster_id`], or nodes of the old group will be accepted as peers.
+/// Use a new [`NodeConfig::cluster_id`]. Until the new group has its UUID, that is all that keeps
+/// out nodes of the old group that have the same addresses.
 ///
 /// # Errors
 /// [`BootstrapError`] if the directory is in use or the snapshot cannot be copied. Do not start the

@@ -16,7 +16,8 @@ use super::error::StartError;
 pub struct NodeConfig {
     /// This node's ID; must not be zero. Give a node that lost its data a new ID.
     pub node: NodeId,
-    /// Cluster ID. Peers with a different one are rejected. Default: 0.
+    /// Cluster ID. Peers with a different one are rejected, and so are those with another
+    /// [UUID](crate::RaftNode::cluster_uuid). Default: 0.
     pub cluster_id: u128,
     /// Raft group ID, used in the WAL and on the wire. Default: 1.
     pub group: GroupId,

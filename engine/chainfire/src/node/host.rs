@@ -6,6 +6,7 @@
 mod busy;
 mod greeting;
 mod health;
+mod members;
 mod placement;
 mod query;
 mod removal;
@@ -26,6 +27,7 @@ use tokio::time::sleep_until;
 use wal::uring::DriverError;
 use wal::{SnapshotTable, WalStorage};
 
+use super::cluster::{self, Cluster};
 use super::config::NodeConfig;
 use super::error::{StartError, TransferError};
 use super::export::SnapshotExport;
@@ -44,7 +46,7 @@ use super::snapshots::{
     SNAPSHOT_POLL_INTERVAL, SnapshotEvent, SnapshotFile, SnapshotJob, SnapshotSchedule, Snapshots,
 };
 use super::state_files::{StateFiles, Wait};
-use super::state_machine::{StateMachine, query};
+use super::state_machine::StateMachine;
 use super::status::{NodeStatus, StatusPublisher};
 use super::transport::{Inbound, Transport, own_hello};
 use busy::Stalls;
@@ -106,6 +108,7 @@ pub(crate) struct Host<M: StateMachine> {
     /// The configured `host:port` names of members.
     host_names: std::collections::BTreeMap<NodeId, String>,
     identity: Identity,
+    cluster: Cluster,
     incarnations: Incarnations,
     files: StateFiles,
     /// Peers whose greeting has arrived since startup.
@@ -161,14 +164,15 @@ impl<M: StateMachine> Host<M> {
     ) -> Result<(Self, watch::Receiver<NodeStatus>, watch::Receiver<NodeHealth>), StartError> {
         // Validate before writing: the first start binds the directory to this node permanently.
         let (address, _) = (options.listen.unwrap_or(config.address()?), config.core()?);
-        let peers = config.members.iter().map(|(member, address)| (*member, *address));
-        let reported =
-            net::ask_versions(config.cluster_id, config.node, peers, config.tls.as_ref());
-        let listener = super::listen(address).await?;
         let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
+        let (state, survey) = cluster::survey(&config, previous)?;
+        let listener = super::listen(address).await?;
         let mut incarnations = Incarnations::read(&config.data);
-        let latest = reported.incarnation(config.node).max(incarnations.latest());
+        let latest = survey.latest_incarnation().max(incarnations.latest());
         let mut identity = identity::open(&config.data, config.cluster_id, config.node, latest)?;
+        let failed = |error| StartError::Folder { path: config.data.clone(), error };
+        let cluster = Cluster::open(&config, &identity, state).map_err(failed)?;
+        let reported = survey.versions(&state, previous);
         let versions = versions::resume(&config.data, &identity, previous, &reported);
         let Recovered { mut log, snapshot_dir, newest, core, machine } =
             recover(&config, options.on_log_damage, &mut identity, &incarnations, &*make)?;
@@ -180,12 +184,18 @@ impl<M: StateMachine> Host<M> {
             }
             file.record_start(identity.incarnation);
         });
-        started.map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+        started.map_err(failed)?;
+        cluster.set_incarnations(&incarnations);
         let scrub = Scrub::start(log.wal(), snapshot_dir.path(), options.scrub);
         let scrub = scrub.map_err(StartError::Thread)?;
         let stalls = Stalls::start(&config, &own_hello(&identity)).map_err(StartError::Thread)?;
-        let (transport, inbound) =
-            Transport::open(&identity, config.group, config.tls.clone(), listener);
+        let (transport, inbound) = Transport::open(
+            &identity,
+            cluster.identity().clone(),
+            config.group,
+            config.tls.clone(),
+            listener,
+        );
         transport.set_versions(versions);
         for (member, address) in &config.members {
             transport.set_peer_address(*member, *address);
@@ -211,12 +221,13 @@ impl<M: StateMachine> Host<M> {
         let mut snapshot_schedule = SnapshotSchedule::default();
         snapshot_schedule.taken(newest.get(config.group).last.index);
         let now = Instant::now();
-        let host = Self {
+        let mut host = Self {
             config,
             replica,
             io: HostIo { log, transport, snapshots },
             queries: Queries::new(answer, identity.incarnation),
             identity,
+            cluster,
             incarnations,
             files,
             host_names: options.host_names,
@@ -245,6 +256,8 @@ impl<M: StateMachine> Host<M> {
             leaderless_checks: 0,
             is_removed: false,
         };
+        host.refresh_addresses();
+        host.cluster.start_agent(&host.config).map_err(StartError::Thread)?;
         Ok((host, watched, watched_health))
     }
 
@@ -369,6 +382,7 @@ impl<M: StateMachine> Host<M> {
             Inbound::Bulk(from, bulk) => self.io.snapshots.handle_bulk(from, bulk),
             Inbound::Busy(peer) => self.peer_busy(peer),
             Inbound::Reset(peer) => {
+                self.observe_running_cluster();
                 self.publish_peers();
                 self.replica.unreachable(peer);
                 self.io.snapshots.cancel_transfers(peer);
@@ -411,7 +425,8 @@ impl<M: StateMachine> Host<M> {
             }
             Request::Export(reply_tx) => self.export_waiters.push_back(reply_tx),
             Request::SetPeerAddress(node, address) => {
-                self.io.transport.set_peer_address(node, address)
+                self.io.transport.set_peer_address(node, address);
+                self.publish_members();
             }
             Request::Query(to, data, reply_tx) => self.query(to, data, reply_tx),
             Request::Stop if self.stop_deadline.is_some() => {}
@@ -442,27 +457,6 @@ impl<M: StateMachine> Host<M> {
             *status = new;
             !same || changed
         });
-    }
-
-    /// Passes the members' current addresses to the transport.
-    fn refresh_addresses(&mut self) {
-        let ConfState { voters, voters_outgoing, learners, .. } =
-            self.replica.core().conf().clone();
-        let all = voters.into_iter().chain(voters_outgoing).chain(learners);
-        let machine = self.replica.machine();
-        for id in all {
-            let mut names = Vec::from_iter(self.host_names.get(&id).cloned());
-            names.extend(query("host_names", || machine.host_names(id)).unwrap_or_default());
-            names.dedup();
-            self.io.transport.set_peer_names(id, names);
-            // Either address may be stale, so both are tried.
-            let stored = query("address", || machine.address(id)).flatten();
-            let known = [self.config.members.get(&id).copied(), stored];
-            known
-                .into_iter()
-                .flatten()
-                .for_each(|address| self.io.transport.set_peer_address(id, address));
-        }
     }
 }
 

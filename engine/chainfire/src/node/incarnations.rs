@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use net::identity::RunStatus;
 use raft_core::NodeId;
 
 use super::state_files::{StateFiles, Wait};
@@ -100,6 +101,15 @@ impl Incarnations {
     /// Returns whether this directory is older than the incarnation that a peer has `seen`.
     pub(super) fn is_older_than(&self, seen: u64) -> bool {
         self.own.first().is_some_and(|first| *first < seen) && !self.own.contains(&seen)
+    }
+
+    /// Looks up an incarnation that a peer has seen.
+    pub(super) fn status(&self, seen: u64) -> RunStatus {
+        match (self.own.contains(&seen), self.is_older_than(seen)) {
+            (true, _) => RunStatus::Listed,
+            (false, false) => RunStatus::Unlisted,
+            (false, true) => RunStatus::Missing,
+        }
     }
 
     /// Returns the latest incarnation seen of `peer`, or zero.

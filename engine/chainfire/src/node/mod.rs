@@ -1,6 +1,7 @@
 //! [`RaftNode`]: a member of a single Raft group with an async API.
 
 mod bootstrap;
+mod cluster;
 mod config;
 mod error;
 mod export;
@@ -74,6 +75,7 @@ pub struct RaftNode<M: StateMachine> {
     requests: mpsc::Sender<Request<M>>,
     status: watch::Receiver<NodeStatus>,
     health: watch::Receiver<NodeHealth>,
+    cluster: net::identity::ClusterIdentity,
     /// Closes once the node's thread has released its resources.
     exited: watch::Receiver<()>,
 }
@@ -84,6 +86,7 @@ impl<M: StateMachine> Clone for RaftNode<M> {
             requests: self.requests.clone(),
             status: self.status.clone(),
             health: self.health.clone(),
+            cluster: self.cluster.clone(),
             exited: self.exited.clone(),
         }
     }
@@ -143,7 +146,7 @@ impl<M: StateMachine> RaftNode<M> {
                 match Host::open(config, options, Arc::new(make), answer, taken).await {
                     Ok((host, status, health)) => {
                         // If the caller is gone, so are all handles, and `run` returns at once.
-                        let _ = reply_tx.send(Ok((status, health)));
+                        let _ = reply_tx.send(Ok((status, health, host.cluster_identity())));
                         host.run().await;
                     }
                     Err(error) => drop(reply_tx.send(Err(error))),
@@ -155,8 +158,16 @@ impl<M: StateMachine> RaftNode<M> {
         };
         thread::Builder::new().name(name).spawn(run).map_err(StartError::Thread)?;
         let gone = || StartError::Thread(std::io::Error::other("it exited during startup"));
-        let (status, health) = started.await.map_err(|_| gone())??;
-        Ok(Self { requests, status, health, exited })
+        let (status, health, cluster) = started.await.map_err(|_| gone())??;
+        Ok(Self { requests, status, health, cluster, exited })
+    }
+
+    /// Returns the random UUID that tells this group from others with the same cluster ID. It is
+    /// `None` until the members of a new or upgraded group have agreed on it, and then never
+    /// changes.
+    #[must_use]
+    pub fn cluster_uuid(&self) -> Option<u128> {
+        self.cluster.state().uuid()
     }
 
     /// Replicates a command and returns the state machine's reply, once the command is durable on a

@@ -76,6 +76,10 @@ pub fn salvage<M: StateMachine>(
     if let Some((_, _, path, _)) = members.iter().find(|member| member.1.cluster != cluster) {
         return Err(SalvageError::Stranger((*path).clone()));
     }
+    let mut uuids = dirs.iter().filter_map(|path| Some((super::cluster::uuid_of(path)?, path)));
+    if let Some((_, path)) = uuids.next().and_then(|first| uuids.find(|other| other.0 != first.0)) {
+        return Err(SalvageError::Stranger(path.clone()));
+    }
     // Only replay shows how far a directory goes: its log may be corrupt or older than its
     // snapshot.
     let (mut best, mut errors) = (None::<(LogId, M, _)>, Vec::new());

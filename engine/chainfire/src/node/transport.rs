@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use net::health::{FEATURE_HEALTH, Monitor, Segments};
+use net::identity::{ClusterIdentity, FEATURE_IDENTITY};
 use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
@@ -27,7 +28,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use self::handshake::{accept_handshake, connect};
+use self::handshake::{RefusalLog, accept_handshake, connect};
 use super::identity::Identity;
 use super::peer_addresses::PeerAddresses;
 use super::rpc::{Rpc, VERSION};
@@ -103,6 +104,8 @@ impl PeerConnection {
 
 struct Shared {
     own: Hello,
+    cluster: ClusterIdentity,
+    refusals: RefCell<RefusalLog>,
     group: GroupId,
     tls: Option<Tls>,
     peers: RefCell<Peers>,
@@ -123,7 +126,11 @@ pub(crate) fn own_hello(identity: &Identity) -> Hello {
         incarnation: identity.incarnation,
         shard: 0,
         shards: 1,
-        features: FEATURE_SNAPSHOTS | FEATURE_NOTES | FEATURE_VERSIONS | FEATURE_HEALTH,
+        features: FEATURE_SNAPSHOTS
+            | FEATURE_NOTES
+            | FEATURE_VERSIONS
+            | FEATURE_HEALTH
+            | FEATURE_IDENTITY,
         command_version: VERSION,
         key_groups: 0,
     }
@@ -135,6 +142,7 @@ pub(crate) struct Transport(Rc<Shared>);
 impl Transport {
     pub(crate) fn open(
         identity: &Identity,
+        cluster: ClusterIdentity,
         group: GroupId,
         tls: Option<Tls>,
         listener: TcpListener,
@@ -142,6 +150,8 @@ impl Transport {
         let (inbound, inbound_rx) = mpsc::channel(INBOUND_MAX);
         let shared = Rc::new(Shared {
             own: own_hello(identity),
+            cluster,
+            refusals: RefCell::default(),
             group,
             tls,
             peers: RefCell::default(),
@@ -236,6 +246,12 @@ impl Transport {
         connected.map(|conn| (conn.peer, conn.addresses.unresolved())).collect()
     }
 
+    /// Returns the addresses of all peers, as `host:port`.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, Vec<String>> {
+        let connections = self.0.connections.borrow();
+        connections.values().map(|conn| (conn.peer, conn.addresses.unresolved())).collect()
+    }
+
     /// Returns the version that `peer` announced when it last connected, or zero.
     pub(crate) fn version(&self, peer: NodeId) -> u8 {
         self.0.connections.borrow().get(&peer).map_or(0, |conn| conn.version.get())
@@ -328,9 +344,9 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
         let handshake = spawn_local(async move {
             match timeout(HANDSHAKE_TIMEOUT, accept_handshake(&shared, stream)).await {
                 Ok(Ok(None)) => {}
-                Ok(Ok(Some((conn, stream)))) => {
+                Ok(Ok(Some((conn, stream, rest)))) => {
                     spawn_local(async move {
-                        run_connection(&shared, &conn, stream, BytesMut::new()).await;
+                        run_connection(&shared, &conn, stream, rest).await;
                     });
                 }
                 Ok(Err(error)) => tracing::debug!(%error, "inbound peer handshake failed"),

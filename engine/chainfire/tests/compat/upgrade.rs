@@ -129,3 +129,31 @@ async fn acknowledged_writes_are_applied_exactly_once() {
     let writes = acknowledged.len();
     println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
 }
+
+#[test]
+fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
+    let old = release::old_program(Path::new(PROGRAM));
+    let mut nodes = Cluster::prepare(ChainFire, 3, "");
+    let mut programs = [old.as_path(); 3];
+    (0..3).for_each(|place| nodes.boot_with(place, Command::new(&old)));
+    for place in 0..3 {
+        nodes.put(place, "key", "old");
+    }
+    for place in 0..3 {
+        nodes.kill(place);
+        // Only this build writes the file. Without it, the directories look like upgraded ones.
+        let _ = std::fs::remove_file(nodes.data(place).join("CLUSTER"));
+    }
+    (0..3).for_each(|place| nodes.boot_with(place, Command::new(&old)));
+    for (step, place) in [2, 0, 1].into_iter().enumerate() {
+        programs[place] = Path::new(PROGRAM);
+        // The second restart hits a node that may be voting on the UUID.
+        for victim in [place, (place + 1) % 3, place] {
+            nodes.boot_with(victim, Command::new(programs[victim]));
+            test_support::wait::wait_for("the node is up", || nodes.status(victim).is_object());
+        }
+        nodes.put(place, "key", &step.to_string());
+        (0..3).for_each(|place| nodes.assert_value(place, "key", &step.to_string()));
+    }
+    assert_eq!([nodes.uuid(1), nodes.uuid(2)], [nodes.uuid(0), nodes.uuid(0)]);
+}

@@ -115,6 +115,14 @@ impl Cluster {
         self.dir.path().join(format!("node-{}", member + 1))
     }
 
+    /// Waits until a member has stored its cluster UUID, and returns it.
+    pub(crate) fn uuid(&self, member: usize) -> String {
+        wait_for("the member has a UUID", || {
+            let file = fs::read_to_string(self.data(member).join("CLUSTER")).ok()?;
+            file.lines().find_map(|line| line.strip_prefix("uuid ")).map(str::to_owned)
+        })
+    }
+
     /// Writes a member's configuration file. It names no node, and `--data` must override it.
     pub(crate) fn write_config(&self, member: usize) -> PathBuf {
         let Self { name, settings, .. } = self;

@@ -16,6 +16,7 @@ mod etcdctl;
 mod grpc;
 mod health;
 mod hostile;
+mod identity;
 mod library;
 mod members;
 mod mirror;

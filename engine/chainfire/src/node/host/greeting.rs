@@ -74,6 +74,7 @@ impl<M: StateMachine> Host<M> {
         if let Err(error) = self.incarnations.update(&mut self.files, wait, change) {
             tracing::warn!(%error, "failed to update the PEERS file");
         }
+        self.cluster.set_incarnations(&self.incarnations);
     }
 
     /// Makes a lost log known to later starts. Returns `false` if that failed.
@@ -93,9 +94,11 @@ impl<M: StateMachine> Host<M> {
         let deadline = Tick(self.replica.core().now().0 + self.config.request_ticks());
         let (data, identity) = (&self.config.data, &mut self.identity);
         let (incarnations, files) = (&mut self.incarnations, &mut self.files);
+        let cluster = &self.cluster;
         self.replica.check_caught_up(deadline, || {
             let recorded =
                 incarnations.update(files, Wait::UntilDurable, Incarnations::record_caught_up);
+            cluster.set_incarnations(incarnations);
             let recorded = recorded.and_then(|()| identity::mark_caught_up(data, identity));
             if recorded.inspect_err(log_identity_error).is_err() {
                 return false;

@@ -3,13 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use net::identity::{Acceptor, Dialer, HandshakeError};
 use net::relay::FEATURE_RELAYED;
-use net::{
-    FEATURE_REVERSE_DIAL, Hello, Refusal, Session, SessionEvent, Tls, encode_hello, validate,
-};
+use net::{FEATURE_REVERSE_DIAL, Hello, Refusal, Session, Tls, encode_hello, validate};
 use raft_core::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -20,7 +19,34 @@ use crate::node::stream::{PeerStream, handshake_error, tls_error};
 /// The time after which the next address of a peer is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The time for which a refusal is not logged again.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum refusals that are logged within that time.
+const REFUSALS_LOGGED_MAX: usize = 64;
+
+/// The refusals that were logged recently.
+#[derive(Default)]
+pub(super) struct RefusalLog(Vec<(Instant, NodeId, HandshakeError)>);
+
+impl RefusalLog {
+    fn allows(&mut self, peer: NodeId, error: HandshakeError) -> bool {
+        self.0.retain(|(at, ..)| at.elapsed() < REFUSAL_LOG_INTERVAL);
+        let is_repeated = self.0.iter().any(|logged| (logged.1, logged.2) == (peer, error));
+        let is_allowed = !is_repeated && self.0.len() < REFUSALS_LOGGED_MAX;
+        self.0.extend(is_allowed.then(|| (Instant::now(), peer, error)));
+        is_allowed
+    }
+}
+
 impl Shared {
+    /// Logs a failed handshake, and returns it as an error.
+    fn refuse(&self, peer: NodeId, error: HandshakeError) -> io::Error {
+        if !error.is_pending() && self.refusals.borrow_mut().allows(peer, error) {
+            tracing::warn!(%peer, "peer connection rejected: {error}");
+        }
+        io::Error::new(io::ErrorKind::ConnectionRefused, error)
+    }
+
     /// Starts TLS to `peer` on a dialed socket, if it is configured.
     pub(super) fn secure_dial(&self, socket: TcpStream, peer: NodeId) -> io::Result<PeerStream> {
         let secure = self.tls.as_ref().map(|tls| tls.dial(peer)).transpose().map_err(tls_error)?;
@@ -49,27 +75,39 @@ pub(super) async fn handshake(
     let known = shared.peers.borrow().incarnation(conn.peer).unwrap_or(0);
     let reverse = if conn.peer < shared.own.node { FEATURE_REVERSE_DIAL } else { 0 };
     let own = Hello { features: shared.own.features | reverse | relayed, ..shared.own };
-    let mut session = Session::dial(own, conn.peer).not_before(known);
+    let session = Session::dial(own, conn.peer).not_before(known);
     let (mut input, mut output) = (BytesMut::new(), Vec::new());
+    let mut dialer = Dialer::new(shared.cluster.clone(), session, conn.peer, &mut output);
     loop {
-        match session.on_bytes(&mut input, &mut output).map_err(handshake_error)? {
-            SessionEvent::Established(theirs) => {
-                shared.observe(conn, &theirs, is_relayed);
-                return Ok((stream, input));
-            }
-            SessionEvent::Waiting => {
-                stream.write(&mut output)?;
-                stream.read_more(&mut input).await?;
-            }
+        stream.write(&mut output)?;
+        stream.read_more(&mut input).await?;
+        let step = dialer.on_bytes(&mut input, &mut output);
+        if let Some(theirs) = step.map_err(|error| shared.refuse(conn.peer, error))? {
+            shared.observe(conn, &theirs, is_relayed);
+            return Ok((stream, input));
         }
     }
 }
 
-/// Returns `None` for a relay request.
+/// Checks the credentials of the dialer of `theirs`. Returns the input that follows them.
+async fn verify(shared: &Shared, theirs: Hello, stream: &mut PeerStream) -> io::Result<BytesMut> {
+    let mut acceptor = Acceptor::new(shared.cluster.clone(), theirs);
+    let (mut input, mut output) = (BytesMut::new(), Vec::new());
+    loop {
+        let step = acceptor.on_bytes(&shared.own, &mut input, &mut output);
+        stream.write_all(&mut output).await?;
+        if step.map_err(|error| shared.refuse(theirs.node, error))? {
+            return Ok(input);
+        }
+        stream.read_more(&mut input).await?;
+    }
+}
+
+/// Returns the stream with the input that followed the handshake, or `None` for a relay request.
 pub(super) async fn accept_handshake(
     shared: &Shared,
     stream: TcpStream,
-) -> io::Result<Option<(Rc<PeerConnection>, PeerStream)>> {
+) -> io::Result<Option<(Rc<PeerConnection>, PeerStream, BytesMut)>> {
     let secure = shared.tls.as_ref().map(Tls::accept).transpose().map_err(tls_error)?;
     let mut stream = PeerStream::new(stream, secure)?;
     let theirs = stream.read_hello().await?;
@@ -81,7 +119,13 @@ pub(super) async fn accept_handshake(
     if let Some(target) = theirs.relay_target() {
         return relay::serve(shared, &theirs, target, stream).await.map(|()| None);
     }
+    if theirs.shards > 0 || theirs.cluster_id != shared.own.cluster_id {
+        let valid = validate(&theirs, &shared.own, &shared.peers.borrow());
+        valid.map_err(|refusal| shared.refuse(node, refusal.into()))?;
+    }
+    let rest = verify(shared, theirs, &mut stream).await?;
     shared.end_inquiry(&theirs, &mut stream).await?;
+    // Another connection may have reached a later incarnation meanwhile.
     validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
     let conn = shared.connections.borrow().get(&node).cloned();
     let conn = conn.ok_or_else(|| handshake_error(Refusal::UnknownNode { node }))?;
@@ -91,8 +135,10 @@ pub(super) async fn accept_handshake(
         return Err(handshake_error(Refusal::Direction { node }));
     }
     shared.observe(&conn, &theirs, theirs.features & FEATURE_RELAYED != 0);
-    let mut output = Vec::new();
-    encode_hello(&shared.own.answer_to(&theirs), &mut output);
-    stream.write(&mut output)?;
-    Ok(Some((conn, stream)))
+    if !shared.cluster.replies_early(&theirs) {
+        let mut output = Vec::new();
+        encode_hello(&shared.own.answer_to(&theirs), &mut output);
+        stream.write(&mut output)?;
+    }
+    Ok(Some((conn, stream, rest)))
 }

@@ -9,7 +9,8 @@ use crate::node::rpc::Proposal;
 async fn transport(node: u64) -> (Transport, mpsc::Receiver<Inbound>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let identity = Identity { node: NodeId(node), ..Identity::default() };
-    Transport::open(&identity, GroupId(1), None, listener)
+    let identity = Identity { incarnation: 1, ..identity };
+    Transport::open(&identity, crate::node::cluster::founded(&identity), GroupId(1), None, listener)
 }
 
 #[tokio::test]
@@ -61,7 +62,7 @@ async fn peer_that_stops_reading_is_disconnected() {
         one.set_peer_address(NodeId(2), address);
         other.set_peer_address(NodeId(1), address);
         let (stream, _) = listener.accept().await.unwrap();
-        let (_, mut stalled) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
+        let (_, mut stalled, _) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
         stalled.try_flush().unwrap();
         assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
         // An RPC is not sent to a peer whose version predates it.

@@ -1,0 +1,158 @@
+//! Connects the node's [`ClusterIdentity`] to its data directory and its record of incarnations.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::ToSocketAddrs;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use net::Hello;
+use net::identity::{
+    Agent, ClusterIdentity, History, IDENTITY_FILE, IdentityState, RunStatus, Settings, Survey,
+    groups_digest,
+};
+use raft_core::NodeId;
+
+use super::config::NodeConfig;
+use super::error::StartError;
+use super::identity::{self, Identity};
+use super::incarnations::Incarnations;
+use super::rpc::{GREETING_VERSION, Rpc};
+use super::transport::own_hello;
+
+const REMEDY: &str = "A majority of them is enough. To join a running cluster, set `join`";
+
+/// Copies of the event loop's state, for the handshakes and for the thread that polls the peers.
+#[derive(Default)]
+struct Shared {
+    incarnations: Mutex<Incarnations>,
+    /// As `host:port`.
+    addresses: Mutex<BTreeMap<NodeId, Vec<String>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl History for Shared {
+    fn seen(&self, peer: NodeId) -> u64 {
+        lock(&self.incarnations).seen(peer)
+    }
+
+    fn status(&self, incarnation: u64) -> RunStatus {
+        lock(&self.incarnations).status(incarnation)
+    }
+
+    fn sends_report(&self, hello: &Hello) -> bool {
+        hello.command_version >= GREETING_VERSION
+    }
+
+    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
+        let mut stream = BytesMut::from(&messages.concat()[..]);
+        std::iter::from_fn(|| Rpc::decode(&mut stream).ok()?).find_map(|rpc| match rpc {
+            Rpc::Greeting { seen } => Some(seen),
+            _ => None,
+        })
+    }
+}
+
+/// Returns the cluster UUID that a data directory stores, if any.
+pub(super) fn uuid_of(data: &Path) -> Option<u128> {
+    IdentityState::load(data, 0).ok()?.uuid()
+}
+
+/// Reads the state of the data directory, whose last run was `previous`, and asks the members about
+/// their cluster. Blocks for up to about two seconds.
+pub(super) fn survey(
+    config: &NodeConfig,
+    previous: Option<u64>,
+) -> Result<(IdentityState, Survey), StartError> {
+    let stored = previous.map(|previous| IdentityState::load(&config.data, previous)).transpose();
+    let stored = stored.map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+    let group = (config.group, config.members.keys().copied().collect());
+    let groups = (!config.join).then(|| groups_digest(0, [group]));
+    // A new directory has an empty log, so the configuration still names its voters.
+    let is_current =
+        |state: &IdentityState| !state.is_new() || state.joins() || state.groups() == groups;
+    let state = stored.filter(is_current).unwrap_or(IdentityState::empty(groups));
+    let state = if config.members.len() == 1 && !config.join { state.with_data() } else { state };
+    let peers = config.members.iter().map(|(member, address)| (*member, *address));
+    let survey =
+        Survey::take((config.cluster_id, config.node), peers, config.tls.as_ref(), state.is_new());
+    Ok((survey.apply(state, 0), survey))
+}
+
+/// The cluster identity of a running node.
+pub(super) struct Cluster {
+    identity: ClusterIdentity,
+    shared: Arc<Shared>,
+    _agent: Option<Agent>,
+}
+
+impl Cluster {
+    /// Stores `state` if it has changed or is new. Call [`Self::set_incarnations`] next.
+    pub(super) fn open(
+        config: &NodeConfig,
+        identity: &Identity,
+        state: IdentityState,
+    ) -> io::Result<Self> {
+        if state.is_new() || IdentityState::load(&config.data, 0)? != state {
+            store(&config.data, &state.in_run(identity.incarnation))?;
+        }
+        let shared = Arc::new(Shared::default());
+        let founders = config.members.keys().copied().collect();
+        let settings = Settings::new(own_hello(identity), identity::random()?, founders);
+        let identity = ClusterIdentity::new(settings, state, shared.clone());
+        Ok(Self { identity, shared, _agent: None })
+    }
+
+    /// Starts the thread that finds the UUID. Call [`Self::set_members`] first.
+    pub(super) fn start_agent(&mut self, config: &NodeConfig) -> io::Result<()> {
+        let (shared, data) = (Arc::clone(&self.shared), config.data.clone());
+        let addresses = move |node| {
+            let names = lock(&shared.addresses).get(&node).cloned().unwrap_or_default();
+            let resolved = names.iter().filter_map(|name| name.to_socket_addrs().ok()).flatten();
+            Vec::from_iter(std::collections::BTreeSet::from_iter(resolved))
+        };
+        let store = move |state: &IdentityState| store(&data, state);
+        let agent =
+            Agent::start(self.identity.clone(), config.tls.clone(), addresses, store, REMEDY);
+        self._agent = Some(agent?);
+        Ok(())
+    }
+
+    pub(super) fn identity(&self) -> &ClusterIdentity {
+        &self.identity
+    }
+
+    pub(super) fn set_incarnations(&self, incarnations: &Incarnations) {
+        lock(&self.shared.incarnations).clone_from(incarnations);
+    }
+
+    /// Sets the voters, which choose the UUID, and the addresses of all peers.
+    pub(super) fn set_members(
+        &self,
+        voters: Vec<NodeId>,
+        addresses: BTreeMap<NodeId, Vec<String>>,
+    ) {
+        *lock(&self.shared.addresses) = addresses;
+        if self.identity.state().uuid().is_none() {
+            self.identity.set_members(voters);
+        }
+    }
+}
+
+fn store(data: &Path, state: &IdentityState) -> io::Result<()> {
+    identity::write_atomically(data, IDENTITY_FILE, state.encode())
+}
+
+/// Returns the identity of a member of a cluster that has the same UUID in every test.
+#[cfg(test)]
+pub(super) fn founded(identity: &Identity) -> ClusterIdentity {
+    let settings = Settings::new(own_hello(identity), 1, Vec::new());
+    let alone = ClusterIdentity::new(settings, <_>::default(), Arc::new(Shared::default()));
+    alone.set_members([identity.node]);
+    alone.stored(alone.advance(<_>::default()).unwrap(), <_>::default());
+    alone
+}

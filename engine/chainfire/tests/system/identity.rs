@@ -1,0 +1,50 @@
+//! Members of another cluster with the same name, and new members whose configuration would found
+//! one.
+
+use serde_json::json;
+use test_support::wait::wait_for;
+
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, base64};
+
+#[test]
+fn a_member_of_another_cluster_is_refused() {
+    let mut cluster = Cluster::start(ChainFire, 3, "");
+    let mut other = Cluster::start(ChainFire, 3, "");
+    cluster.put(0, "key", "ours");
+    other.put(0, "key", "theirs");
+    other.assert_value(2, "key", "theirs");
+    (0..3).for_each(|member| other.kill(member));
+    cluster.kill(2);
+    other.peers[2] = cluster.peers[2];
+    other.boot(2);
+    let is_refused = |cluster: &Cluster, member| {
+        let log = cluster.log(member);
+        assert!(!log.contains("old copy"), "{log}");
+        log.contains("cluster UUID mismatch")
+    };
+    wait_for("both sides refuse", || is_refused(&cluster, 0) & is_refused(&other, 2));
+    let read = other.call(2, "kv/range", &json!({ "key": base64("key") }));
+    assert!(read.is_err(), "{read:?}");
+    cluster.put(0, "key", "later");
+    other.kill(2);
+    cluster.boot(2);
+    cluster.assert_value(2, "key", "later");
+}
+
+#[test]
+fn new_members_that_outnumber_a_running_cluster_elect_no_leader() {
+    let mut cluster = Cluster::prepare(ChainFire, 3, "");
+    let (peers, clients) = (cluster.peers.split_off(1), cluster.clients.split_off(1));
+    cluster.boot_all();
+    cluster.put(0, "key", "old");
+    cluster.peers.extend(peers);
+    cluster.clients.extend(clients);
+    (1..3).for_each(|member| cluster.boot(member));
+    for member in 1..3 {
+        wait_for("the member is up", || cluster.status(member).is_object());
+    }
+    let put = cluster.try_put(1, "key", "rival");
+    assert!(put.is_err(), "{put:?}");
+    cluster.assert_value(0, "key", "old");
+}
