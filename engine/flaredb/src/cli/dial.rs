@@ -74,6 +74,8 @@ pub struct Dialer {
     tls: Option<NodeTls>,
     /// Set if connections address all databases. It is their number.
     databases: Option<u64>,
+    /// Nodes with another cluster UUID are refused.
+    cluster_uuid: Option<String>,
 }
 
 impl DialOptions {
@@ -110,7 +112,7 @@ impl DialOptions {
         };
         // A user with `nopass` accepts any password.
         let password = password.or_else(|| user.is_some().then(String::new));
-        Ok(Dialer { user, password, tls, databases: None })
+        Ok(Dialer { user, password, tls, databases: None, cluster_uuid: None })
     }
 }
 
@@ -133,12 +135,27 @@ impl Dialer {
         self.databases
     }
 
+    /// Makes later connections refuse nodes of another cluster than that of the node at `addr`,
+    /// unless the dialer already has a cluster. Addresses in the node table may have been reused.
+    pub(super) fn for_cluster_at(self, addr: SocketAddr) -> io::Result<Self> {
+        if self.cluster_uuid.is_some() {
+            return Ok(self);
+        }
+        Ok(Self { cluster_uuid: self.log_in(addr)?.cluster_uuid()?, ..self })
+    }
+
     /// Connects to a node's client port, and authenticates if a password is set.
     ///
     /// # Errors
-    /// Fails if the node is unreachable, uses another protocol or rejects the password.
+    /// Fails if the node is unreachable, uses another protocol, rejects the password or belongs to
+    /// another cluster.
     pub fn dial(&self, addr: SocketAddr) -> io::Result<Dialed> {
         let mut dialed = self.log_in(addr)?;
+        if let Some(ours) = &self.cluster_uuid {
+            if let Some(theirs) = dialed.cluster_uuid()?.filter(|theirs| theirs != ours) {
+                return Err(other_cluster(&theirs, ours));
+            }
+        }
         if self.databases.is_some() {
             if let Reply::Error(text) = dialed.ask(&[STORED_KEYS])? {
                 return Err(refused(&text));
@@ -202,6 +219,13 @@ fn check_protocol(received: &[u8]) -> io::Result<()> {
     }
 }
 
+/// Returns the error for a node whose cluster UUID is `theirs` instead of `ours`.
+pub(super) fn other_cluster(theirs: &str, ours: &str) -> io::Error {
+    io::Error::other(format!(
+        "a node of another cluster has this address: its cluster UUID is {theirs}, not {ours}"
+    ))
+}
+
 fn refused(text: &[u8]) -> io::Error {
     io::Error::other(String::from_utf8_lossy(text).into_owned())
 }
@@ -217,6 +241,13 @@ pub struct Dialed {
 }
 
 impl Dialed {
+    /// Returns the node's cluster UUID, unless it has none or does not tell this user.
+    fn cluster_uuid(&mut self) -> io::Result<Option<String>> {
+        let Reply::Bulk(about) = self.ask(&[b"FLARE.ADMIN", b"ME"])? else { return Ok(None) };
+        let about = String::from_utf8_lossy(&about);
+        Ok(about.split_whitespace().find_map(|word| word.strip_prefix("uuid=")).map(str::to_owned))
+    }
+
     /// Sends a command and waits for its reply, which may be an error reply.
     ///
     /// # Errors
@@ -307,8 +338,13 @@ mod tests {
             stream.read_to_end(&mut heard).unwrap();
             heard.windows(6).any(|part| part == b"secret")
         });
-        let dialer =
-            Dialer { user: None, password: Some("secret".into()), tls: None, databases: None };
+        let dialer = Dialer {
+            user: None,
+            password: Some("secret".into()),
+            tls: None,
+            databases: None,
+            cluster_uuid: None,
+        };
         let dialed = dialer.dial(addr).map_or_else(|error| error.to_string(), |_| "well".into());
         (node.join().unwrap(), dialed)
     }

@@ -306,6 +306,10 @@ fn start(mut config: Config) -> ExitCode {
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(systemd::config_error_code(), &error);
     }
+    if let Err(error) = config.find_cluster() {
+        // The start reports an unreadable file with the right exit code.
+        tracing::debug!(%error, "failed to look for a running cluster");
+    }
     if config.lacks_groups() {
         if let Err(error) = learn_groups(&mut config) {
             return fail(1, &error);

@@ -124,9 +124,10 @@ fn me(call: &mut Call<'_>) -> CommandResult {
     let (node, cluster, shards) = (view.node(), view.cluster_id(), view.shards().len());
     let groups = call.server().slots().groups();
     let peer = view.peer_addr().map(|addr| format!(" peer={addr}")).unwrap_or_default();
+    let uuid = view.cluster_uuid().map(|uuid| format!(" uuid={uuid:032x}")).unwrap_or_default();
     let text = format!(
         "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
-         commands={COMMAND_VERSION}\n"
+         commands={COMMAND_VERSION}{uuid}\n"
     );
     call.reply_bulk(text.as_bytes())
 }

@@ -1,6 +1,8 @@
-//! The initial group count of a node that joins a cluster.
+//! Whether a node joins a running cluster, and the initial group count that it then needs.
 
 use std::io;
+
+use engine::EngineConfig;
 
 use super::{Config, Origin};
 
@@ -11,20 +13,44 @@ impl Config {
         self.join && self.origins.get("groups") == Some(&Origin::Default)
     }
 
-    /// Sets `groups` to the value that another node reports. The data directory stores it when the
-    /// node starts.
+    /// Looks for a running cluster. If a new node finds one, it takes its group count unless that
+    /// is set, and joins unless it is a founder that starts late.
+    pub(crate) fn find_cluster(&mut self) -> io::Result<()> {
+        let mut config = self.with_all_addresses();
+        let mut found = engine::find_cluster(&config)?;
+        if found.key_groups().is_none() && self.values.tls_optional && config.tls.take().is_some() {
+            found = engine::find_cluster(&config)?;
+        }
+        self.join |= found.joins();
+        found.key_groups().filter(|_| self.lacks_groups()).map_or(Ok(()), |it| self.set_groups(it))
+    }
+
+    /// Sets `groups` to the value that another node reports. The data directory stores it once the
+    /// node is part of the cluster.
     pub(crate) fn learn_groups(&mut self) -> io::Result<()> {
-        let (mut config, addresses) = (self.engine(), self.node_addresses());
-        // One entry per address, so that all addresses of a name are tried.
-        let others = addresses.iter().filter(|node| node.id != self.node);
-        config.nodes = others.flat_map(super::addresses::peer_specs).collect();
-        if config.nodes.is_empty() && addresses.len() > 1 {
+        let mut config = self.with_all_addresses();
+        if config.nodes.is_empty() && self.nodes.len() > 1 {
             return Err(io::Error::other("no other node's host name resolves"));
         }
         let groups = engine::ask_key_groups(&config).or_else(|error| {
             let falls_back = self.values.tls_optional && config.tls.take().is_some();
             if falls_back { engine::ask_key_groups(&config) } else { Err(error) }
         })?;
+        self.set_groups(groups)
+    }
+
+    /// Returns the engine's configuration with one entry per address of each other node, so that
+    /// all addresses of a name are tried.
+    fn with_all_addresses(&self) -> EngineConfig {
+        let addresses = self.node_addresses();
+        let others = addresses.iter().filter(|node| node.id != self.node);
+        EngineConfig {
+            nodes: others.flat_map(super::addresses::peer_specs).collect(),
+            ..self.engine()
+        }
+    }
+
+    fn set_groups(&mut self, groups: u32) -> io::Result<()> {
         self.groups = groups as usize;
         self.origins.remove("groups");
         self.check().map_err(io::Error::other)

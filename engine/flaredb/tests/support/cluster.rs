@@ -27,6 +27,7 @@ const FOUNDERS: usize = 3;
 pub(crate) struct Layout {
     pub(crate) cluster_id: String,
     pub(crate) cores: usize,
+    /// Zero leaves the setting out.
     pub(crate) groups: usize,
     pub(crate) replicas: usize,
     /// Small, so that what happens around snapshots happens in tests.
@@ -77,10 +78,13 @@ impl Layout {
         let Self { cluster_id, cores, groups, replicas, snapshot_log_bytes, log_sync, .. } = self;
         let mut text = format!(
             "node = {node}\ncluster = \"{cluster_id}\"\ndata = \"{}\"\ncores = {cores}\n\
-             pin = false\ngroups = {groups}\nreplicas = {replicas}\n\
+             pin = false\nreplicas = {replicas}\n\
              snapshot_log_bytes = {snapshot_log_bytes}\nlog_sync = \"{log_sync}\"\n",
             data.display()
         );
+        if *groups > 0 {
+            text.push_str(&format!("groups = {groups}\n"));
+        }
         if self.clients.iter().any(|client| !client.ip().is_loopback()) {
             text.push_str(&format!("password = \"{PASSWORD}\"\n"));
         }

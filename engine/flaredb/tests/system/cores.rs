@@ -181,10 +181,24 @@ fn founders_that_disagree_about_the_voters_do_not_connect() {
     for node in [1, 2] {
         cluster.process(node).wait_for_output("disagree about the voters");
     }
-    // Equal counts do not undo the placement, also in a directory of the release.
+    // In a directory of the first release, equal counts do not undo the placement.
     cluster.process(2).terminate();
-    std::fs::remove_file(cluster.data(2).join("BOOTSTRAP")).unwrap();
+    for file in ["BOOTSTRAP", "CLUSTER"] {
+        std::fs::remove_file(cluster.data(2).join(file)).unwrap();
+    }
     start(&mut cluster, 2, 1, &args);
     cluster.process(2).wait_for_output("disagree about the voters");
     assert!(!cluster.process(1).output().contains("peer connected"));
+}
+
+#[test]
+fn founders_that_disagreed_form_a_cluster_once_their_settings_are_equal() {
+    let mut cluster = prepare("corrected");
+    let args = ["--replicas", "2"];
+    start(&mut cluster, 1, 1, &args);
+    start(&mut cluster, 2, 2, &args);
+    cluster.process(2).wait_for_output("disagree about the voters");
+    cluster.process(2).terminate();
+    (2..=3).for_each(|node| start(&mut cluster, node, 1, &args));
+    cluster.wait_until_connected();
 }

@@ -23,6 +23,7 @@ mod durability;
 mod health;
 mod hostile;
 mod http;
+mod identity;
 mod inspect;
 mod large_values;
 mod large_writes;

@@ -250,3 +250,41 @@ fn acknowledged_writes_are_applied_exactly_once() {
     let writes: usize = acknowledged.values().map(BTreeSet::len).sum();
     println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
 }
+
+#[test]
+fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
+    let old = release::old_program(Path::new(PROGRAM));
+    let mut cluster = Cluster::prepare("upgrade");
+    (cluster.layout.cores, cluster.layout.segment_bytes) = (2, Some(4 << 20));
+    cluster.program = old.clone();
+    (1..=3).for_each(|node| cluster.start_node(node));
+    cluster.wait_until_connected();
+    for node in 1..=3 {
+        cluster.kill(node);
+        // Only this build writes the file. Without it, the directories look like upgraded ones.
+        let _ = std::fs::remove_file(cluster.data(node).join("CLUSTER"));
+    }
+    cluster.restart_all();
+    let writers = [Writer::start(&cluster, 0, None)];
+    let mut programs = [old.as_path(); 3];
+    for node in [3, 1, 2] {
+        programs[node - 1] = Path::new(PROGRAM);
+        // The second restart hits a node that may be voting on the UUID.
+        for victim in [node, node % 3 + 1, node] {
+            cluster.kill(victim);
+            cluster.program = programs[victim - 1].to_owned();
+            cluster.start_node(victim);
+            wait_for("the node is up", || ask(cluster.client(victim), &["PING"]).is_ok());
+        }
+        cluster.wait_until_connected();
+        wait_for_writes(&writers, KEYS);
+    }
+    crate::identity::assert_one_uuid(&cluster, 1..=3);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for (key, numbers) in writers.into_iter().flat_map(Writer::stop) {
+        let value = client.read(&["GET", &key], TIMEOUT);
+        let applied =
+            BTreeSet::from_iter(value.text().split_whitespace().map(|n| n.parse().unwrap()));
+        assert!(numbers.is_subset(&applied), "{key} lost an acknowledged write");
+    }
+}

@@ -38,8 +38,8 @@ impl AdminSession {
         dialer: Dialer,
         timeout: Duration,
     ) -> Result<Self, AdminError> {
-        let cluster = Cluster::find(at, dialer.clone())?;
-        let me = cluster.who(at)?;
+        let cluster = Cluster::find(at, dialer)?;
+        let (me, dialer) = (cluster.who(at)?, cluster.dialer());
         Ok(Self { cluster, me, timeout, at, dialer })
     }
 

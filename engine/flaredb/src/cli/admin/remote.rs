@@ -139,6 +139,8 @@ impl Cluster {
     /// # Errors
     /// Fails if that node is unreachable or rejects the request.
     pub fn find(at: SocketAddr, dialer: Dialer) -> Result<Self, AskError> {
+        let dialer =
+            dialer.for_cluster_at(at).map_err(|error| AskError::Unreachable { addr: at, error })?;
         let mut first = Remote::new(at, dialer.clone());
         let mut cluster = Self { remotes: BTreeMap::new(), records: BTreeMap::new(), dialer };
         let records = decode(&AdminStep::nodes(), first.ask(&["NODES"])?);
@@ -148,6 +150,11 @@ impl Cluster {
         // Others may know of more.
         cluster.refresh();
         Ok(cluster)
+    }
+
+    /// Returns a dialer that refuses the nodes of other clusters.
+    pub(crate) fn dialer(&self) -> Dialer {
+        self.dialer.clone()
     }
 
     /// Merges the node records of all known nodes. Failures are printed to standard error.

@@ -263,7 +263,8 @@ fn discover(
     connect: &ConnectOptions,
     dialer: Dialer,
 ) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
-    let cluster = Cluster::find(connect.at, dialer.clone())?;
+    let cluster = Cluster::find(connect.at, dialer)?;
+    let dialer = cluster.dialer();
     let groups = usize::try_from(cluster.who(connect.at)?.groups).unwrap_or(0);
     if groups == 0 {
         return Err(BackupError::Groups);

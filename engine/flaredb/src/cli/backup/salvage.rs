@@ -45,7 +45,11 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
         eprintln!("reading {}", dir.display());
         let node = OfflineNode::open(dir)?;
         node.failures().iter().for_each(|error| eprintln!("skipped: {error}"));
-        if let Some(first) = nodes.first().filter(|first| first.cluster() != node.cluster()) {
+        let is_of_other_cluster = |other: &&OfflineNode| {
+            let uuids = other.cluster_uuid().zip(node.cluster_uuid());
+            other.cluster() != node.cluster() || uuids.is_some_and(|(one, other)| one != other)
+        };
+        if let Some(first) = nodes.iter().find(is_of_other_cluster) {
             return Err(BackupError::Strangers(first.path().to_owned(), node.path().to_owned()));
         }
         nodes.push(node);

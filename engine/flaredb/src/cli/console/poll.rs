@@ -11,7 +11,7 @@ use engine::{BlockingStream, NodeTls, Secure, TlsError};
 use serde::de::DeserializeOwned;
 
 use super::ConsoleError;
-use crate::cli::dial::DialOptions;
+use crate::cli::dial::{DialOptions, other_cluster};
 use crate::server::http::cluster::ClusterState;
 use crate::server::http::state::{NodeState, PeerState};
 
@@ -83,6 +83,7 @@ impl Poller {
             asked.into_iter().map(|(addr, asked)| (addr, answer(asked))).collect()
         });
         nodes.splice(..0, known.into_iter().map(|state| (self.nodes[0], Ok(state))));
+        reject_other_clusters(&mut nodes);
         Sample { at: Instant::now(), nodes }
     }
 
@@ -102,6 +103,17 @@ impl Poller {
                 _ => "not a FlareDB HTTP port; the client port is for `flaredb admin`",
             })
         })
+    }
+}
+
+/// Turns the states with another cluster UUID than the first one into errors.
+fn reject_other_clusters(nodes: &mut [(SocketAddr, Result<NodeState, String>)]) {
+    let uuid = |state: &Result<NodeState, String>| state.as_ref().ok()?.cluster_uuid.clone();
+    let Some(ours) = nodes.iter().find_map(|(_, state)| uuid(state)) else { return };
+    for (_, state) in nodes {
+        if let Some(theirs) = uuid(state).filter(|theirs| *theirs != ours) {
+            *state = Err(other_cluster(&theirs, &ours).to_string());
+        }
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) const HOT_KEYS_MAX: usize = 10;
 pub(crate) struct NodeState {
     pub(crate) version: String,
     pub(crate) node: u64,
+    /// In hexadecimal; `None` until a new or upgraded cluster has one.
+    pub(crate) cluster_uuid: Option<String>,
     pub(crate) zone: Option<String>,
     pub(crate) uptime_seconds: u64,
     /// One durable write to the data folder, measured at the start.
@@ -214,6 +216,7 @@ impl NodeState {
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: view.node().0,
+            cluster_uuid: view.cluster_uuid().map(|uuid| format!("{uuid:032x}")),
             zone: server.exchange().zone.get().cloned(),
             hot_keys: sample.top(COMMANDS, HOT_KEYS_MAX).into_iter().map(hot_key).collect(),
             uptime_seconds: view.uptime().as_secs(),
