@@ -26,6 +26,7 @@ use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
 use crate::stalls::Stalls;
+use crate::strangers::Strangers;
 use crate::trace::Trace;
 use crate::turn::Effect;
 use crate::workload::Client;
@@ -74,6 +75,7 @@ pub(crate) struct Cluster {
     pub(crate) beyond: Option<Beyond>,
     pub(crate) new_disk: Option<NewDisk>,
     pub(crate) repair: Repair,
+    pub(crate) strangers: Option<Strangers>,
     pub(crate) stalls: Option<Stalls>,
     pub(crate) degraded: Option<Degraded>,
     pub(crate) machine_faults: Option<MachineFaults>,
@@ -113,6 +115,7 @@ impl Cluster {
         }
         let degraded = Degraded::new(scenario, &mut plan, &mut rng);
         let repair = Repair::new(scenario, &mut plan, &mut rng);
+        let strangers = Strangers::new(scenario, &plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
         let stalls = Stalls::new(scenario, &mut plan, &mut rng);
@@ -173,6 +176,7 @@ impl Cluster {
             beyond: options.beyond.then(Beyond::default),
             new_disk: None,
             repair,
+            strangers,
             stalls,
             degraded,
             machine_faults,
@@ -188,6 +192,7 @@ impl Cluster {
 
     /// Lets everything happen, to the end or to the first broken law.
     pub(crate) fn run(&mut self) {
+        self.start_strangers();
         for node in 0..self.plan.nodes {
             self.queue.push(0, Event::Start { node });
         }
@@ -267,6 +272,8 @@ impl Cluster {
             host.inputs.push(input);
             let at = self.now + self.rng.between(1_000, 60_000);
             self.wake(place, at);
+        } else if self.is_occupied(place) {
+            self.give_stranger(place, input);
         }
     }
 

@@ -25,6 +25,7 @@ impl Cluster {
                 broken.push(format!("Recovery: group {group} served no request after healing"));
             }
         }
+        broken.extend(self.without_uuid());
         broken.extend(self.disagreements());
         broken.extend(self.unwanted());
         broken.extend(self.check_node_tables().err());

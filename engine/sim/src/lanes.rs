@@ -1,16 +1,16 @@
 //! Peer connections: the real handshake, outbox, inbox and backoff over the simulated network. As
 //! in production, the node with the lower ID dials.
 
+mod handshake;
 mod paths;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::{
-    Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, Outbox, OutboxLimits, Peers, Session,
-    SessionEvent,
-};
+use net::identity::ClusterIdentity;
+use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, Outbox, OutboxLimits, Peers, Session};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
+use self::handshake::{Inbound, Outbound};
 use crate::network::{Network, Side};
 use crate::queue::Queue;
 use crate::{NANOS_PER_MS, Nanos};
@@ -40,7 +40,7 @@ impl Wire<'_> {
 enum State {
     Down { again: Option<Nanos> },
     Dialing { conn: u64, until: Nanos },
-    Greeting { conn: u64, session: Box<Session>, input: BytesMut, until: Nanos },
+    Greeting { conn: u64, session: Box<Outbound>, input: BytesMut, until: Nanos },
     Up { conn: u64, side: Side },
 }
 
@@ -69,7 +69,8 @@ pub(crate) struct Lanes {
     own: Hello,
     peers: Peers,
     lanes: Vec<Lane>,
-    strangers: Vec<(u64, BytesMut)>,
+    identity: Option<ClusterIdentity>,
+    inbound: Vec<Inbound>,
     /// The established connections that a peer's new shard count has replaced.
     replaced: Vec<PeerShard>,
     /// The nodes whose hello has arrived.
@@ -143,7 +144,8 @@ impl Lanes {
             own,
             peers: Peers::new(others.clone()),
             lanes: others.map(first).collect(),
-            strangers: Vec::new(),
+            identity: None,
+            inbound: Vec::new(),
             replaced: Vec::new(),
             met: Vec::new(),
             keeps_counts: false,
@@ -374,18 +376,12 @@ impl Lanes {
         let Some(lane) = self.lanes.iter_mut().find(dialing) else { return };
         let known = self.peers.incarnation(lane.peer.node()).unwrap_or(0);
         let own = Hello { shard: lane.number, ..self.own };
-        let mut session = Box::new(Session::dial(own, lane.peer.node()).not_before(known));
-        let mut hello = Vec::new();
-        // Without input a dialling session has nothing to refuse: it writes its hello.
-        let _ = session.on_bytes(&mut BytesMut::new(), &mut hello);
+        let (peer, mut hello) = (lane.peer.node(), Vec::new());
+        let session = Session::dial(own, peer).not_before(known);
+        let session = Box::new(Outbound::new(self.identity.as_ref(), session, peer, &mut hello));
         wire.send(conn, 0, &hello);
         let until = now + HANDSHAKE_TIMEOUT.as_nanos() as u64;
         lane.state = State::Greeting { conn, session, input: BytesMut::new(), until };
-    }
-
-    /// Somebody dialled.
-    pub(crate) fn knocked(&mut self, conn: u64) {
-        self.strangers.push((conn, BytesMut::new()));
     }
 
     /// Bytes came in. The peer whose messages can be taken, and whether its lane just came up.
@@ -396,9 +392,8 @@ impl Lanes {
         now: Nanos,
         wire: &mut Wire<'_>,
     ) -> Option<(PeerShard, bool)> {
-        if let Some(place) = self.strangers.iter().position(|(c, _)| *c == conn) {
-            self.strangers[place].1.extend_from_slice(bytes);
-            return self.greeted(place, now, wire).map(|peer| (peer, true));
+        if let Some(place) = self.inbound.iter().position(|inbound| inbound.conn == conn) {
+            return self.accept(place, bytes, now, wire).map(|peer| (peer, true));
         }
         let own = self.own.node;
         let mut lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
@@ -409,12 +404,17 @@ impl Lanes {
             // A hello may come in pieces.
             before.extend_from_slice(&input);
             input = std::mem::take(before);
-            match session.on_bytes(&mut input, &mut Vec::new()) {
-                Ok(SessionEvent::Waiting) => {
+            let mut out = Vec::new();
+            let step = session.on_bytes(&mut input, &mut out);
+            if !out.is_empty() {
+                wire.send(conn, 0, &out);
+            }
+            match step {
+                Ok(None) => {
                     *before = input;
                     return None;
                 }
-                Ok(SessionEvent::Established(hello)) => {
+                Ok(Some(hello)) => {
                     lane = self.establish(&hello, (conn, 0), now, wire)?;
                     came_up = true;
                 }
@@ -427,27 +427,6 @@ impl Lanes {
         }
         lane.inbox.feed_from(&mut input);
         Some((lane.peer, came_up))
-    }
-
-    /// A stranger may have said hello.
-    fn greeted(&mut self, place: usize, now: Nanos, wire: &mut Wire<'_>) -> Option<PeerShard> {
-        let (conn, own) = (self.strangers[place].0, self.own);
-        let hello = match net::read_hello(&mut self.strangers[place].1) {
-            Ok(None) => return None,
-            Ok(Some(hello)) => net::validate(&hello, &own, &self.peers).ok().map(|()| hello),
-            Err(_) => None,
-        };
-        self.strangers.remove(place);
-        // The network chose this shard when the peer dialed, possibly before a change of the count.
-        let Some(hello) = hello.filter(|hello| hello.shard % own.shards == own.shard) else {
-            wire.close(conn, 1);
-            return None;
-        };
-        let peer = self.establish(&hello, (conn, 1), now, wire)?.peer;
-        let mut answer = Vec::new();
-        net::encode_hello(&own.answer_to(&hello), &mut answer);
-        wire.send(conn, 1, &answer);
-        Some(peer)
     }
 
     /// The next message that came in on a lane.
@@ -463,7 +442,7 @@ impl Lanes {
 
     /// A connection has ended. The peer, if its lane was up.
     pub(crate) fn closed(&mut self, conn: u64, now: Nanos) -> Option<PeerShard> {
-        self.strangers.retain(|(c, _)| *c != conn);
+        self.inbound.retain(|inbound| inbound.conn != conn);
         let own = self.own.node;
         let lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
         let was_up = matches!(lane.state, State::Up { .. });

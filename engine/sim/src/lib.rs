@@ -60,6 +60,7 @@ mod rng;
 mod scenario;
 mod snapshots;
 mod stalls;
+mod strangers;
 mod trace;
 mod turn;
 mod visits;
@@ -83,6 +84,7 @@ pub use reshard::{
 pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 pub use scenario::{Scenario, ScenarioReport};
 pub use stalls::StallPlant;
+pub use strangers::{StrangerCounts, StrangerPlant};
 
 /// Virtual time, in nanoseconds since the start of the run.
 pub type Nanos = u64;
@@ -101,6 +103,7 @@ pub const INVARIANTS: &[(&str, &[&str])] = &[
     ("With --autopilot", reshard::AUTOPILOT_INVARIANTS),
     ("With --cores", cores::INVARIANTS),
     ("With --repair", repair::INVARIANTS),
+    ("With --strangers", strangers::INVARIANTS),
     ("With --stalls", stalls::INVARIANTS),
     ("With --degraded", degraded::INVARIANTS),
     ("With --machine-faults", machine_faults::INVARIANTS),

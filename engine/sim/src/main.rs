@@ -98,6 +98,9 @@ struct One {
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     repair: bool,
+    /// Let nodes of another cluster take over addresses, also during a first start or an upgrade.
+    #[arg(long)]
+    strangers: bool,
     /// Run the autopilot under Redis clients, with one node down for a long time.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
     autopilot: bool,
@@ -142,6 +145,7 @@ impl One {
         scenario.autopilot = self.autopilot;
         scenario.scripts = self.scripts;
         scenario.short_turns = self.short_turns;
+        scenario.strangers = self.strangers;
         scenario.stalls = self.stalls;
         scenario.degraded = self.degraded;
         scenario.on_disk = self.on_disk;
@@ -198,6 +202,9 @@ struct Many {
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging"])]
     repair: bool,
+    /// Let nodes of another cluster take over addresses, also during a first start or an upgrade.
+    #[arg(long)]
+    strangers: bool,
     /// Run the autopilot under Redis clients, with one node down for a long time.
     #[arg(long, conflicts_with_all = ["messaging"])]
     autopilot: bool,

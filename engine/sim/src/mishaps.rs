@@ -223,6 +223,7 @@ impl Cluster {
     pub(crate) fn heal(&mut self) {
         self.healed = Some(self.now);
         self.trace.note(self.now, &[7], || "everything heals".to_owned());
+        self.heal_strangers();
         let never_again = self.plant == Some(Plant::NeverRedial);
         for node in 0..self.plan.nodes {
             self.mend(Ending::Disk { node });

@@ -12,6 +12,7 @@ use crate::network::Side;
 use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
 use crate::stalls::StallEvent;
+use crate::strangers::StrangerEvent;
 use crate::workload::Action;
 
 /// Something that happens.
@@ -77,6 +78,8 @@ pub(crate) enum Event {
     NewDisk { node: usize },
     /// An event of the repair scenario.
     Repair(RepairEvent),
+    /// An event of the stranger scenario.
+    Stranger(StrangerEvent),
     /// An event of the stall scenario.
     Stall(StallEvent),
     /// The lasting fault of a run begins.

@@ -49,6 +49,10 @@ pub struct RepairCounts {
 /// The parts of a node's data directory and process that its shards share.
 #[derive(Default)]
 struct NodeState {
+    /// The contents of the `CLUSTER` file.
+    cluster_file: Option<String>,
+    /// The latest run began on an empty directory.
+    is_first_run: bool,
     /// The contents of the `INCARNATIONS` file.
     file: Arc<Mutex<Option<String>>>,
     incarnation: u64,
@@ -62,6 +66,7 @@ struct Backup {
     node: usize,
     incarnation: u64,
     file: Option<String>,
+    cluster_file: Option<String>,
     shards: Vec<(Disk, Shelf)>,
 }
 
@@ -69,6 +74,8 @@ struct Backup {
 #[derive(Default)]
 pub(crate) struct Repair {
     is_enabled: bool,
+    /// Without it, the nodes only record incarnations, and no disk is lost.
+    is_automatic: bool,
     plant: Option<RepairPlant>,
     /// The run ends with the loss of a majority.
     loses_majority: bool,
@@ -89,9 +96,14 @@ impl Repair {
         self.is_enabled
     }
 
+    pub(crate) fn loses_disks(&self) -> bool {
+        self.is_automatic
+    }
+
     /// Returns the state for `scenario`, and adapts `plan` if the scenario includes repair.
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Self {
-        if !scenario.repair && scenario.repair_plant.is_none() {
+        let is_wanted = scenario.repair || scenario.repair_plant.is_some();
+        if !is_wanted && !scenario.has_strangers() {
             return Self::default();
         }
         // The resharding workload has its own sizes, and ends only when every group serves.
@@ -112,6 +124,7 @@ impl Repair {
         plan.groups = plan.groups.min(3);
         Self {
             is_enabled: true,
+            is_automatic: is_wanted || rng.one_in(2),
             plant: scenario.repair_plant,
             loses_majority: is_alone && plan.wish_ms.is_none() && rng.one_in(3),
             nodes: (0..plan.nodes).map(|_| NodeState::default()).collect(),

@@ -73,6 +73,10 @@ pub struct Scenario {
     pub degraded_plant: Option<crate::DegradedPlant>,
     /// In the resharding workload, make log entries so small that most writes are staged.
     pub staging: bool,
+    /// Let nodes of another cluster take over addresses, and upgrade the cluster in some runs.
+    pub strangers: bool,
+    /// The bug to plant in the use of the cluster identity, if any. Implies `strangers`.
+    pub stranger_plant: Option<crate::StrangerPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -91,6 +95,8 @@ pub struct ScenarioReport {
     pub transactions: TransactionCounts,
     /// The statistics of repair; all zero without it.
     pub repair: crate::RepairCounts,
+    /// The statistics of the stranger scenario; all zero without it.
+    pub strangers: crate::StrangerCounts,
     /// The statistics of the collection workload; all zero without it.
     pub collections: crate::CollectionCounts,
 }
@@ -192,6 +198,10 @@ impl Scenario {
         self.machine_faults || self.disk_plant.is_some_and(crate::DiskPlant::needs_machine_faults)
     }
 
+    pub(crate) fn has_strangers(self) -> bool {
+        self.strangers || self.stranger_plant.is_some()
+    }
+
     pub(crate) fn has_scripts(self) -> bool {
         self.scripts || self.script_plant.is_some()
     }
@@ -240,9 +250,19 @@ impl Scenario {
         let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
         let transactions = cluster.reshard.transaction_counts();
         let repair = cluster.repair.counts;
+        let strangers = cluster.strangers.as_ref().map(|it| it.counts).unwrap_or_default();
         let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
         let (collections, report) = (cluster.reshard.collection_counts(), cluster.report());
-        ScenarioReport { cores, messaging, reshard, transactions, repair, collections, report }
+        ScenarioReport {
+            cores,
+            messaging,
+            reshard,
+            transactions,
+            repair,
+            strangers,
+            collections,
+            report,
+        }
     }
 
     /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.

@@ -205,6 +205,7 @@ impl Cluster {
             return;
         };
         if came_up {
+            self.check_connection(own.0 as usize - 1, conn);
             for former in host.lanes.take_replaced() {
                 host.lane_down(former);
             }

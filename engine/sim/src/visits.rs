@@ -65,6 +65,7 @@ impl Cluster {
             Event::Lag => self.fall_behind(),
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
+            Event::Stranger(event) => self.stranger_event(event),
             Event::Stall(event) => self.stall_event(event),
             Event::MachineFaults => self.advance_machine_faults(),
             Event::LastingFault => self.begin_lasting_fault(),
@@ -97,11 +98,16 @@ impl Cluster {
         self.turn(place);
     }
 
+    /// Whether a process has the address of the node at `place`.
+    fn listens(&self, place: usize) -> bool {
+        self.nodes[place].host.is_some() || self.is_occupied(place)
+    }
+
     fn knock(&mut self, conn: u64) {
         let Some((nodes, via)) = self.network.conns.get(&conn).map(|c| (c.nodes, c.via)) else {
             return;
         };
-        if via.into_iter().chain([nodes[1]]).all(|place| self.nodes[place].host.is_some()) {
+        if via.is_none_or(|place| self.nodes[place].host.is_some()) && self.listens(nodes[1]) {
             self.network.accepted(self.now, conn, &mut self.queue);
             self.give(nodes[1], Input::Knock { conn });
         } else {
@@ -111,7 +117,7 @@ impl Cluster {
 
     fn probe(&mut self, conn: u64) {
         let Some(nodes) = self.network.conns.get(&conn).map(|c| c.nodes) else { return };
-        let runs = self.nodes[nodes[1]].host.is_some();
+        let runs = self.listens(nodes[1]);
         self.network.probe(self.now, conn, runs, &mut self.queue);
     }
 
@@ -120,7 +126,7 @@ impl Cluster {
         let place = nodes[side];
         if self.network.is_open(conn, side) {
             self.give(place, input);
-        } else if self.nodes[place].host.is_some() {
+        } else if self.listens(place) {
             // A machine that came back knows nothing of this connection and says so.
             self.network.close(self.now, conn, side, false, &mut self.queue);
         }
@@ -196,7 +202,7 @@ impl Cluster {
 
     /// A node starts, all its shards or none.
     fn start(&mut self, node: usize) {
-        if self.nodes[node].host.is_some() || self.waits_for_disk(node) {
+        if self.listens(node) || self.waits_for_disk(node) {
             return;
         }
         self.trace.note(self.now, &[2, node as u64], || format!("node {} starts", node + 1));
@@ -240,6 +246,7 @@ impl Cluster {
         }
         self.hold(law);
         self.enable_repair(place);
+        self.enable_identity(place);
         self.limit_slices(place);
         Ok(())
     }

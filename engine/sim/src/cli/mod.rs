@@ -31,6 +31,7 @@ pub(crate) enum Bug {
     Stall(StallPlant),
     Disk(DiskPlant),
     Degraded(DegradedPlant),
+    Stranger(sim::StrangerPlant),
 }
 
 impl Bug {
@@ -49,6 +50,7 @@ impl Bug {
             Self::Stall(_) => StallPlant::SEEDS,
             Self::Disk(_) => DiskPlant::SEEDS,
             Self::Degraded(_) => DegradedPlant::SEEDS,
+            Self::Stranger(_) => sim::StrangerPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
@@ -71,6 +73,7 @@ impl Bug {
             | Self::Stall(_)
             | Self::Disk(_)
             | Self::Degraded(_)
+            | Self::Stranger(_)
             | Self::Autopilot(_) => false,
         }
     }
@@ -96,7 +99,8 @@ impl ValueEnum for Bug {
             let disks = DiskPlant::value_variants().iter().copied().map(Bug::Disk);
             let all = all.chain(autopilot).chain(collections.map(Bug::Collection));
             let degraded = DegradedPlant::value_variants().iter().copied().map(Bug::Degraded);
-            all.chain(stalls).chain(disks).chain(degraded).collect()
+            let strangers = sim::StrangerPlant::value_variants().iter().copied().map(Bug::Stranger);
+            all.chain(stalls).chain(disks).chain(degraded).chain(strangers).collect()
         });
         &ALL
     }
@@ -112,6 +116,7 @@ impl ValueEnum for Bug {
             Self::Stall(plant) => plant.to_possible_value(),
             Self::Disk(plant) => plant.to_possible_value(),
             Self::Degraded(plant) => plant.to_possible_value(),
+            Self::Stranger(plant) => plant.to_possible_value(),
             Self::Cut(plant) => plant.to_possible_value(),
             Self::Transaction(plant) => plant.to_possible_value(),
             Self::Script(plant) => plant.to_possible_value(),
@@ -150,6 +155,7 @@ pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
         }
         Some(Bug::Disk(plant)) => scenario.disk_plant = Some(plant),
         Some(Bug::Degraded(plant)) => scenario.degraded_plant = Some(plant),
+        Some(Bug::Stranger(plant)) => scenario.stranger_plant = Some(plant),
         Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
         Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
         Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),

@@ -54,6 +54,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     sound.collections = matches!(plant, Bug::Collection(_));
     sound.autopilot = matches!(plant, Bug::Autopilot(_));
     sound.degraded = matches!(plant, Bug::Degraded(_));
+    sound.strangers = matches!(plant, Bug::Stranger(_));
     sound.stalls = matches!(plant, Bug::Stall(_));
     sound.on_disk = matches!(plant, Bug::Disk(_));
     sound.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());

@@ -38,6 +38,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let plant = plant.or(scenario.autopilot_plant.map(name));
     let plant = plant.or(scenario.collection_plant.map(name));
     let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
+    let plant = plant.or(scenario.stranger_plant.map(name));
     let plant = plant.or(scenario.script_plant.map(name)).or(scenario.disk_plant.map(name));
     let plant = plant.or(scenario.stall_plant.map(name)).or(scenario.cores_plant.map(name));
     let how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default() + &flags(scenario);
@@ -52,6 +53,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
 /// Returns the flags that select a scenario, except `--plant`, each after a space.
 pub(super) fn flags(scenario: Scenario) -> String {
     let (given, mut how) = (scenario.options, String::new());
+    how += if scenario.strangers { " --strangers" } else { "" };
     how += if scenario.repair { " --repair" } else { "" };
     how += if scenario.messaging { " --messaging" } else { "" };
     how += if scenario.reshard { " --reshard" } else { "" };

@@ -28,7 +28,8 @@ pub(crate) fn one(one: &One) -> ExitCode {
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
-    if beyond && (many.repair || many.combined || matches!(many.plant, Some(Bug::Repair(_)))) {
+    let repairs = many.repair || many.combined || many.strangers;
+    if beyond && (repairs || matches!(many.plant, Some(Bug::Repair(_)))) {
         eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
         return ExitCode::from(2);
     }
@@ -48,6 +49,7 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     scenario.autopilot = many.autopilot;
     scenario.scripts = many.scripts;
     scenario.short_turns = many.short_turns;
+    scenario.strangers = many.strangers;
     scenario.stalls = many.stalls;
     scenario.degraded = many.degraded;
     scenario.on_disk = many.on_disk;

@@ -36,6 +36,8 @@ pub(super) struct Total {
     collections: sim::CollectionCounts,
     /// Corrupted shards, emptied directories, rolled-back directories and lost majorities.
     losses: [u64; 4],
+    /// Strangers, those at a first start, those during an upgrade, and their connections.
+    strangers: [u64; 4],
     /// For each feature, how often it took effect, and in how many runs.
     features: BTreeMap<&'static str, (u64, u64)>,
     runs_with_all_features: u64,
@@ -52,6 +54,10 @@ impl Total {
         let RepairCounts { corrupted, emptied, rolled_back, majorities, .. } = ran.repair;
         let losses = [corrupted, emptied, rolled_back, majorities];
         self.losses.iter_mut().zip(losses).for_each(|(sum, count)| *sum += count);
+        let sim::StrangerCounts { arrived, at_first_start, during_upgrade, connections, .. } =
+            ran.strangers;
+        let strangers = [arrived, at_first_start, during_upgrade, connections];
+        self.strangers.iter_mut().zip(strangers).for_each(|(sum, count)| *sum += count);
         for (feature, count) in ran.features().filter(|(_, count)| *count > 0) {
             let (sum, runs) = self.features.entry(feature).or_default();
             (*sum, *runs) = (*sum + count, *runs + 1);
@@ -115,6 +121,11 @@ impl fmt::Display for Total {
             let [corrupted, emptied, rolled_back, majorities] = self.losses;
             write!(f, "lost disks  {corrupted} corrupted, {emptied} emptied, ")?;
             writeln!(f, "{rolled_back} rolled back, {majorities} majorities")?;
+        }
+        if self.strangers != [0; 4] {
+            let [arrived, at_first_start, during_upgrade, connections] = self.strangers;
+            write!(f, "strangers   {arrived} arrived, {at_first_start} at a first start, ")?;
+            writeln!(f, "{during_upgrade} during an upgrade, {connections} connections")?;
         }
         for (feature, (count, runs)) in &self.features {
             writeln!(f, "exercised   {count} {feature} in {runs} runs")?;

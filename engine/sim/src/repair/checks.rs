@@ -104,7 +104,7 @@ impl Cluster {
     /// of the nodes or because the operator has made it small.
     pub(crate) fn must_recover(&self, group: GroupId) -> bool {
         let may_lose_quorum = self.repair.counts.majorities > 0 || self.plan.wish_ms.is_some();
-        if !self.repair.is_enabled || !may_lose_quorum {
+        if !self.repair.is_automatic || !may_lose_quorum {
             return true;
         }
         let has_quorum = |voters: &[NodeId]| {

@@ -7,7 +7,7 @@ use multi_raft::PeerShard;
 use net::Bulk;
 use raft_core::NodeId;
 
-use super::NodeState;
+use super::{NodeState, Repair};
 use crate::cluster::Cluster;
 use crate::node::Host;
 use crate::oracle::Note;
@@ -22,16 +22,42 @@ impl NodeState {
     }
 
     /// Starts a run whose incarnation comes from the clock.
-    fn begin_run(&mut self, now: u64, shards: usize) {
+    fn begin_run(&mut self, now: u64, shards: usize, is_automatic: bool) {
         self.incarnation = now.max(self.incarnation + 1);
         let stored = self.read_file().and_then(|text| IncarnationHistory::decode(text.as_bytes()));
-        let mut history = stored.unwrap_or_else(IncarnationHistory::founding);
+        self.is_first_run = stored.is_none();
+        let mut history = stored.unwrap_or_else(|| match is_automatic {
+            true => IncarnationHistory::founding(),
+            false => IncarnationHistory::since(self.incarnation),
+        });
         history.add(self.incarnation);
         let file = Arc::clone(&self.file);
         let store = move |text| *file.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
         store(history.encode());
         let running = Incarnations::new(self.incarnation, (history, true), shards, store);
         self.running = Some(Arc::new(running));
+    }
+}
+
+/// The latest run of a node, for its cluster identity.
+pub(crate) struct Run<'a> {
+    pub(crate) incarnation: u64,
+    pub(crate) is_first: bool,
+    pub(crate) is_automatic: bool,
+    pub(crate) history: Arc<dyn net::identity::History>,
+    pub(crate) cluster_file: &'a mut Option<String>,
+}
+
+impl Repair {
+    pub(crate) fn run_of(&mut self, node: usize) -> Option<Run<'_>> {
+        let state = self.nodes.get_mut(node)?;
+        Some(Run {
+            incarnation: state.incarnation,
+            is_first: state.is_first_run,
+            is_automatic: self.is_automatic,
+            history: state.running.clone()?,
+            cluster_file: &mut state.cluster_file,
+        })
     }
 }
 
@@ -52,10 +78,10 @@ impl Cluster {
         let shard = &mut self.nodes[place];
         let Some(state) = self.repair.nodes.get_mut(shard.node) else { return };
         if shard.shard == 0 {
-            state.begin_run(self.now, self.plan.shards_of(place));
+            state.begin_run(self.now, self.plan.shards_of(place), self.repair.is_automatic);
         }
         let (Some(host), Some(running)) = (&mut shard.host, &state.running) else { return };
-        host.shard.enable_repair(Arc::clone(running), true);
+        host.shard.enable_repair(Arc::clone(running), self.repair.is_automatic);
         let is_here = |group| self.plan.place_of(shard.node, group) == place;
         self.repair.tainted.retain(|(node, group)| {
             *node != shard.node || !is_here(*group) || host.shard.machine(*group).is_some()

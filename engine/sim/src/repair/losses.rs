@@ -31,7 +31,7 @@ pub(crate) enum RepairEvent {
 
 impl Cluster {
     pub(crate) fn start_repair(&mut self) {
-        if self.repair.is_enabled {
+        if self.repair.is_automatic {
             self.repair_after(1500, RepairEvent::Plan);
         }
     }
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Whether every node has been told of every other node, and of a run after the backup.
-    fn is_witnessed(&self) -> bool {
+    pub(crate) fn is_witnessed(&self) -> bool {
         let backup = self.repair.backup.as_ref();
         let after = |node| backup.filter(|b| b.node == node).map_or(0, |b| b.incarnation);
         self.repair.nodes.iter().enumerate().all(|(own, state)| {
@@ -110,7 +110,8 @@ impl Cluster {
         let (state, shards) =
             (&self.repair.nodes[node], self.plan.places(node).map(copy).collect());
         let (incarnation, file) = (state.incarnation, state.read_file());
-        self.repair.backup = Some(Backup { node, incarnation, file, shards });
+        let cluster_file = state.cluster_file.clone();
+        self.repair.backup = Some(Backup { node, incarnation, file, cluster_file, shards });
     }
 
     fn lose(&mut self, node: usize, is_worst_case: bool) {
@@ -170,14 +171,14 @@ impl Cluster {
 
     fn empty(&mut self, node: usize) {
         self.repair.counts.emptied += 1;
-        self.replace_file(node, None);
+        self.replace_files(node, None, None);
         let count = self.shards_of_replacement(node);
         self.replace_directory(node, "is emptied", vec![Default::default(); count]);
     }
 
     fn roll_back(&mut self, backup: Backup) {
         self.repair.counts.rolled_back += 1;
-        self.replace_file(backup.node, backup.file);
+        self.replace_files(backup.node, backup.file, backup.cluster_file);
         self.replace_directory(backup.node, "is rolled back", backup.shards);
     }
 
@@ -192,9 +193,10 @@ impl Cluster {
         }
     }
 
-    fn replace_file(&mut self, node: usize, file: Option<String>) {
+    fn replace_files(&mut self, node: usize, file: Option<String>, cluster_file: Option<String>) {
         let state = &mut self.repair.nodes[node];
         state.file = Arc::new(Mutex::new(file));
+        state.cluster_file = cluster_file;
         state.witnessed.clear();
     }
 

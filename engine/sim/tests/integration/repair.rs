@@ -32,3 +32,15 @@ fn one_run_exercises_all_features() {
         run.features().all(|(_, count)| count > 0)
     });
 }
+
+#[test]
+fn strangers_change_nothing_at_a_first_start_and_during_an_upgrade() {
+    let mut scenario = Scenario::default();
+    scenario.strangers = true;
+    seeds::assert_any("strangers come early and late", scenario, 50, |run| {
+        let (seed, counts) = (run.report.seed, run.strangers);
+        assert_eq!(run.report.failure, None, "`sim run --strangers --seed {seed}` shows the trace");
+        let kinds = [counts.at_first_start, counts.during_upgrade, counts.connections];
+        !kinds.contains(&0) && counts.arrived > counts.during_upgrade
+    });
+}

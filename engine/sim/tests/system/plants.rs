@@ -6,7 +6,8 @@ use std::fmt::Debug;
 use sim::{
     AUTOPILOT_PLANT_SEEDS, AutopilotPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant, DegradedPlant,
     DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant, ReshardPlant,
-    Scenario, StallPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
+    Scenario, StallPlant, StrangerPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant, run,
+    run_elsewhere,
 };
 
 use crate::seeds;
@@ -298,6 +299,19 @@ fn a_rebuilt_replica_that_the_view_lacks_is_found() {
         let failure = run.report.failure.as_ref();
         failure.is_some_and(|f| f.law() == "View Lists Replicas" && f.what.ends_with("has None"))
     });
+}
+
+#[test]
+fn bugs_in_the_cluster_identity_are_found() {
+    for (plant, invariant) in [
+        (StrangerPlant::CredentialsNotChecked, "Strangers Are Refused"),
+        (StrangerPlant::ReportNotAwaited, "Strangers Are Refused"),
+        (StrangerPlant::UuidNotStored, "One UUID"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.stranger_plant = Some(plant);
+        assert_found(plant, scenario, StrangerPlant::SEEDS, invariant);
+    }
 }
 
 #[test]

@@ -1,0 +1,215 @@
+//! The stranger scenario: a node of another cluster with the same cluster ID takes over the address
+//! of a node that is down. That happens at any time, also before the first start and during a
+//! rolling upgrade from a release without cluster UUIDs.
+//!
+//! Half of the runs also lose and repair disks. In the others, a majority founds the cluster.
+
+mod agents;
+mod foreign;
+
+use std::collections::BTreeSet;
+
+use clap::ValueEnum;
+
+use self::agents::Member;
+use self::foreign::{Kind, Stranger};
+use crate::cluster::Cluster;
+use crate::faults::Plan;
+use crate::queue::Event;
+use crate::rng::Rng;
+use crate::{NANOS_PER_MS, Scenario};
+
+/// The invariants that this scenario adds.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Strangers Are Refused: No node that can check credentials connects to another cluster.",
+    "One UUID: All nodes end with the same cluster UUID, which no stranger has and which never \
+     changes.",
+];
+
+/// The time between the steps of the agents.
+const TICK_MS: u64 = 20;
+
+/// A deliberate bug in the host's use of the cluster identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[non_exhaustive]
+pub enum StrangerPlant {
+    /// Peers connect without an exchange of credentials.
+    CredentialsNotChecked,
+    /// A peer of an earlier release is accepted before its report has arrived.
+    ReportNotAwaited,
+    /// The cluster UUID is kept only in memory.
+    UuidNotStored,
+}
+
+impl StrangerPlant {
+    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
+    pub const SEEDS: u64 = 50;
+}
+
+/// What happened in the stranger scenario.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StrangerCounts {
+    /// Strangers that took over an address.
+    pub arrived: u64,
+    /// Those that came before the cluster's first start.
+    pub at_first_start: u64,
+    /// Those that came while some nodes ran the earlier release.
+    pub during_upgrade: u64,
+    /// Connections between a stranger and a node of the cluster.
+    pub connections: u64,
+}
+
+/// A step of the stranger scenario.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum StrangerEvent {
+    /// The agents and the stranger take a step.
+    Tick,
+    Arrive,
+    Leave,
+    /// A node restarts with the current release.
+    Upgrade {
+        node: usize,
+    },
+}
+
+/// The state of the stranger scenario.
+pub(crate) struct Strangers {
+    plant: Option<StrangerPlant>,
+    rng: Rng,
+    members: Vec<Member>,
+    stranger: Option<Stranger>,
+    /// The connections of all strangers so far.
+    foreign_conns: BTreeSet<u64>,
+    /// Every UUID that a node of the cluster has recorded.
+    uuids: BTreeSet<u128>,
+    pub(crate) counts: StrangerCounts,
+}
+
+impl Strangers {
+    /// Returns the state for `scenario`, if it includes strangers.
+    pub(crate) fn new(scenario: Scenario, plan: &Plan, rng: &mut Rng) -> Option<Self> {
+        scenario.has_strangers().then(|| {
+            let is_upgraded = rng.one_in(2);
+            Self {
+                plant: scenario.stranger_plant,
+                rng: Rng::new(rng.next()),
+                members: (0..plan.nodes).map(|_| Member::new(is_upgraded)).collect(),
+                stranger: None,
+                foreign_conns: BTreeSet::new(),
+                uuids: BTreeSet::new(),
+                counts: StrangerCounts::default(),
+            }
+        })
+    }
+
+    fn is_upgrading(&self) -> bool {
+        self.members.iter().any(|member| !member.is_upgraded())
+    }
+}
+
+impl Cluster {
+    /// Call it before the nodes start.
+    pub(crate) fn start_strangers(&mut self) {
+        let Some(strangers) = &mut self.strangers else { return };
+        let (is_upgrading, rng) = (strangers.is_upgrading(), &mut strangers.rng);
+        let mut events = vec![(0, StrangerEvent::Tick)];
+        for node in (0..self.plan.nodes).filter(|_| is_upgrading) {
+            events.push((rng.between(500, 20_000), StrangerEvent::Upgrade { node }));
+        }
+        match rng.one_in(2) {
+            true => self.stranger_event(StrangerEvent::Arrive),
+            false => events.push((rng.between(0, 3000), StrangerEvent::Arrive)),
+        }
+        events.into_iter().for_each(|(ms, event)| self.stranger_after(ms, event));
+    }
+
+    fn stranger_after(&mut self, ms: u64, event: StrangerEvent) {
+        self.queue.push(self.now + ms * NANOS_PER_MS, Event::Stranger(event));
+    }
+
+    pub(crate) fn stranger_event(&mut self, event: StrangerEvent) {
+        match event {
+            StrangerEvent::Tick => {
+                self.run_agents();
+                self.run_stranger();
+                self.stranger_after(TICK_MS, event);
+            }
+            _ if self.healed.is_some() => {}
+            StrangerEvent::Arrive => self.admit_stranger(),
+            StrangerEvent::Leave => {
+                self.dismiss_stranger();
+                let pause = self.rng.between(100, 4000);
+                self.stranger_after(pause, StrangerEvent::Arrive);
+            }
+            StrangerEvent::Upgrade { node } => self.upgrade(node),
+        }
+    }
+
+    fn admit_stranger(&mut self) {
+        let node = self.rng.place(self.plan.nodes);
+        self.kill(node, false);
+        // An empty node cannot tell its cluster from one that had the same addresses.
+        let may_share_addresses = !self.repair.loses_disks() && self.is_witnessed();
+        let Some(strangers) = &mut self.strangers else { return };
+        let is_upgrading = strangers.is_upgrading();
+        // Two nodes of the earlier release know each other only by the cluster ID.
+        let kinds = if is_upgrading { &Kind::ALL[1..] } else { &Kind::ALL[..] };
+        let kind = kinds[strangers.rng.place(kinds.len())];
+        let shares_addresses =
+            may_share_addresses && kind != Kind::Founding && strangers.rng.one_in(2);
+        let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
+        let settings = (kind, shares_addresses, is_checking);
+        strangers.stranger =
+            Some(Stranger::new(node, settings, &self.plan, self.now, &mut strangers.rng));
+        strangers.counts.arrived += 1;
+        strangers.counts.at_first_start += u64::from(self.now == 0);
+        strangers.counts.during_upgrade += u64::from(is_upgrading);
+        let stay = strangers.rng.between(100, 7000);
+        self.trace.note(self.now, &[70, node as u64, kind as u64], || {
+            format!("FAULT a stranger takes the address of node {}: {settings:?}", node + 1)
+        });
+        self.stranger_after(stay, StrangerEvent::Leave);
+    }
+
+    fn dismiss_stranger(&mut self) {
+        let Some(stranger) = self.strangers.as_mut().and_then(|it| it.stranger.take()) else {
+            return;
+        };
+        let node = stranger.node();
+        self.trace.note(self.now, &[71], || "the stranger leaves".to_owned());
+        for (conn, side) in stranger.connections() {
+            self.network.close(self.now, conn, side, false, &mut self.queue);
+        }
+        self.queue.push(self.now + NANOS_PER_MS, Event::Start { node });
+    }
+
+    /// Whether a stranger has the address of the node at `place`, which then stays down.
+    pub(crate) fn is_occupied(&self, place: usize) -> bool {
+        let stranger = self.strangers.as_ref().and_then(|it| it.stranger.as_ref());
+        stranger.is_some_and(|stranger| stranger.node() == place % self.plan.nodes)
+    }
+
+    /// Sends the stranger away, and completes the upgrade.
+    pub(crate) fn heal_strangers(&mut self) {
+        self.dismiss_stranger();
+        (0..self.plan.nodes).for_each(|node| self.upgrade(node));
+    }
+
+    /// Checks a connection that `node` has just established.
+    pub(crate) fn check_connection(&mut self, node: usize, conn: u64) {
+        let Some(strangers) = &self.strangers else { return };
+        if strangers.foreign_conns.contains(&conn) && strangers.members[node].is_upgraded() {
+            self.fail(format!("Strangers Are Refused: node {} connected to a stranger", node + 1));
+        }
+    }
+
+    /// Returns the nodes that have ended without the cluster's UUID.
+    pub(crate) fn without_uuid(&self) -> Vec<String> {
+        // Without a majority of its disks, a cluster may be founded again.
+        let strangers = self.strangers.iter().filter(|_| self.repair.counts.majorities == 0);
+        let members = strangers.flat_map(|strangers| strangers.members.iter().enumerate());
+        let lacking = members.filter(|(_, member)| member.uuid().is_none());
+        lacking.map(|(node, _)| format!("One UUID: node {} has none", node + 1)).collect()
+    }
+}

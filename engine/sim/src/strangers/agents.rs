@@ -1,0 +1,196 @@
+//! The host's part in the cluster identity: the `CLUSTER` file, and the agent with its polls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use net::identity::{
+    Acceptor, ClusterIdentity, FEATURE_IDENTITY, History, IdentityState, Inquiry, RunStatus,
+    Settings,
+};
+use net::{Hello, NodeVersions};
+use raft_core::NodeId;
+
+use super::StrangerPlant;
+use crate::Nanos;
+use crate::cluster::Cluster;
+
+/// The digest of the initial groups, which are the same in every cluster here.
+pub(super) const GROUPS: Option<u64> = Some(1);
+/// The features of the earlier release that matter here.
+pub(super) const EARLIER_FEATURES: u32 = net::FEATURE_REPAIR | net::FEATURE_VERSIONS;
+/// The UUIDs that strangers propose have this bit.
+pub(super) const FOREIGN_UUID: u128 = 1 << 127;
+
+/// A running node, as an inquiry finds it.
+#[derive(Clone)]
+pub(super) struct Process {
+    pub(super) hello: Hello,
+    /// `None` in the earlier release.
+    pub(super) identity: Option<ClusterIdentity>,
+    pub(super) started: Nanos,
+}
+
+impl Process {
+    pub(super) fn uptime(&self, now: Nanos) -> Duration {
+        Duration::from_nanos(now - self.started)
+    }
+
+    /// Runs a poll of this process by `asker`, with the real bytes but without delay.
+    pub(super) fn answer_poll(&self, asker: &ClusterIdentity) -> Option<()> {
+        let (mut request, mut reply) = (Vec::new(), Vec::new());
+        let mut inquiry = Inquiry::new(asker.clone(), self.hello.node, &mut request);
+        let hello = net::read_hello(&mut BytesMut::from(&request[..])).ok()??;
+        let mut input = BytesMut::new();
+        if let Some(identity) = &self.identity {
+            let mut acceptor = Acceptor::new(identity.clone(), hello);
+            request.clear();
+            while !acceptor.on_bytes(&self.hello, &mut request[..].into(), &mut reply).ok()? {
+                input.extend_from_slice(&std::mem::take(&mut reply));
+                inquiry.on_bytes(&mut input, &mut request).ok()?;
+            }
+        }
+        reply.append(&mut self.hello.reply_to_inquiry(&hello, &NodeVersions::default())?);
+        input.extend_from_slice(&reply);
+        inquiry.on_bytes(&mut input, &mut request).ok()?.then_some(())
+    }
+}
+
+/// A node of the simulated cluster.
+pub(super) struct Member {
+    is_upgraded: bool,
+    /// Its latest run.
+    process: Option<Process>,
+}
+
+impl Member {
+    pub(super) fn new(is_upgraded: bool) -> Self {
+        Self { is_upgraded, process: None }
+    }
+
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.is_upgraded
+    }
+
+    pub(super) fn uuid(&self) -> Option<u128> {
+        self.process.as_ref()?.identity.as_ref()?.state().uuid()
+    }
+}
+
+/// A planted bug: a history whose host expects no reports.
+struct WithoutReports(Arc<dyn History>);
+
+impl History for WithoutReports {
+    fn seen(&self, peer: NodeId) -> u64 {
+        self.0.seen(peer)
+    }
+
+    fn status(&self, incarnation: u64) -> RunStatus {
+        self.0.status(incarnation)
+    }
+
+    fn sends_report(&self, _: &Hello) -> bool {
+        false
+    }
+
+    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
+        self.0.find_report(messages)
+    }
+}
+
+impl Cluster {
+    pub(super) fn upgrade(&mut self, node: usize) {
+        let Some(strangers) = &mut self.strangers else { return };
+        if !std::mem::replace(&mut strangers.members[node].is_upgraded, true) {
+            self.trace
+                .note(self.now, &[72, node as u64], || format!("node {} is upgraded", node + 1));
+            self.kill(node, false);
+        }
+    }
+
+    /// Gives a shard that has just started the identity of its node. Shard 0 starts first.
+    pub(crate) fn enable_identity(&mut self, place: usize) {
+        let (nodes, shard) = (Vec::from_iter(self.all_nodes()), &mut self.nodes[place]);
+        let (Some(strangers), Some(host)) = (&mut self.strangers, &mut shard.host) else { return };
+        let Some(run) = self.repair.run_of(shard.node) else { return };
+        let member = &mut strangers.members[shard.node];
+        if shard.shard == 0 {
+            let own = host.lanes.own();
+            let feature = if member.is_upgraded { FEATURE_IDENTITY } else { 0 };
+            let features = own.features | EARLIER_FEATURES | feature;
+            let hello = Hello { incarnation: run.incarnation, features, ..own };
+            let identity = member.is_upgraded.then(|| {
+                let stored = run.cluster_file.as_ref().map(String::as_bytes);
+                let absent =
+                    if run.is_first { IdentityState::empty(GROUPS) } else { <_>::default() };
+                let state = stored.and_then(IdentityState::decode).unwrap_or(absent);
+                *run.cluster_file = Some(state.encode());
+                let history = match strangers.plant {
+                    Some(StrangerPlant::ReportNotAwaited) => Arc::new(WithoutReports(run.history)),
+                    _ => run.history,
+                };
+                let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone())
+                    .needs_all_founders(run.is_automatic)
+                    .has_initial_replicas(true);
+                let identity = ClusterIdentity::new(settings, state, history);
+                identity.set_members(nodes);
+                identity
+            });
+            member.process = Some(Process { hello, identity, started: self.now });
+        }
+        let Some(process) = &member.process else { return };
+        let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
+        host.lanes.identify(&process.hello, process.identity.clone().filter(|_| is_checking));
+    }
+
+    /// Returns the run of a node of the cluster, unless it is down or paused.
+    pub(super) fn member_process(&self, node: usize) -> Option<Process> {
+        let is_awake = self.nodes[node].host.is_some() && self.nodes[node].paused_until <= self.now;
+        self.strangers.as_ref()?.members[node].process.clone().filter(|_| is_awake)
+    }
+
+    /// Runs one step of each node's agent.
+    pub(super) fn run_agents(&mut self) {
+        for node in 0..self.plan.nodes {
+            let Some(process) = self.member_process(node) else { continue };
+            let (Some(identity), now) = (&process.identity, process.uptime(self.now)) else {
+                continue;
+            };
+            if let Some(state) = identity.advance(now).filter(|_| !self.nodes[node].disk_full) {
+                self.store_identity(node, state);
+                if self.healed.is_none() && self.rng.one_in(20) {
+                    self.kill(node, false);
+                    continue;
+                }
+                identity.stored(state, now);
+            }
+            for peer in identity.take_polls(now) {
+                let to = peer.0 as usize - 1;
+                let target = self.stranger_process(to).or_else(|| self.member_process(to));
+                let target = target.filter(|_| self.network.connects(node, to));
+                identity.poll_ended(peer, target.and_then(|it| it.answer_poll(identity)).is_some());
+            }
+        }
+    }
+
+    fn store_identity(&mut self, node: usize, state: IdentityState) {
+        let (text, name) = (state.encode(), node + 1);
+        self.trace.note(self.now, &[73, node as u64, crate::hash(text.as_bytes())], || {
+            format!("node {name} stores {state:?}")
+        });
+        let (Some(strangers), Some(run)) = (&mut self.strangers, self.repair.run_of(node)) else {
+            return;
+        };
+        *run.cluster_file = match strangers.plant {
+            Some(StrangerPlant::UuidNotStored) => None,
+            _ => Some(text),
+        };
+        strangers.uuids.extend(state.uuid());
+        let is_foreign = state.uuid().is_some_and(|uuid| uuid & FOREIGN_UUID != 0);
+        if is_foreign || state.needs_restart() {
+            self.fail(format!("One UUID: node {name} has joined another cluster: {state:?}"));
+        } else if strangers.uuids.len() > 1 && self.repair.counts.majorities == 0 {
+            self.fail(format!("One UUID: node {name} has recorded a second one: {state:?}"));
+        }
+    }
+}
