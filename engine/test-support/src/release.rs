@@ -23,10 +23,17 @@ pub const FIRST: Release = Release("3f9d942");
 pub const SECOND: Release = Release("d040c65");
 /// Version 0.1.1.
 pub const THIRD: Release = Release("d43f2b59");
+/// Version 0.1.2.
+pub const FOURTH: Release = Release("56e57234");
 /// Every release, oldest first.
-pub const ALL: [Release; 3] = [FIRST, SECOND, THIRD];
+pub const ALL: [Release; 4] = [FIRST, SECOND, THIRD, FOURTH];
 
 impl Release {
+    /// Returns whether this is `other` or a later release.
+    pub fn is_at_least(self, other: Self) -> bool {
+        ALL.iter().skip_while(|release| **release != other).any(|release| *release == self)
+    }
+
     /// Returns the path of a recorded file of the crate under test.
     pub fn path(self, name: &str) -> PathBuf {
         // Cargo runs a test in the directory of its crate.

@@ -15,7 +15,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use engine::{Client, Engine, GroupId, NodeId, TestCluster};
-use test_support::release::THIRD;
+use test_support::release::{FOURTH, Release, THIRD};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -41,9 +41,9 @@ fn get(client: &Client, group: GroupId, key: &str) -> Reply {
 }
 
 /// Asserts that the last write of each released session returns its stored reply.
-fn assert_sessions(client: &Client) {
+fn assert_sessions(release: Release, client: &Client) {
     let five = postcard::to_stdvec(&Reply::Value(Some("5".into()))).unwrap();
-    for hex in THIRD.lines("session-entries.txt") {
+    for hex in release.lines("session-entries.txt") {
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let entry = Bytes::from_iter((0..hex.len()).step_by(2).map(byte));
         let reply = wait_for("the write", || client.write(GroupId(1), entry.clone()).wait());
@@ -51,8 +51,8 @@ fn assert_sessions(client: &Client) {
     }
 }
 
-fn assert_content(cluster: &TestCluster, content: &BTreeMap<&str, &str>) {
-    assert_sessions(&cluster.client(NodeId(1)));
+fn assert_content(release: Release, cluster: &TestCluster, content: &BTreeMap<&str, &str>) {
+    assert_sessions(release, &cluster.client(NodeId(1)));
     for node in 1..=3 {
         let client = cluster.client(NodeId(node));
         for (key, &value) in content {
@@ -75,12 +75,16 @@ fn assert_content(cluster: &TestCluster, content: &BTreeMap<&str, &str>) {
 #[test]
 fn released_data_directories_of_the_example_open() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+    [THIRD, FOURTH].into_iter().for_each(assert_opens);
+}
+
+fn assert_opens(release: Release) {
     let directory = temp_dir();
-    THIRD.unpack(directory.path());
-    let lines = THIRD.lines("content.txt");
+    release.unpack(directory.path());
+    let lines = release.lines("content.txt");
     let mut content = BTreeMap::from_iter(lines.iter().map(|line| line.split_once(' ').unwrap()));
     let cluster = start(directory.path());
-    assert_content(&cluster, &content);
+    assert_content(release, &cluster, &content);
 
     let mut session = cluster.client(NodeId(1)).session(SESSION_PREFIX, TIMEOUT);
     for (group, key) in RANGES {
@@ -88,5 +92,5 @@ fn released_data_directories_of_the_example_open() {
         content.insert(key, "1");
     }
     drop((session, cluster));
-    assert_content(&start(directory.path()), &content);
+    assert_content(release, &start(directory.path()), &content);
 }

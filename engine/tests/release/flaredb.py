@@ -14,6 +14,7 @@ from harness import (
     EARLY_RELEASES,
     FIRST_RELEASE,
     NODES,
+    RELEASES_BEFORE_VERSION_14,
     http,
     run,
     wait_for,
@@ -121,6 +122,30 @@ SELECT 2; PFCOUNT @sparse; PFCOUNT @dense
 SELECT 3; SET @flushed 1; FLUSHDB; SET @kept 1
 """
 
+# Words that stand for values which shlex would take minutes to split. A write of over 2 MiB is
+# staged in parts.
+LONG_VALUES = {"STAGED_VALUE": "0123456789" * 210_000}
+# Above 32 MiB, a value's snapshot chunk is divided into fragments.
+FRAGMENTED_BYTES = 33 << 20
+
+# Command version 14, on the standalone port. The writes above also use it, for transactions across
+# groups, COPY and bit commands. A watched key stays registered after its connection has closed.
+VERSION_14_WRITES = f"""
+SELECT 4; SET @staged STAGED_VALUE
+SELECT 4; WATCH @watched {{c}}@watched; MULTI; INCR @watched; INCR {{c}}@watched; EXEC
+SELECT 4; SET {{c}}@equal 1; WATCH {{c}}@equal; COPY @watched {{c}}@equal REPLACE
+SELECT 4; WATCH {" ".join(f"registered-{n}" for n in range(16))}
+"""
+VERSION_14_READS = {
+    4: [
+        "DBSIZE",
+        "STRLEN @staged",
+        "BITCOUNT @staged",
+        "GETRANGE @staged -15 -1",
+        "MGET @watched {c}@watched {c}@equal",
+    ],
+}
+
 SHA1 = "EVAL_RO return(redis.sha1hex(redis.call('GET',KEYS[1]))) 1"
 
 # The reads for replies.jsonl, by database. They cover the state that content.jsonl omits.
@@ -173,7 +198,8 @@ def redis(address, commands):
     """Send commands separated by semicolons on one connection and return the last reply."""
     with socket.create_connection(address.split(":")) as connection:
         stream = connection.makefile("rb")
-        for args in map(shlex.split, commands.split(";")):
+        for words in map(shlex.split, commands.split(";")):
+            args = [LONG_VALUES.get(word, word) for word in words]
             parts = "".join(f"${len(arg)}\r\n{arg}\r\n" for arg in args)
             connection.sendall(f"*{len(args)}\r\n{parts}".encode())
             reply = read_resp(stream)
@@ -183,12 +209,15 @@ def redis(address, commands):
 def record_flaredb(cluster, commit, out):
     is_first = commit == FIRST_RELEASE
     is_early = commit in EARLY_RELEASES
+    has_version_14 = commit not in RELEASES_BEFORE_VERSION_14
 
     def start(node, env=None):
         settings = "cores = 2\npin = false\ngroups = 4\nsegment_bytes = 8388608\n"
         settings += f'http = "{cluster.http[node]}"\njoin = {json.dumps(node not in NODES)}\n'
         if not is_early:
             settings += f'standalone = "{cluster.standalone[node]}"\n'
+        if has_version_14:
+            settings += f"value_bytes_max = {FRAGMENTED_BYTES}\n"
         cluster.start(node, sorted({*NODES, node}), settings, env)
         wait_for(lambda: http(cluster.http[node], "/livez"))
 
@@ -230,7 +259,8 @@ def record_flaredb(cluster, commit, out):
         for line in filter(None, writes.splitlines()):
             call(line.replace("@", f"{{{phase}}}"))
         if not is_early:
-            for line in filter(None, STANDALONE_WRITES.splitlines()):
+            writes = STANDALONE_WRITES + (VERSION_14_WRITES if has_version_14 else "")
+            for line in filter(None, writes.splitlines()):
                 redis(cluster.standalone[1], line.replace("@", f"{{{phase}}}"))
             rules = f"%R~{{{phase}}}* &news +@read -keys +client|id (~other +set)"
             call(f"ACL SETUSER {phase} on >{phase}-password {rules}")
@@ -271,6 +301,9 @@ def record_flaredb(cluster, commit, out):
     start_all(past)
     write("snapshot", 1)
     call("MSET {x}deleted-in-tail 1 {x}replaced-in-tail old")
+    if has_version_14:
+        # Only group 1's snapshots have this key. Its zeros become holes in the archive.
+        call(f"SETBIT {{b}}fragmented {8 * FRAGMENTED_BYTES - 1} 1")
     if not is_first:
         admin("autopilot on --grace 7m")
         admin("autopilot off")
@@ -292,6 +325,8 @@ def record_flaredb(cluster, commit, out):
     snapshot(2)
     write("tail", 2)
     call("DEL {x}deleted-in-tail")
+    if has_version_14:
+        assert call("DEL {b}fragmented") == 1
     if not is_first:
         admin("slots move 2000-4095 5")
     if not is_early:
@@ -332,9 +367,10 @@ def record_flaredb(cluster, commit, out):
         return json.dumps([database, query, reply])
 
     if not is_early:
+        by_database = STANDALONE_READS | (VERSION_14_READS if has_version_14 else {})
         reads = {
             (database, query.replace("@", tag))
-            for database, queries in STANDALONE_READS.items()
+            for database, queries in by_database.items()
             for query in queries
             for tag in ("{snapshot}", "{tail}")
         }

@@ -13,6 +13,8 @@ ROOT = Path(__file__).resolve().parents[3]
 FIRST_RELEASE = "3f9d942"
 # These have no users, databases or on-disk example.
 EARLY_RELEASES = (FIRST_RELEASE, "d040c65")
+# These lack command version 14: staged writes, large values and registered watches.
+RELEASES_BEFORE_VERSION_14 = (*EARLY_RELEASES, "d43f2b59")
 NODES = (1, 2, 3)
 
 

@@ -2,7 +2,8 @@
 //!
 //! `content.jsonl` has requests and the release's replies: all keys at every revision, and the
 //! leases. Keys under `snapshot/` were written before the snapshots. Keys under `tail/` exist only
-//! in the WAL. The third release adds users and roles with those names, and requires a login.
+//! in the WAL. From the third release on, there are users and roles with those names, and a login
+//! is required.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -81,7 +82,7 @@ async fn restart(nodes: &mut Cluster) -> Client {
 
 /// Checks the released content before and after a restart, then that new writes survive another.
 async fn assert_usable(release: Release, nodes: &mut Cluster) {
-    if release == THIRD {
+    if release.is_at_least(THIRD) {
         assert_users_and_disable_authentication(nodes).await;
     }
     assert_content(release, nodes);

@@ -7,12 +7,13 @@ use std::{env, fs};
 
 use bytes::Bytes;
 use engine::{Admission, EvaluationBatch, GroupId, Op, RequestError, StateMachine};
+use flaredb::Settings;
 use flaredb::resp::reply::{self, put_command};
 use serde_json::Value;
-use test_support::release::{Release, SECOND, THIRD};
+use test_support::release::{FOURTH, Release, SECOND, THIRD};
 use test_support::wait::TIMEOUT;
 
-use crate::common::{Client, Host, OTHER, show};
+use crate::common::{Client, Host, OTHER, settings, show};
 use crate::support::released::to_json;
 use crate::support::resp::Connection;
 
@@ -40,6 +41,9 @@ const CHANGED_SINCE_SECOND: &[&str] = &[
 /// The same since the third release.
 const CHANGED_SINCE_THIRD: &[&str] = &[];
 
+/// The same since the fourth release.
+const CHANGED_SINCE_FOURTH: &[&str] = &[];
+
 /// The second release had no users, so its ACL categories are not binding.
 fn remove_categories(info: &mut Value) {
     info[6] = Value::Null;
@@ -50,6 +54,7 @@ fn remove_categories(info: &mut Value) {
 pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
     assert_descriptions(node, SECOND, CHANGED_SINCE_SECOND);
     assert_descriptions(node, THIRD, CHANGED_SINCE_THIRD);
+    assert_descriptions(node, FOURTH, CHANGED_SINCE_FOURTH);
 }
 
 fn assert_descriptions(node: SocketAddr, release: Release, changed: &[&str]) {
@@ -140,7 +145,9 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
 /// valid only in a checkout of that release.
 fn assert_entries_are_kept(release: Release, command_version: u8) {
     let is_recording = env::var("RECORD_ENTRIES") == Ok(command_version.to_string());
-    let mut host = Host::new(2);
+    // Some entries contain this setting, so it has the release's default.
+    let value_bytes_max = if release.is_at_least(FOURTH) { 16 << 20 } else { 1 << 20 };
+    let mut host = Host::with(Settings { value_bytes_max, ..settings(2) });
     host.groups = [1, 2].map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).into();
     host.view.note_command_version(OTHER, command_version);
     let mut client = host.connect();
@@ -167,11 +174,12 @@ fn assert_entries_are_kept(release: Release, command_version: u8) {
 fn released_commands_keep_their_entries_and_effects() {
     assert_entries_are_kept(SECOND, 5);
     assert_entries_are_kept(THIRD, 13);
+    assert_entries_are_kept(FOURTH, 14);
 }
 
 #[test]
 fn every_released_data_command_has_a_recorded_entry() {
-    [SECOND, THIRD].into_iter().for_each(assert_entries_are_complete);
+    [SECOND, THIRD, FOURTH].into_iter().for_each(assert_entries_are_complete);
 }
 
 fn assert_entries_are_complete(release: Release) {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use test_support::release::{self, FIRST, Release, SECOND, THIRD};
+use test_support::release::{self, FIRST, FOURTH, Release, SECOND, THIRD};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -46,8 +46,17 @@ fn data_directories_of_the_third_release_open() {
 }
 
 #[test]
+fn data_directories_of_the_fourth_release_open() {
+    assert_placement(&assert_opens(FOURTH), "12000-14000");
+}
+
+#[test]
 fn released_users_load_from_their_file_alone_and_from_their_group_alone() {
-    let mut cluster = released_nodes(THIRD);
+    [THIRD, FOURTH].into_iter().for_each(assert_users_load);
+}
+
+fn assert_users_load(release: Release) {
+    let mut cluster = released_nodes(release);
     // Node 3 has no replica of the home group.
     cluster.start_node(3);
     assert_users(&cluster, 3);

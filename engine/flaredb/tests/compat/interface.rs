@@ -41,7 +41,7 @@ fn released_flags_and_environment_variables_override_the_config_file() {
     let check = || {
         let mut command = Command::new(PROGRAM);
         command.env_clear().args(["start", "--check", "--config"]);
-        command.arg(release::THIRD.path("config.toml"));
+        command.arg(release::FOURTH.path("config.toml"));
         command
     };
     // `--check` prints the origin of each setting, so an override changes the output.

@@ -3,7 +3,8 @@
 //! Names that contain `snapshot` were written before the snapshots. Names that contain `tail` exist
 //! only in the WAL. The second release adds collections, scripts, the autopilot's record, a split
 //! and a move, and its nodes were killed during a transaction and a handoff. The third adds users,
-//! databases, field order, consumer groups, bits, HyperLogLog, geo and combined handoffs.
+//! databases, field order, consumer groups, bits, HyperLogLog, geo and combined handoffs. The
+//! fourth adds staged writes, watched keys, early locks and a fragmented snapshot chunk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -87,7 +88,7 @@ fn read(connection: &mut Connection, query: &str) -> Reply {
     })
 }
 
-/// Asserts that a node has the users of the third release, with their passwords and restrictions.
+/// Asserts that a node has the recorded users, with their passwords and restrictions.
 pub(crate) fn assert_users(cluster: &Cluster, node: usize) {
     let at = cluster.client(node);
     wait_for("the node listens", || ask(at, &["PING"]).is_ok());
@@ -102,7 +103,7 @@ pub(crate) fn assert_users(cluster: &Cluster, node: usize) {
 }
 
 fn assert_content(release: Release, cluster: &Cluster, expected: &Content) {
-    if release == THIRD {
+    if release.is_at_least(THIRD) {
         assert_replies(release, cluster);
         (1..=3).for_each(|node| assert_users(cluster, node));
     }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use flaredb::kv::COMMAND_VERSION;
 use test_support::process::run;
 use test_support::release;
 use test_support::wait::{TIMEOUT, wait_for};
@@ -154,15 +155,17 @@ fn assert_version_5_works(cluster: &Cluster) {
     });
 }
 
-/// Asserts that a node without command version 6 cannot be added to an upgraded cluster.
-fn assert_old_node_is_refused(cluster: &mut Cluster, old: &Path) {
+/// Asserts that an old node can be added to an upgraded cluster only if it has its command version.
+fn assert_old_node_needs_the_version(cluster: &mut Cluster, old: &Path, has_version: bool) {
     cluster.program = old.to_owned();
     let node = cluster.start_joiner();
     let (peer, client) = (cluster.peer(node), cluster.client(node));
     let added = cluster.admin(1, &format!("node add {node} --peer {peer} --client {client}"));
-    let error = added.unwrap_err();
-    print!("adding an old node: {error}");
-    assert!(error.contains("cannot add node 4"));
+    println!("adding an old node: {added:?}");
+    match added {
+        Ok(_) => assert!(has_version),
+        Err(error) => assert!(!has_version && error.contains("cannot add node 4")),
+    }
 }
 
 /// Reads a key from the replica on this node, whether or not it leads.
@@ -187,6 +190,8 @@ fn acknowledged_writes_are_applied_exactly_once() {
     let about = ask(cluster.client(1), &["FLARE.ADMIN", "ME"]).unwrap();
     // The first release does not report its command version.
     let is_first_release = !about.text().contains(" commands=");
+    let current = format!("commands={COMMAND_VERSION}");
+    let has_current_version = about.text().split_whitespace().any(|word| word == current);
     let session = || ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer();
     let writer = |id| Writer::start(&cluster, id, (id % 2 == 0).then(|| session().to_string()));
     let writers: Vec<_> = (0..4).map(writer).collect();
@@ -245,7 +250,7 @@ fn acknowledged_writes_are_applied_exactly_once() {
     }
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
     if old != new {
-        assert_old_node_is_refused(&mut cluster, &old);
+        assert_old_node_needs_the_version(&mut cluster, &old, has_current_version);
     }
     let writes: usize = acknowledged.values().map(BTreeSet::len).sum();
     println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
