@@ -24,7 +24,7 @@ mod validate;
 pub(crate) use destination::Destination;
 pub(crate) use replies::{is_retryable, leader_in};
 pub use salvage::{SalvageOptions, salvage};
-pub(crate) use validate::{Contents, Filter};
+pub(crate) use validate::{Contents, Filter, Skip};
 
 use std::collections::BTreeMap;
 use std::error::Error;

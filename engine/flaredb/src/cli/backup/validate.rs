@@ -18,7 +18,7 @@ const KEY_BYTES_SHOWN: usize = 1024;
 
 /// Why a key, or a part of it, is not restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Skip {
+pub(crate) enum Skip {
     Expired,
     Type(&'static str),
     LongName,
@@ -31,12 +31,12 @@ pub(super) enum Skip {
 
 impl Skip {
     /// Says what happens to the key, unless nothing is lost that the user asked for.
-    fn loss(self, filter: &Filter) -> Option<String> {
+    pub(crate) fn loss(self, filter: &Filter) -> Option<String> {
         Some(match self {
             Self::Expired => return None,
             Self::Database(_) if filter.database.is_some() => return None,
             Self::Database(_) => "its database is out of range".to_owned(),
-            Self::Type(kind) => format!("its type is {kind}"),
+            Self::Type(kind) => format!("its type {kind} is not supported"),
             Self::LongName => "its name exceeds 3 MiB".to_owned(),
             Self::TooLarge => "it exceeds value_bytes_max".to_owned(),
             Self::StreamEntry => "an entry exceeds the size limit".to_owned(),
@@ -100,13 +100,9 @@ impl Filter {
         self.value_bytes_max
     }
 
-    pub(crate) fn accepts(&self, entry: &mut ObjectEntry) -> bool {
-        self.apply(entry).is_none()
-    }
-
     /// Gives `entry` its stored key and removes its expired fields. Returns why it is not restored,
     /// if it is not.
-    pub(super) fn apply(&self, entry: &mut ObjectEntry) -> Option<Skip> {
+    pub(crate) fn apply(&self, entry: &mut ObjectEntry) -> Option<Skip> {
         let target = self.target(entry.db);
         if let Some(Cow::Owned(key)) = target.map(|database| database.qualify(&entry.key)) {
             entry.key = key;
@@ -131,7 +127,7 @@ impl Filter {
     }
 
     /// Returns whether no setting of the nodes admits this stored key.
-    pub(crate) fn is_long_name(&self, key: &[u8]) -> bool {
+    fn is_long_name(&self, key: &[u8]) -> bool {
         self.name_bytes(key) > KEY_BYTES_MAX
     }
 

@@ -17,9 +17,9 @@ use super::restoration::Postponed;
 use super::rewrite::{Action, Rewriter};
 use super::spool::{Snapshot, Spool};
 use super::writer::Writer;
-use crate::cli::backup::{Contents, Filter, Progress};
+use crate::cli::backup::{Contents, Filter, Progress, Skip};
 use crate::database::Database;
-use crate::rdb::{Object, ObjectEntry, Reader, Value};
+use crate::rdb::{Object, ObjectEntry, Reader};
 use crate::slots::slot_of;
 use crate::sync::lock;
 
@@ -164,13 +164,13 @@ impl<S: Store> Applier<S> {
         // The position counts all keys of the file, so that it does not depend on the filter.
         for (keys, entry) in reader.objects().enumerate() {
             let mut entry = entry?;
-            let is_accepted = self.filter.accepts(&mut entry);
-            if let Some(line) = omission(self.filter, &entry, is_accepted) {
+            let skip = self.filter.apply(&mut entry);
+            if let Some(line) = omission(self.filter, &entry, skip) {
                 eprintln!("{line}");
                 skipped += 1;
             }
             let status = || format!("slots {slots}: loaded {keys} of {total} keys");
-            if is_accepted && keys >= loaded && slots.contains(slot_of(&entry.key)) {
+            if skip.is_none() && keys >= loaded && slots.contains(slot_of(&entry.key)) {
                 postpone_entry(&mut entry);
                 writer.set_stage(shard, Stage::Loading { snapshot: number, keys });
                 let mut bytes = 0;
@@ -275,23 +275,39 @@ impl<S: Store> Applier<S> {
     }
 }
 
-/// Names a key that has been through the filter, if FlareDB cannot hold all of it.
-pub(super) fn omission(filter: Filter, entry: &ObjectEntry, is_accepted: bool) -> Option<String> {
-    let why = match (&entry.object, filter.target(entry.db)) {
-        (Object::Stream(stream), _) if is_accepted => {
-            let state = stream.omitted()?;
-            return Some(format!("skipped the {state} of key {}", quote(&entry.key)));
+/// Names a key for which the filter has returned `skip`, if FlareDB cannot hold all of it.
+pub(super) fn omission(filter: Filter, entry: &ObjectEntry, skip: Option<Skip>) -> Option<String> {
+    let key = || format!("key {} in database {}", quote(&entry.key), entry.db);
+    match (skip, &entry.object) {
+        (Some(skip), _) => skip.loss(&filter).map(|why| format!("skipped {}: {why}", key())),
+        (None, Object::Stream(stream)) => {
+            stream.omitted().map(|state| format!("skipped the {state} of {}", key()))
         }
-        _ if is_accepted => return None,
-        (_, None) if filter.database().is_some() => return None,
-        (_, None) => format!("its database {} is out of range", entry.db),
-        (Object::Basic(Value::Other(kind)), _) => format!("its type {kind} is not supported"),
-        _ if filter.is_long_name(&entry.key) => "its name exceeds 3 MiB".to_owned(),
-        _ => format!("it is too large for a value_bytes_max of {}", filter.value_bytes_max()),
-    };
-    Some(format!("skipped key {}: {why}", quote(&entry.key)))
+        (None, _) => None,
+    }
 }
 
 pub(super) fn open(path: &Path) -> Result<File> {
     File::open(path).map_err(at_path(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rdb::{self, StreamId, StreamMetadata};
+
+    #[test]
+    fn an_oversized_stream_entry_is_not_blamed_on_value_bytes_max() {
+        let (id, value) = (StreamId::new(1, 1), vec![0; 15 << 20]);
+        let metadata = StreamMetadata { last_id: id, entries_added: 1, ..Default::default() };
+        let mut writer = rdb::Writer::new(Vec::new(), 0).unwrap();
+        let fields = [(&b"a"[..], &value[..]), (b"b", &value)];
+        writer.stream(b"s", 1, [(id, fields)], metadata, None).unwrap();
+        let file = writer.finish().unwrap();
+        let mut entry = Reader::new(&file[..]).unwrap().objects().next().unwrap().unwrap();
+        let filter = Filter::without_expiry(None, 16 << 20);
+        let skip = filter.apply(&mut entry);
+        let line = omission(filter, &entry, skip).unwrap();
+        assert_eq!(line, "skipped key `s` in database 0: an entry exceeds the size limit");
+    }
 }

@@ -344,9 +344,9 @@ fn for_each_source_key(
                     "key {key} is outside its primary's slots, so {MIGRATING}"
                 )));
             }
-            let is_accepted = filter.accepts(&mut entry);
-            skipped.extend(omission(filter, &entry, is_accepted));
-            if is_accepted {
+            let skip = filter.apply(&mut entry);
+            skipped.extend(omission(filter, &entry, skip));
+            if skip.is_none() {
                 postpone_entry(&mut entry);
                 visit(entry)?;
             }

@@ -268,11 +268,8 @@ impl<'a> Rewriter<'a> {
             stream.omitted().map_or(Ok(()), |state| Err(format!("{state} are not supported")))?;
         }
         let mut entry = ObjectEntry { db, key: key.to_vec(), deadline, object };
-        if !self.filter.accepts(&mut entry) {
-            if self.filter.is_long_name(&entry.key) {
-                return Err("its name exceeds 3 MiB".into());
-            }
-            return Err("its type is not supported, or an element is above value_bytes_max".into());
+        if let Some(skip) = self.filter.apply(&mut entry) {
+            return Err(skip.loss(&self.filter).unwrap_or_else(|| "its value is empty".into()));
         }
         postpone_entry(&mut entry);
         Ok(entry)
