@@ -16,14 +16,14 @@ use server_common::{atomic_file, data_dir, files, print_line, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Addresses;
+use crate::backup;
 use crate::config::{Config, ConfigError, NodeEntry};
 use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
 use crate::node::{Salvaged, StartError, check_data_directory};
 use crate::options::ServerOptions;
+use crate::restore::{RestoreOptions, restore};
 use crate::server::Server;
-use crate::store::forget_members;
-use crate::{backup, etcd_snapshot};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,13 +60,15 @@ enum Command {
     /// Initialize a new node's data directory from a backup
     #[command(after_help = "\
 Restore the same file on every node of the new cluster before its first start. The data directory
-must be unused, and the cluster name must differ from that of the backup.")]
+must be unused, and the cluster name must differ from that of the backup.
+
+If clients such as Kubernetes cache keys and watch them, keep the revision from falling by passing
+--bump-revision 1000000000 --mark-compacted, with the same number on every node.")]
     Restore {
         #[command(flatten)]
         node: NodeOptions,
-        /// Backup written by `etcdctl snapshot save`, from ChainFire or etcd, or by `salvage`
-        #[arg(long, value_name = "FILE")]
-        from: PathBuf,
+        #[command(flatten)]
+        options: RestoreOptions,
     },
     /// Create a backup from the data directories of stopped nodes after quorum is lost
     #[command(after_help = "\
@@ -126,7 +128,7 @@ struct DevOptions {
     log: String,
 }
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A failure of `start` to read its settings.
 #[derive(Debug, thiserror::Error)]
@@ -150,7 +152,7 @@ pub fn run() -> ExitCode {
                 .map_err(|e| Misconfigured(e.into()))?;
             start(&node.read().map_err(Misconfigured)?, &options).await
         }),
-        Command::Restore { node, from } => restore(node, &from),
+        Command::Restore { node, options } => restore(&node.read()?, &options),
         Command::Salvage { file, dirs } => salvage(&file, &dirs),
     });
     match ended {
@@ -194,42 +196,6 @@ fn check(node: NodeOptions) -> Result<(), Failure> {
     print_line!("the configuration of node {} of cluster {} is valid", config.node, config.cluster);
     print_line!("clients: {}, peers: {}", addresses.listen_client, addresses.listen_peer);
     print_line!("data: {}", config.data.display());
-    Ok(())
-}
-
-fn restore(node: NodeOptions, from: &Path) -> Result<(), Failure> {
-    let config = node.read()?;
-    let imported = etcd_snapshot::import(from)
-        .map_err(|error| format!("cannot read backup {}: {error}", from.display()))?;
-    if let Some(imported) = imported {
-        return restore_from_etcd(&config, &imported);
-    }
-    let unread = |error| format!("cannot read backup {}: {error}", from.display());
-    let (snapshot, cluster) = backup::open(from).map_err(unread)?;
-    if cluster == Some(config.cluster_id() as u64) {
-        let text = "cannot restore a backup of a cluster of this name: nodes of the old cluster \
-                    would be accepted as peers; set a new `cluster` name in the configuration";
-        return Err(text.into());
-    }
-    let index = crate::node::bootstrap_from_snapshot(&config.node()?, snapshot, forget_members)?;
-    print_line!(
-        "restored node {} of cluster {} up to log index {index}",
-        config.node,
-        config.cluster
-    );
-    print_line!("restore the same file on the other nodes, then start them all");
-    Ok(())
-}
-
-fn restore_from_etcd(config: &Config, imported: &etcd_snapshot::Imported) -> Result<(), Failure> {
-    let etcd_snapshot::Imported { snapshot, revision, users } = imported;
-    crate::node::bootstrap_from_snapshot(&config.node()?, &snapshot[..], |_| Ok(()))?;
-    let (node, cluster) = (config.node, &config.cluster);
-    print_line!("restored node {node} of cluster {cluster} from etcd at revision {revision}");
-    if let Some(users) = users {
-        print_line!("{users}");
-    }
-    print_line!("restore the same file on the other nodes, then start them all");
     Ok(())
 }
 

@@ -87,6 +87,8 @@ mod peer_queries;
 #[cfg(feature = "server")]
 mod quota;
 #[cfg(feature = "server")]
+mod restore;
+#[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
 pub mod store;

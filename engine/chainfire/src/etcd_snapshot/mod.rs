@@ -20,7 +20,7 @@ use wal::snapshot::FileWriter;
 
 use crate::api::KeyValue;
 use crate::store::auth::Auth;
-use crate::store::{LeaseTerms, Store};
+use crate::store::{LeaseTerms, REVISION_END, Store};
 use bolt::Database;
 
 /// Size of the snapshot's chunks, in bytes.
@@ -46,7 +46,6 @@ pub(crate) enum ImportError {
 pub(crate) struct Imported {
     /// The contents of a snapshot file.
     pub(crate) snapshot: Vec<u8>,
-    pub(crate) revision: i64,
     /// A summary of the users and roles, if there are any, and a line for each permission that
     /// was removed.
     pub(crate) users: Option<String>,
@@ -87,7 +86,7 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
         more = store.snapshot_piece(CHUNK_BYTES, &mut chunk);
         writer.piece(&chunk)?;
     }
-    Ok(Some(Imported { snapshot: writer.finish()?, revision, users }))
+    Ok(Some(Imported { snapshot: writer.finish()?, users }))
 }
 
 /// Verifies the trailer and returns the size of the database before it.
@@ -113,7 +112,7 @@ fn verify_digest(file: &File) -> Result<u64, ImportError> {
 /// Parses a big-endian revision, `_` and a sequence number. A final `t` marks a deletion.
 fn parse_revision(bytes: &[u8]) -> Result<(i64, bool), ImportError> {
     match bytes.split_first_chunk().map(|(main, rest)| (i64::from_be_bytes(*main), rest)) {
-        Some((revision @ 0..0x4000_0000_0000_0000, [b'_', rest @ ..]))
+        Some((revision @ 0..REVISION_END, [b'_', rest @ ..]))
             if matches!(rest.get(8..), Some([] | [b't'])) =>
         {
             Ok((revision, rest.len() > 8))

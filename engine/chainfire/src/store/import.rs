@@ -1,4 +1,5 @@
-//! Builds a store from another database's history. Such a store is only fit to be snapshotted.
+//! Builds a store from another database's history. Such a store is only fit to be snapshotted
+//! or measured.
 
 use super::auth::Auth;
 use super::keys::Change;

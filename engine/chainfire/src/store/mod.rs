@@ -30,7 +30,7 @@ pub use lease::Lease;
 use lease::Leases;
 pub(crate) use range::RangeScan;
 use snapshot::SnapshotCursor;
-pub(crate) use snapshot::forget_members;
+pub(crate) use snapshot::edit_for_restore;
 use txn::Write;
 pub(crate) use txn::validate_txn;
 
@@ -38,6 +38,9 @@ use crate::api::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Event, Member, PutRequest,
     PutResponse, TxnRequest, TxnResponse,
 };
+
+/// A restored store has a lower revision, so that its later ones cannot overflow.
+pub(crate) const REVISION_END: i64 = 1 << 62;
 
 /// Nested types of [`Command`].
 pub mod command {

@@ -174,14 +174,22 @@ impl Store {
     }
 }
 
-/// Removes the member records from a chunk.
-pub(crate) fn forget_members(piece: &mut Vec<u8>) -> Result<(), RestoreError> {
+/// Removes the member records from a chunk. With `compacted_at`, which must not be below the
+/// snapshot's revision, the store is at that revision and has no earlier history.
+pub(crate) fn edit_for_restore(
+    piece: &mut Vec<u8>,
+    compacted_at: Option<i64>,
+) -> Result<(), RestoreError> {
     if piece.first() == Some(&AUTH_MARKER) {
         return Ok(());
     }
     let mut read = Chunk::decode(&piece[..]).map_err(|_| RestoreError(INVALID_CHUNK))?;
-    if !read.members.is_empty() {
+    // Only the first chunk of keys has the revisions and the members.
+    if read.revision > 0 {
         read.members.clear();
+        if let Some(revision) = compacted_at {
+            (read.revision, read.compacted) = (revision, revision);
+        }
         *piece = read.encode_to_vec();
     }
     Ok(())

@@ -87,9 +87,14 @@ impl Cluster {
 
     /// Runs `chainfire restore` for a member.
     pub(crate) fn restore(&self, member: usize, backup: &Path) -> Output {
+        self.restore_with(member, backup, "")
+    }
+
+    /// Like [`Self::restore`], with further flags.
+    pub(crate) fn restore_with(&self, member: usize, backup: &Path, flags: &str) -> Output {
         let mut command = Command::new(PROGRAM);
         self.configure(command.arg("restore"), member);
-        command.arg("--from").arg(backup).output().unwrap()
+        command.arg("--from").arg(backup).args(flags.split_whitespace()).output().unwrap()
     }
 
     pub(crate) fn boot_all(&mut self) {

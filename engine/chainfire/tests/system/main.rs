@@ -23,6 +23,7 @@ mod mirror;
 mod repair;
 mod resources;
 mod restarts;
+mod restore;
 mod salvage;
 mod stalls;
 #[path = "../support/mod.rs"]

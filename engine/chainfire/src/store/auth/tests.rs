@@ -13,7 +13,9 @@ use super::*;
 use crate::api::request_op::Request;
 use crate::api::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::store::command::What;
-use crate::store::{Command, LeaseTerms, Rejection, Store, StoreError, forget_members, is_within};
+use crate::store::{
+    Command, LeaseTerms, Rejection, Store, StoreError, edit_for_restore, is_within,
+};
 
 const KEYS: [&str; 6] = ["a", "a\0", "aa", "b", "bb", "c"];
 const ENDS: [&str; 8] = ["", "", "\0", "a\0", "aa", "b", "c", "d"];
@@ -81,7 +83,7 @@ impl Log {
         while more {
             let mut chunk = Vec::new();
             more = old.snapshot_piece(1000, &mut chunk);
-            forget_members(&mut chunk).unwrap();
+            edit_for_restore(&mut chunk, None).unwrap();
             self.0.restore_piece(&chunk).unwrap();
             chunks.push(chunk);
         }
