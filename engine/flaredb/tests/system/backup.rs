@@ -1,6 +1,7 @@
 //! A cluster is saved while it works and a node of it dies, and restored into another one.
 
 mod handoffs;
+mod memory;
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::format::FormatOptions;
-use super::{BackupError, BackupOptions, ConnectOptions};
+use super::{BackupError, BackupOptions, Capacity, ConnectOptions};
 use super::{dialer_for_all, discover, keys_of, value_bytes_max, write_backup};
 use crate::cli::dial::Dialer;
+use crate::slots::SlotSet;
 
 /// A running cluster. It stays usable if the node that it was discovered from fails.
 #[derive(Clone)]
@@ -47,6 +48,15 @@ impl Destination {
     pub(crate) fn count_keys(&self) -> Result<u64, BackupError> {
         let (mut cluster, slots, _) = discover(&self.reachable(), self.dialer.clone())?;
         keys_of(&mut cluster, slots, self.timeout())
+    }
+
+    /// Reads the memory limits, as if the keys in the slots `replaced` were deleted. A cluster that
+    /// does not reply has none; the next write waits for it.
+    pub(crate) fn capacity(&self, replaced: &SlotSet) -> Capacity {
+        let Ok((mut cluster, slots, _)) = discover(&self.reachable(), self.dialer.clone()) else {
+            return Capacity::default();
+        };
+        Capacity::read(&mut cluster, slots, &SlotSet::all().difference(replaced))
     }
 
     /// Writes a backup of the keys to `path`.

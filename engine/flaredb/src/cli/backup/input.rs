@@ -1,4 +1,4 @@
-//! The input of a restore, which is read twice: to validate it, and then to write its keys.
+//! The input of a restore, which is read to validate it, and again to write its keys.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -34,8 +34,8 @@ impl Input {
     }
 
     /// Returns the bytes read so far, from the start.
-    pub(super) fn rewind(self) -> io::Result<File> {
-        let (Self::File(mut file) | Self::Stream { copy: Some((mut file, _)), .. }) = self else {
+    pub(super) fn rewind(&mut self) -> io::Result<&mut File> {
+        let (Self::File(file) | Self::Stream { copy: Some((file, _)), .. }) = self else {
             return Err(io::ErrorKind::NotSeekable.into());
         };
         file.rewind()?;

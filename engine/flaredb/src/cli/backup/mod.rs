@@ -4,6 +4,7 @@
 //! consistent cut, a restore writes keys as an ordinary client, and a salvage reads the data
 //! directories of stopped nodes.
 
+mod capacity;
 mod chunk;
 mod cut;
 mod destination;
@@ -11,6 +12,7 @@ mod directory;
 mod format;
 mod input;
 mod owners;
+mod pipeline;
 mod replies;
 mod restore;
 mod salvage;
@@ -21,6 +23,7 @@ mod user_source;
 mod users;
 mod validate;
 
+pub(crate) use capacity::{Capacity, Shortfall};
 pub(crate) use destination::Destination;
 pub(crate) use replies::{is_retryable, leader_in};
 pub use salvage::{SalvageOptions, salvage};
@@ -52,6 +55,7 @@ use crate::slots::{SlotMap, SlotRange, SlotSet};
 use format::{FormatOptions, Saved};
 use input::Input;
 use owners::Owned;
+use pipeline::Pipeline;
 use restore::Loader;
 
 /// A backup has all data and the password hashes.
@@ -129,6 +133,9 @@ pub struct RestoreOptions {
     /// Do not restore the users in the file
     #[arg(long)]
     skip_users: bool,
+    /// Write keys even if they will not all fit in the nodes' memory_bytes_max
+    #[arg(long)]
+    skip_memory_check: bool,
     /// Validate the file and the cluster and report the outcome, without writing
     #[arg(long)]
     dry_run: bool,
@@ -328,10 +335,11 @@ fn write_atomically(
 /// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.
 ///
 /// # Errors
-/// See [`BackupError`]. Nothing is written if the file is invalid, or has unsupported data and
-/// `--skip-unsupported` was not given. Keys restored before a later failure are kept.
+/// See [`BackupError`]. Nothing is written if the file is invalid, exceeds a node's memory limit,
+/// or has unsupported data and `--skip-unsupported` was not given. Keys restored before a later
+/// failure are kept.
 pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
-    let mut input = Input::open(&options.file, !options.dry_run)?;
+    let mut input = Input::open(&options.file, !options.dry_run || options.replace)?;
     let filter = Filter::new(options.database, value_bytes_max(&options.connect)?);
     let dialer = dialer_for_all(&options.connect)?;
     let filter = filter.with_databases(dialer.databases());
@@ -351,6 +359,18 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
             return Err(BackupError::NotEmpty(there));
         }
     }
+    let capacity = match options.skip_memory_check {
+        true => Capacity::default(),
+        false => Capacity::read(&mut cluster, slots, &SlotSet::all()),
+    };
+    let mut pipeline = Pipeline::new(dialer.clone(), cluster, slots, options.connect.at, timeout);
+    let fits = if options.replace {
+        let file = input.rewind().map_err(at_path(&options.file))?;
+        capacity.check_replacing((file, filter, contents.memory()), &mut pipeline)?
+    } else {
+        capacity.check_added(contents.memory())
+    };
+    fits.map_err(|shortfall| failed(format!("no keys were written, because {shortfall}")))?;
     let users = Some(contents.users()).filter(|users| users.len() > 0 && !options.skip_users);
     if options.dry_run {
         users.inspect(|users| eprintln!("dry run: the file has {} users", users.len()));
@@ -361,10 +381,7 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
         );
         return Ok(());
     }
-    let records = cluster.records().values().filter(|record| !record.removed);
-    let others = records.filter_map(|record| record.spec.client_addr);
-    let nodes = std::iter::once(options.connect.at).chain(others).collect();
-    let loader = Loader::new(dialer.clone(), cluster, slots, nodes, timeout, options.replace);
+    let loader = Loader::new(pipeline, options.replace);
     let restored = loader.load(input.rewind().map_err(at_path(&options.file))?, filter)?;
     // Last, because they may lock this tool out.
     let result = users.map_or(Ok(()), |users| {
@@ -442,7 +459,11 @@ fn count_keys(
 fn value_bytes_max(connect: &ConnectOptions) -> Result<usize, AskError> {
     let mut node = Remote::new(connect.at, connect.dial.dialer()?);
     let told = node.command(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
-    let number = |value: &Reply| std::str::from_utf8(value.as_bytes()?).ok()?.parse().ok();
-    let Reply::Array(pair) = told else { return Ok(usize::MAX) };
-    Ok(pair.last().and_then(number).unwrap_or(usize::MAX))
+    Ok(number_in(&told).map_or(usize::MAX, |bytes| bytes as usize))
+}
+
+/// Returns the value in a reply to `CONFIG GET` of one numeric parameter.
+fn number_in(reply: &Reply) -> Option<u64> {
+    let Reply::Array(pair) = reply else { return None };
+    std::str::from_utf8(pair.last()?.as_bytes()?).ok()?.parse().ok()
 }

@@ -16,6 +16,8 @@ pub(super) struct Owned {
     partitions: Vec<(SlotSet, u32)>,
     /// Whether the group is known to have had no keys.
     is_empty: bool,
+    /// The memory of its partitions, or zero if it is unknown.
+    bytes: u64,
     /// False for a node without handoff support.
     is_linearizable: bool,
 }
@@ -33,14 +35,16 @@ impl Owned {
             Ok(json) => {
                 let Ownership { partitions, .. } = serde_json::from_str(&json)?;
                 let is_empty = partitions.iter().all(|partition| partition.keys == 0);
+                let bytes = partitions.iter().map(|partition| partition.bytes).sum();
                 let partitions = partitions.into_iter().map(|p| (p.slots, p.epoch)).collect();
-                Ok(Self { partitions, is_empty, is_linearizable: true })
+                Ok(Self { partitions, is_empty, bytes, is_linearizable: true })
             }
             Err(AskError::Refused(text)) if text.contains("unknown subcommand") => {
                 let partition = initial.range_of(group).map(|range| (range.into(), 0));
                 Ok(Self {
                     partitions: partition.into_iter().collect(),
                     is_empty: false,
+                    bytes: 0,
                     is_linearizable: false,
                 })
             }
@@ -54,6 +58,10 @@ impl Owned {
 
     pub(super) fn is_linearizable(&self) -> bool {
         self.is_linearizable
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     pub(super) fn has_no_keys(&self) -> bool {
@@ -95,6 +103,7 @@ mod tests {
             Owned {
                 partitions: partitions.iter().map(partition).collect(),
                 is_empty: false,
+                bytes: 0,
                 is_linearizable: false,
             }
         };

@@ -11,7 +11,10 @@ use crate::command::FIELD_DEADLINE_MAX;
 use crate::command::sizes::{KEY_BYTES_MAX, is_readable_entry};
 use crate::config::COMPUTED_BYTES_MAX;
 use crate::database::Database;
+use crate::kv::types::footprint;
+use crate::placement::split::SlotBytes;
 use crate::rdb::{Extensions, Object, ObjectEntry, RdbError, Reader, Stream, Value};
+use crate::slots::slot_of;
 
 /// The most bytes of a key that a report shows.
 const KEY_BYTES_SHOWN: usize = 1024;
@@ -179,6 +182,8 @@ pub(super) fn name_of(key: &[u8]) -> String {
 pub(crate) struct Contents {
     filter: Filter,
     keys: u64,
+    /// The memory that these keys take at least.
+    memory: SlotBytes,
     /// The number of keys and the first key, by reason.
     skipped: BTreeMap<Skip, (u64, String)>,
     extensions: Extensions,
@@ -198,11 +203,14 @@ impl Contents {
         report: impl Fn(&str),
     ) -> Result<Self, RdbError> {
         let (mut reader, mut progress) = (Reader::new(input)?, Progress::new());
-        let (mut keys, mut skipped) = (0, BTreeMap::new());
+        let (mut keys, mut memory, mut skipped) = (0, SlotBytes::new(), BTreeMap::new());
         for (count, entry) in reader.objects().enumerate() {
             let mut entry = entry?;
             let mut skip = filter.apply(&mut entry);
-            keys += u64::from(skip.is_none());
+            if skip.is_none() {
+                keys += 1;
+                *memory.entry(slot_of(&entry.key)).or_default() += footprint::of_key(&entry);
+            }
             if let Object::Stream(stream) = &entry.object {
                 skip = skip.or(stream.omitted().map(Skip::StreamState));
             }
@@ -215,7 +223,7 @@ impl Contents {
             progress.print(|| format!("validated {count} keys so far"));
         }
         let (extensions, users) = (reader.extensions().clone(), UserList::decode(reader.users()));
-        Ok(Self { filter, keys, skipped, extensions, users })
+        Ok(Self { filter, keys, memory, skipped, extensions, users })
     }
 
     pub(super) fn users(&self) -> &UserList {
@@ -225,6 +233,11 @@ impl Contents {
     /// Returns the number of keys to restore.
     pub(crate) fn keys(&self) -> u64 {
         self.keys
+    }
+
+    /// Returns the memory that the keys to restore take at least.
+    pub(crate) fn memory(&self) -> &SlotBytes {
+        &self.memory
     }
 
     /// Describes the keys whose omission loses nothing that the user asked for.

@@ -17,10 +17,11 @@ use super::restoration::Postponed;
 use super::rewrite::{Action, Rewriter};
 use super::spool::{Snapshot, Spool};
 use super::writer::Writer;
-use crate::cli::backup::{Contents, Filter, Progress, Skip};
+use crate::cli::backup::{Capacity, Contents, Destination, Filter, Progress, Skip};
 use crate::database::Database;
+use crate::placement::split::SlotBytes;
 use crate::rdb::{Object, ObjectEntry, Reader};
-use crate::slots::slot_of;
+use crate::slots::{SlotSet, slot_of};
 use crate::sync::lock;
 
 /// The most warnings that a run remembers, so as not to repeat them.
@@ -30,6 +31,8 @@ pub(super) struct Applier<S> {
     committer: Committer<S>,
     filter: Filter,
     skip_unsupported: bool,
+    /// The cluster whose memory limits a snapshot is checked against, if it is checked.
+    limits_of: Option<Destination>,
     /// The commands of the stream that this run has applied.
     commands: usize,
     /// The commands that clients of the source have caused, plus snapshots, which may hide some.
@@ -46,11 +49,17 @@ impl<S: Store> Applier<S> {
             committer,
             filter,
             skip_unsupported,
+            limits_of: None,
             commands: 0,
             client_writes: 0,
             warnings,
             postponed: None,
         }
+    }
+
+    /// Makes it refuse a snapshot that exceeds the memory limits of `destination`.
+    pub(super) fn with_memory_check(self, destination: Option<&Destination>) -> Self {
+        Self { limits_of: destination.cloned(), ..self }
     }
 
     pub(super) fn checkpoint(&self) -> &Checkpoint {
@@ -129,15 +138,34 @@ impl<S: Store> Applier<S> {
         Ok(())
     }
 
-    /// Checks a whole snapshot, and returns the number of its keys to import.
-    pub(super) fn validate(&self, snapshot: impl Read) -> Result<u64> {
+    /// Checks a whole snapshot, and returns its contents.
+    pub(super) fn validate(&self, snapshot: impl Read) -> Result<Contents> {
         let contents = Contents::read(snapshot, self.filter)?;
         let unsupported = contents.unsupported();
         if !unsupported.is_empty() && !self.skip_unsupported {
             return Err(ImportError::Unsupported(unsupported.join("\n  ")));
         }
         unsupported.iter().for_each(|line| eprintln!("skipping {line}"));
-        Ok(contents.keys())
+        Ok(contents)
+    }
+
+    /// Checks that the nodes have the memory for these shards' snapshots, in place of their keys.
+    pub(super) fn check_memory(&self, snapshots: &[(usize, Contents)]) -> Result<()> {
+        let (mut replaced, mut added) = (SlotSet::default(), SlotBytes::new());
+        for (shard, contents) in snapshots {
+            let slots = self.checkpoint().slots(*shard);
+            added.extend(contents.memory().iter().filter(|(slot, _)| slots.contains(**slot)));
+            replaced = replaced.union(slots);
+        }
+        self.capacity(&replaced).check_added(&added).map_err(ImportError::Memory)
+    }
+
+    pub(super) fn has_memory_limit(&self) -> bool {
+        self.capacity(&SlotSet::all()).is_limited()
+    }
+
+    fn capacity(&self, replaced: &SlotSet) -> Capacity {
+        self.limits_of.as_ref().map(|cluster| cluster.capacity(replaced)).unwrap_or_default()
     }
 
     fn load(
@@ -146,7 +174,9 @@ impl<S: Store> Applier<S> {
         snapshot: &Snapshot,
         [first, second]: [File; 2],
     ) -> Result<()> {
-        let (total, number) = (self.validate(first)?, snapshot.number());
+        let contents = self.validate(first)?;
+        let (total, number) = (contents.keys(), snapshot.number());
+        self.check_memory(&[(shard, contents)])?;
         let slots = self.checkpoint().slots(shard).clone();
         let (loaded, is_resumed) = match *self.checkpoint().stage(shard) {
             Stage::Loading { snapshot, keys } if snapshot == number => (keys, true),

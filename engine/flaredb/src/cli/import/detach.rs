@@ -1,6 +1,5 @@
 //! Ends an import without its source. The spool may then hold the last copy of some writes.
 
-use super::apply::Applier;
 use super::checkpoint::Stage;
 use super::commit::Committer;
 use super::cut_over::omissions;
@@ -9,7 +8,7 @@ use super::error::{ImportError, Result};
 use super::spool::Spool;
 use super::state_dir::StateDir;
 use super::target::Target;
-use super::{ImportOptions, filter};
+use super::{ImportOptions, applier};
 use crate::cli::backup::Destination;
 
 /// Applies the spool and ends the import, or completes an interrupted ending. The committer must
@@ -58,8 +57,7 @@ pub(super) fn run(
     if committer.checkpoint().may_lack_keys() {
         gaps.push("keys may have expired too early after an interrupted cut-over".to_owned());
     }
-    let filter = filter(database, destination)?;
-    let mut applier = Applier::new(committer, filter, options.skip_unsupported);
+    let mut applier = applier(committer, database, destination, options)?;
     for (shard, spool) in spools {
         if was_finishing {
             // The interrupted run may have stopped at a corrupt part.

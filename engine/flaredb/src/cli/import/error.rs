@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cli::backup::BackupError;
+use crate::cli::backup::{BackupError, Shortfall};
 use crate::rdb::RdbError;
 
 pub(super) type Result<T, E = ImportError> = std::result::Result<T, E>;
@@ -68,6 +68,8 @@ pub(in crate::cli) enum ImportError {
          without it"
     )]
     Unsupported(String),
+    #[error("the source's snapshot was not loaded, because {0}")]
+    Memory(Shortfall),
     #[error("FlareDB refused {0}; remove the cause and run the import again")]
     Refused(String),
     #[error("no progress within {timeout:?}: {why}. Run the import again to resume it")]
@@ -96,7 +98,7 @@ impl ImportError {
 
     /// Returns whether spooled data cannot be applied, although a new snapshot might be.
     pub(super) fn is_invalid_data(&self) -> bool {
-        matches!(self, Self::Unsupported(_) | Self::Snapshot(_) | Self::Stream(_))
+        matches!(self, Self::Unsupported(_) | Self::Memory(_) | Self::Snapshot(_) | Self::Stream(_))
     }
 }
 

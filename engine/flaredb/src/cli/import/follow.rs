@@ -133,8 +133,10 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Waits until every shard has spooled a valid snapshot. Applies nothing.
+    /// Waits until every shard has spooled a valid snapshot, and checks that they fit in memory
+    /// together. Applies nothing.
     pub(super) fn await_snapshots(&mut self) -> Result<()> {
+        let mut snapshots = Vec::new();
         for shard in 0..self.links.len() {
             let started = Instant::now();
             let file = loop {
@@ -150,9 +152,12 @@ impl<'a> Follower<'a> {
                 }
                 thread::sleep(BATCH_DELAY);
             };
-            self.applier.validate(file)?;
+            snapshots.push((shard, self.applier.validate(file)?));
         }
-        Ok(())
+        // While a shard is loaded, the later ones still have their old keys.
+        (1..=snapshots.len())
+            .rev()
+            .try_for_each(|count| self.applier.check_memory(&snapshots[..count]))
     }
 
     /// The caller has checked, with [`Discard`], the shards that have nothing to continue from.
@@ -163,8 +168,9 @@ impl<'a> Follower<'a> {
             let stage = checkpoint.stage(shard);
             let mut spool = Spool::open(self.dir.spool(&slots))?.resume(stage)?;
             if let Some(snapshot) = spool.snapshot().filter(|_| !spool.continues(stage)) {
-                // The source may since have deleted the key for which it is refused.
-                if self.applier.validate(open(&spool.snapshot_path(snapshot))?).is_err() {
+                // The source may since have deleted the keys for which it is refused.
+                let contents = self.applier.validate(open(&spool.snapshot_path(snapshot))?);
+                if contents.and_then(|it| self.applier.check_memory(&[(shard, it)])).is_err() {
                     spool.refuse();
                 }
             }

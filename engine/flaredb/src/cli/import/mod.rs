@@ -78,6 +78,9 @@ pub(super) struct ImportOptions {
     /// Skip, name and count unsupported keys and commands instead of stopping
     #[arg(long)]
     skip_unsupported: bool,
+    /// Load a snapshot even if its keys will not all fit in the nodes' memory_bytes_max
+    #[arg(long)]
+    skip_memory_check: bool,
     /// Copy by SCAN and DUMP from a source without PSYNC; its writes must be stopped
     #[arg(long)]
     scan: bool,
@@ -162,8 +165,7 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     if !options.cut_over && !options.skip_users {
         users::announce(&source, options.database);
     }
-    let filter = filter(options.database, &destination)?;
-    let mut applier = Applier::new(committer, filter, options.skip_unsupported);
+    let mut applier = applier(committer, options.database, &destination, options)?;
     if has_moved {
         // Nothing may be written among keys that await a flush.
         if keys == 0 {
@@ -174,13 +176,18 @@ pub(super) fn run(options: &ImportOptions) -> Result<()> {
     }
     let timeout = destination.timeout();
     let mut follower = Follower::new(applier, source, &dir, timeout, histories, options.resync)?;
-    let result = if options.cut_over {
-        CutOver::new(&mut follower, &destination, &dir, options).run()
-    } else if is_unused && options.flush_target && !dir.flushed_keys().exists() {
-        flush(&mut follower, &destination, &dir).and_then(|()| copy(&mut follower))
+    let prepared = if is_unused && options.flush_target && !dir.flushed_keys().exists() {
+        flush(&mut follower, &destination, &dir)
+    } else if is_unused && shards.len() > 1 && follower.applier().has_memory_limit() {
+        // The first snapshots might fit, and only a later one fail.
+        follower.await_snapshots()
     } else {
-        copy(&mut follower)
+        Ok(())
     };
+    let result = prepared.and_then(|()| match options.cut_over {
+        true => CutOver::new(&mut follower, &destination, &dir, options).run(),
+        false => copy(&mut follower),
+    });
     if let (Err(error), false) = (&result, follower.applier().checkpoint().has_written()) {
         // If this fails, the first error is the one to report.
         let _ = abandon(&mut follower, &dir, error);
@@ -197,9 +204,16 @@ fn copy(follower: &mut Follower<'_>) -> Result<()> {
     Ok(())
 }
 
-fn filter(database: Option<u64>, destination: &Destination) -> Result<Filter> {
+fn applier(
+    committer: Committer<Target>,
+    database: Option<u64>,
+    destination: &Destination,
+    options: &ImportOptions,
+) -> Result<Applier<Target>> {
     let filter = Filter::without_expiry(database, destination.value_bytes_max()?);
-    Ok(filter.with_databases(destination.dialer().databases()))
+    let filter = filter.with_databases(destination.dialer().databases());
+    let applier = Applier::new(committer, filter, options.skip_unsupported);
+    Ok(applier.with_memory_check(Some(destination).filter(|_| !options.skip_memory_check)))
 }
 
 /// Marks the target's keys for deletion, once they are saved and their replacement is spooled.

@@ -114,9 +114,19 @@ impl Record {
         Self::pack(key, self.value(), b"", deadline, self.has_head())
     }
 
+    /// Returns the bytes that precede a key of this length.
+    #[inline]
+    pub(in crate::kv) const fn header_bytes(
+        key: usize,
+        has_deadline: bool,
+        has_head: bool,
+    ) -> usize {
+        1 + if has_head || key >= LONG_KEY { 4 } else { 0 } + if has_deadline { 8 } else { 0 }
+    }
+
     fn pack(key: &[u8], value: &[u8], tail: &[u8], deadline: Option<u64>, hash: bool) -> Self {
         let long = hash || key.len() >= LONG_KEY;
-        let header = 1 + if long { 4 } else { 0 } + if deadline.is_some() { 8 } else { 0 };
+        let header = Self::header_bytes(key.len(), deadline.is_some(), hash);
         let length = header + key.len() + value.len() + tail.len();
         let shared = is_shared(length, hash);
         let mut bytes = Vec::with_capacity(length + usize::from(shared));

@@ -12,9 +12,9 @@ use crate::kv::format::record::{Head, ORDER_MARKER, Record};
 use crate::kv::storage::fields::field;
 
 /// A hash that outgrows this loses its order. It decides the effect of log entries.
-const FIELDS_MAX: usize = 512;
+pub(super) const FIELDS_MAX: usize = 512;
 
-type Fingerprint = [u8; 4];
+pub(super) type Fingerprint = [u8; 4];
 
 /// The fields that the current ordered write has added.
 #[derive(Debug, Default)]

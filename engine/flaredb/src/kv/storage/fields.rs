@@ -14,9 +14,9 @@ use super::ttl_index::TtlIndex;
 use crate::kv::format::record::Record;
 
 /// Bytes of a hash's number before a field's name.
-const NUMBER_BYTES: usize = 8;
+pub(in crate::kv) const NUMBER_BYTES: usize = 8;
 /// What it takes in memory, about, to find a field when it is to die.
-const DEADLINE_BYTES: usize = 70;
+pub(in crate::kv) const DEADLINE_BYTES: usize = 70;
 /// Fields of hashes that are gone freed with each entry.
 const FREED_PER_ENTRY: usize = 256;
 /// Those freed for each new field: one entry may bring many, and a hash that is replaced again and

@@ -4,6 +4,7 @@ mod cut_over;
 mod failover;
 mod harness;
 mod last_copy;
+mod memory;
 mod omissions;
 mod permissions;
 mod workload;

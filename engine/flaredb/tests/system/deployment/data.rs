@@ -7,6 +7,7 @@ use test_support::ports;
 
 use super::*;
 use crate::support;
+use crate::support::node::info_number;
 use crate::support::resp::command;
 
 /// Has every type, a consumer group, another database, a function library and a module's value.
@@ -79,9 +80,70 @@ fn restore_keeps_a_key_whose_replacement_is_rejected() {
         assert_eq!(site.call(line), text("OK"));
     }
     wait_for("the memory is full", || site.call("SET hash old") != text("OK"));
-    let (_, output) = restore(&site, "-", &writer.finish().unwrap(), &["--replace"]);
+    let flags = ["--replace", "--skip-memory-check"];
+    let (_, output) = restore(&site, "-", &writer.finish().unwrap(), &flags);
     assert_eq!(["GET hash", "GET list"].map(|line| site.call(line)), ["old"; 2].map(text));
     shows(&output, "2 keys were not restored");
+}
+
+/// A count of keys, a count of elements in each, and the commands that add one. `K` stands for the
+/// key, `N` for the element's number, and `V` and `W` for 100 and 1,500 bytes.
+const SHAPES: &[(usize, usize, &str)] = &[
+    (200, 1, "SET K N"),
+    (100, 1, "SET KVV W EX 9000"),
+    (50, 5, "HSET K fN N"),
+    (1, 600, "HSET K fN V;HEXPIRE K 9000 FIELDS 1 fN"),
+    (100, 3, "RPUSH K N"),
+    (1, 400, "RPUSH K V"),
+    (2, 20, "RPUSH K W WW"),
+    (50, 10, "SADD K N00000"),
+    (50, 10, "SADD K mN"),
+    (1, 400, "SADD K NV"),
+    (50, 10, "ZADD K N.5 N N mN"),
+    (1, 400, "ZADD K N NV"),
+    (50, 2, "XADD K * name N"),
+    (1, 300, "XADD K * nameN V"),
+    (1, 400, "XGROUP CREATE K g 0 MKSTREAM;XADD K * a N;XREADGROUP GROUP g c STREAMS K >"),
+];
+
+#[test]
+fn restore_predicts_the_memory_of_every_type_to_within_five_percent() {
+    let site = Site::new();
+    let _node = site.start(flaredb(), "");
+    let (mut connection, at) = (site.connect(), site.client.to_string());
+    let used = || info_number(site.client, "used_memory_dataset");
+    for (keys, elements, commands) in SHAPES {
+        let mut lines = Vec::new();
+        for (key, n) in (0..*keys).flat_map(|key| (0..*elements).map(move |n| (key, n))) {
+            let expand = |word: &str| match word {
+                "EX" | "FIELDS" | "CREATE" | "MKSTREAM" | "GROUP" | "STREAMS" => word.to_owned(),
+                _ => word
+                    .replace('K', &format!("key{key}"))
+                    .replace('N', &n.to_string())
+                    .replace('V', &"v".repeat(100))
+                    .replace('W', &"w".repeat(1500)),
+            };
+            for (name, rest) in commands.split(';').filter_map(|line| line.split_once(' ')) {
+                let words = Vec::from_iter(rest.split(' ').map(expand));
+                let words = [name].into_iter().chain(words.iter().map(String::as_str));
+                lines.push(command(&Vec::from_iter(words)));
+            }
+        }
+        connection.send(&lines.concat()).unwrap();
+        lines.iter().for_each(|_| drop(connection.receive().unwrap()));
+        let (code, output) =
+            run(flaredb_in(site.dir.path()).args(["backup", "--at", &at, "b.rdb"]));
+        assert_eq!(code, 0, "{output}");
+        let (dump, bytes) = (fs::read(site.path("b.rdb")).unwrap(), used());
+        assert_eq!(site.call("FLUSHALL"), text("OK"));
+        for (limit, expected) in [(bytes, 0), (bytes * 95 / 100, 1)] {
+            assert_eq!(site.call(&format!("CONFIG SET maxmemory {limit}")), text("OK"));
+            let (code, output) = restore(&site, "-", &dump, &["--dry-run"]);
+            assert_eq!(code, expected, "{commands} takes {bytes} bytes: {output}");
+        }
+        assert_eq!(site.call("CONFIG SET maxmemory 0"), text("OK"));
+        wait_for("the keys are freed", || used() < 1000);
+    }
 }
 
 #[test]

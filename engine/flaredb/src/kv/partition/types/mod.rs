@@ -17,6 +17,7 @@ pub(crate) mod double;
 mod draft;
 mod error;
 mod events;
+pub(crate) mod footprint;
 pub(crate) mod hyperloglog;
 mod lcs;
 mod list;

@@ -16,7 +16,7 @@ use crate::kv::partition::types::tree::Tree;
 use crate::kv::partition::types::{Collection, CollectionMut};
 
 pub(crate) const TREE: Tree = Tree::at(1);
-const PREFIX_BYTES: usize = 4;
+pub(crate) const PREFIX_BYTES: usize = 4;
 /// The average number of members in a bucket of a [`ScanOrder`].
 const BUCKET_MEMBERS: usize = 4096;
 /// A lookup in a large index takes at least as long as a scan of this many entries.

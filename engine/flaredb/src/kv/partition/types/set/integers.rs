@@ -7,7 +7,7 @@ use super::packed;
 use crate::kv::partition::types::{CollectionMut, Pages, PagesMut};
 
 /// The most members of an integer set.
-pub(super) const MEMBERS_MAX: u64 = 512;
+pub(crate) const MEMBERS_MAX: u64 = 512;
 
 /// A view of an integer set.
 #[derive(Clone, Copy)]
@@ -69,7 +69,7 @@ pub(super) fn remove(pages: &mut CollectionMut<'_>, rank: usize) {
     packed::remove_bytes(pages, 1 + rank * width..1 + (rank + 1) * width);
 }
 
-fn width_of(value: i64) -> usize {
+pub(crate) fn width_of(value: i64) -> usize {
     if i16::try_from(value).is_ok() {
         2
     } else if i32::try_from(value).is_ok() {

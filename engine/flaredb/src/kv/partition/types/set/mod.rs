@@ -7,7 +7,7 @@ pub(super) mod batch;
 pub(super) mod combined;
 mod commands;
 pub(super) mod index;
-mod integers;
+pub(super) mod integers;
 pub(super) mod member;
 pub(super) mod packed;
 pub(super) mod parse;

@@ -16,7 +16,7 @@ pub(crate) const MEMBERS_MAX: u64 = 128;
 /// The longest member of a packed collection.
 pub(crate) const MEMBER_BYTES_MAX: usize = 64;
 
-const HEADER_BYTES: usize = 2;
+pub(crate) const HEADER_BYTES: usize = 2;
 
 /// Returns the number of members of a packed page. A new collection's page is empty.
 pub(crate) fn len(page: &[u8]) -> u64 {

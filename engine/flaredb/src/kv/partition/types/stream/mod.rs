@@ -10,7 +10,7 @@ mod manage;
 mod pending;
 mod read;
 mod references;
-mod store;
+pub(super) mod store;
 #[cfg(test)]
 mod tests;
 mod trim;

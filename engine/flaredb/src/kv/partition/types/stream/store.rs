@@ -32,8 +32,8 @@ const ENTRIES: Tree = Tree::at(1);
 const SCHEMA_PAGE: u64 = 2;
 
 /// Limits of the schema page, which every XADD searches.
-const SCHEMAS_MAX: usize = 32;
-const SCHEMA_BYTES_MAX: usize = 4096;
+pub(crate) const SCHEMAS_MAX: usize = 32;
+pub(crate) const SCHEMA_BYTES_MAX: usize = 4096;
 /// The schema number of an entry that holds its own field names.
 const NO_SCHEMA: u8 = 0;
 

@@ -7,7 +7,7 @@
 
 mod change;
 mod load;
-mod node;
+pub(super) mod node;
 mod search;
 #[cfg(test)]
 mod tests;

@@ -18,13 +18,13 @@ use std::ops::Range;
 use super::super::pages::PagesMut;
 
 /// The size above which a page is split.
-pub(super) const PAGE_BYTES: usize = 2048;
+pub(crate) const PAGE_BYTES: usize = 2048;
 /// The maximum length of a separator, so that a branch has room for at least 14 children.
 pub(super) const SEPARATOR_BYTES: usize = 128;
 /// The size of a page without cells.
-pub(super) const TRAILER_BYTES: usize = 3;
-const START_BYTES: usize = 2;
-const CHILD_BYTES: usize = 16;
+pub(crate) const TRAILER_BYTES: usize = 3;
+pub(crate) const START_BYTES: usize = 2;
+pub(crate) const CHILD_BYTES: usize = 16;
 
 /// A parsed page.
 #[derive(Clone, Copy, Default)]

@@ -11,7 +11,7 @@ mod pop;
 mod ranges;
 mod removal;
 mod score;
-mod small;
+pub(super) mod small;
 mod storage;
 #[cfg(test)]
 mod tests;

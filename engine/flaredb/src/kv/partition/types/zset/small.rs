@@ -73,7 +73,7 @@ pub(super) fn find<'a>(page: &'a [u8], member: &[u8]) -> Option<(u64, PackedEntr
 }
 
 /// Encodes an entry. The member must be short enough for a packed collection.
-pub(super) fn encode(member: &[u8], score: f64) -> Entry {
+pub(crate) fn encode(member: &[u8], score: f64) -> Entry {
     let mut entry = Entry::from_slice(&[member.len() as u8, size_of::<f64>() as u8]);
     match parse_i64(member) {
         Some(number) => entry[0] = INTEGER_MEMBER | append_integer(number, &mut entry),
