@@ -48,7 +48,7 @@ pub fn find_cluster(config: &EngineConfig) -> io::Result<ClusterDiscovery> {
 }
 
 /// Asks the other nodes in `config` for their [`EngineConfig::key_groups`]. Nodes that are not part
-/// of a cluster yet do not count. Blocks for up to a few seconds per node.
+/// of a cluster yet count only if no other answers. Blocks for up to a few seconds per node.
 ///
 /// Call it before starting a node that joins with an empty data directory. It uses the peer ports,
 /// with [`EngineConfig::tls`] if that is set.
@@ -65,7 +65,7 @@ pub fn ask_key_groups(config: &EngineConfig) -> io::Result<u32> {
     let mut causes = Vec::new();
     for peer in config.nodes.iter().filter(|peer| peer.id != config.node) {
         let cause = match net::inquire(&inquiry, peer.id, peer.peer_addr, tls.as_ref()) {
-            Ok((hello, _)) if hello.key_groups > 0 => "it is not part of a cluster yet".to_owned(),
+            Ok((hello, _)) if hello.key_groups > 0 => return Ok(hello.key_groups),
             Ok(_) => "it has no group count".to_owned(),
             Err(error) => error.to_string(),
         };

@@ -54,7 +54,6 @@ impl ClusterIdentity {
 #[derive(Debug)]
 struct ReportCheck {
     hello: Hello,
-    direction: Direction,
     /// Decodes a copy of the input, of which it has been fed `scanned` bytes.
     inbox: Inbox,
     scanned: usize,
@@ -68,13 +67,7 @@ impl ReportCheck {
         direction: Direction,
     ) -> Result<Box<Self>, HandshakeError> {
         identity.update(|verifier| verifier.observe_earlier(&hello, direction))?;
-        Ok(Box::new(Self {
-            hello,
-            direction,
-            inbox: Inbox::new(),
-            scanned: 0,
-            messages: Vec::new(),
-        }))
+        Ok(Box::new(Self { hello, inbox: Inbox::new(), scanned: 0, messages: Vec::new() }))
     }
 
     /// Returns whether the peer is accepted. `input` is everything after its hello.
@@ -89,7 +82,7 @@ impl ReportCheck {
             false => Some(0),
         };
         let Some(seen) = seen else { return Ok(false) };
-        identity.update(|verifier| verifier.conclude_earlier(&self.hello, self.direction, seen))?;
+        identity.update(|verifier| verifier.conclude_earlier(&self.hello, seen))?;
         Ok(true)
     }
 

@@ -291,9 +291,11 @@ fn an_earlier_release_is_accepted_if_it_knows_this_node_or_is_known() {
 }
 
 #[test]
-fn only_a_node_without_a_uuid_believes_most_peers_of_an_earlier_release() {
+fn only_an_emptied_node_believes_most_peers_of_an_earlier_release() {
     let reports = |node: &Node| [2, 3].map(|peer| node.dial_earlier(peer, 50 + peer, 99));
-    assert_eq!(reports(&upgraded(1, 3)), [Err(HandshakeError::Unverified), Ok(())]);
+    let emptied = Node::start(1, 3, 10, IdentityState::default(), Runs::default());
+    assert_eq!(reports(&emptied), [Err(HandshakeError::Unverified), Ok(())]);
+    assert_eq!(reports(&upgraded(1, 3)), [Err(HandshakeError::Unverified); 2]);
     assert_eq!(reports(&cluster(10)[0]), [Err(HandshakeError::Unverified); 2]);
 }
 

@@ -306,23 +306,25 @@ impl Verifier {
     pub(super) fn conclude_earlier(
         &mut self,
         hello: &Hello,
-        direction: Direction,
         seen: u64,
     ) -> Result<(), HandshakeError> {
         let (status, is_known) =
             (self.status_of(seen), self.is_known(hello.node, hello.incarnation));
+        let is_recorded = self.history.seen(hello.node) > 0;
         let peer = self.peer(hello.node);
-        peer.disputes = status.is_unconfirmed();
         let answers_inquiries = hello.features & FEATURE_VERSIONS != 0;
-        let is_at_address = direction == Direction::Outbound || peer.answered == hello.incarnation;
-        if !is_known && status == RunStatus::Unrecorded && answers_inquiries && !is_at_address {
+        let is_at_address = !answers_inquiries || peer.answered == hello.incarnation;
+        if !is_known && status != RunStatus::Listed && !is_at_address {
             peer.wants_poll = true;
-            return Err(HandshakeError::Pending);
+            if status == RunStatus::Unrecorded || !is_recorded {
+                return Err(HandshakeError::Pending);
+            }
         }
-        // Where no peer can vouch, a lost disk shows in that most of the peers agree.
-        let disputing = self.disputing();
-        let is_corroborated =
-            self.state.uuid().is_none() && disputing >= 2 && 2 * disputing >= self.members.len();
+        // Where no peer can vouch, a lost disk shows in that most peers remember a forgotten run.
+        peer.disputes = status.is_unconfirmed() && !is_recorded;
+        let (disputes, disputing) = (peer.disputes, self.disputing());
+        let is_majority = disputing >= 2 && 2 * disputing >= self.members.len();
+        let is_corroborated = disputes && is_majority && self.state.uuid().is_none();
         if !is_known && status.is_unconfirmed() && !is_corroborated {
             self.poll_upgraded_members();
             return Err(HandshakeError::Unverified);
