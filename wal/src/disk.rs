@@ -10,11 +10,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use memmap2::{Advice, Mmap};
-use rustix::fs::{FallocateFlags, FlockOperation, fadvise, fallocate, flock, fstatvfs};
+use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 use rustix::io::Errno;
 
 use crate::arena::Blocks;
 use crate::error::OpenError;
+use crate::file_system::{open_direct, open_uncached};
 use crate::isolate::{LostEntry, OnDamage, recover_isolating};
 use crate::newest;
 use crate::op::{SegmentId, SyncMethod};
@@ -134,14 +135,6 @@ impl Access {
     }
 }
 
-/// Opens a file for buffered reads and drops its cached pages. The file must have been flushed.
-pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
-    let file = File::open(path)?;
-    // Where this has no effect, as on tmpfs, there is no device that could differ from the cache.
-    let _ = fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-    Ok(file)
-}
-
 /// Waits until no direct write to the file is in flight. The writes of a killed process can outlive
 /// it. They must finish before anything is read, or they could change verified data, and they must
 /// be flushed before their data is trusted.
@@ -225,16 +218,10 @@ impl SegmentDir {
     fn file(&mut self, segment: SegmentId) -> Result<Rc<File>, OpenError> {
         if self.open.as_ref().is_none_or(|(open, _)| *open != segment) {
             let path = path_of(&self.dir, segment);
-            let flags = libc::O_DIRECT;
-            let file = OpenOptions::new().read(true).custom_flags(flags).open(&path);
-            let file = match file {
-                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => match self.access {
-                    Access::Direct | Access::Flushed => {
-                        return Err(OpenError::NoDirectIo { dir: self.dir.clone() });
-                    }
-                    Access::Buffered => open_uncached(&path),
-                },
-                other => other,
+            let file = match open_direct(&path).transpose() {
+                Some(file) => file,
+                None if self.access == Access::Buffered => open_uncached(&path),
+                None => return Err(OpenError::NoDirectIo { dir: self.dir.clone() }),
             };
             let file = file.map_err(|error| io_error("open", &path, error))?;
             self.open = Some((segment, Rc::new(file)));
@@ -397,8 +384,7 @@ impl Segments {
     /// Reads `len` bytes at `offset`, with direct I/O if the file system supports it.
     pub(crate) fn read(&self, segment: SegmentId, offset: u64, len: usize) -> Option<Vec<u8>> {
         let path = path_of(&self.dir, segment);
-        let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path);
-        let file = direct.or_else(|_| File::open(&path)).ok()?;
+        let file = open_direct(&path).ok()?.or_else(|| File::open(&path).ok())?;
         let skip = offset as usize % BLOCK_BYTES;
         let mut blocks = Blocks::zeroed(whole_blocks(skip + len));
         file.read_exact_at(blocks.bytes_mut(), offset - skip as u64).ok()?;

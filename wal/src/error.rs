@@ -45,10 +45,11 @@ pub enum OpenError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The file system does not support `O_DIRECT`. State unchanged.
+    /// The file system does not support `O_DIRECT` for single blocks. State unchanged.
     #[error(
-        "the file system of {} does not support direct I/O (O_DIRECT), which the WAL needs for \
-         predictable durable writes; move the directory to ext4 or xfs on a local disk",
+        "the file system of {} does not support direct I/O (O_DIRECT) of 4 KiB blocks, which the \
+         WAL needs for predictable durable writes; move the directory to ext4 or xfs on a local \
+         disk with sectors of at most 4 KiB",
         dir.display()
     )]
     NoDirectIo {
@@ -411,10 +412,11 @@ pub enum WalError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProbeError {
-    /// The file system does not support `O_DIRECT`. State unchanged.
+    /// The file system does not support `O_DIRECT` for single blocks. State unchanged.
     #[error(
-        "the file system of {} does not support direct I/O (O_DIRECT), which the WAL needs for \
-         predictable durable writes; move the directory to ext4 or xfs on a local disk",
+        "the file system of {} does not support direct I/O (O_DIRECT) of 4 KiB blocks, which the \
+         WAL needs for predictable durable writes; move the directory to ext4 or xfs on a local \
+         disk with sectors of at most 4 KiB",
         dir.display()
     )]
     NoDirectIo {

@@ -1,15 +1,24 @@
-//! Detects kernels and file systems on which synced writes may be lost.
+//! Detects kernels and file systems on which synced writes may be lost, or a full disk may
+//! stop the WAL.
 
 use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use crate::file_system::{BTRFS_MAGIC, magic, oversized_alignment};
+
 /// File system types from `statfs(2)`.
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 const RAMFS_MAGIC: u32 = 0x8584_58f6;
+/// The file systems that never overwrite a block in place.
+const COPY_ON_WRITE: [(u32, &str); 3] =
+    [(0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs"), (0x3434, "NILFS")];
+/// The inode number of the root of every btrfs subvolume.
+const SUBVOLUME_INODE: u64 = 256;
 
-/// A reason why synced writes may be lost. Its text includes the remedy.
+/// A reason why synced writes may be lost, or why a full disk may stop the WAL. Its text includes
+/// the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Hazard {
@@ -19,6 +28,12 @@ pub enum Hazard {
     FastCommit,
     /// This kernel version writes direct I/O on ext4 at the wrong offset.
     Kernel(String),
+    /// The device has sectors of this many bytes, more than a WAL block.
+    LargeSectors(u32),
+    /// The named file system needs free space even to overwrite a block.
+    CopyOnWrite(&'static str),
+    /// The directory is a part of a btrfs subvolume, whose snapshots would make it copy-on-write.
+    SharedSubvolume,
 }
 
 impl fmt::Display for Hazard {
@@ -36,6 +51,23 @@ impl fmt::Display for Hazard {
                 f,
                 "this kernel ({version}) is known to corrupt direct writes on ext4; upgrade it"
             ),
+            Self::LargeSectors(bytes) => write!(
+                f,
+                "the disk has sectors of {bytes} bytes, so each WAL write is slow and rewrites a \
+                 sector with synced data, which is lost if a power failure tears that sector; use \
+                 a disk with sectors of at most 4096 bytes"
+            ),
+            Self::CopyOnWrite(name) => write!(
+                f,
+                "{name} cannot reserve space for the WAL, so a full disk stops the node until \
+                 space is freed; put the data directory on ext4 or XFS, or keep other files from \
+                 filling its disk"
+            ),
+            Self::SharedSubvolume => f.write_str(
+                "after a btrfs snapshot of the data directory, a full disk stops the node until \
+                 space is freed; create the directory with `btrfs subvolume create`, and take no \
+                 snapshots of it",
+            ),
         }
     }
 }
@@ -46,17 +78,28 @@ impl fmt::Display for Hazard {
 pub fn hazards(dir: &Path) -> Vec<Hazard> {
     let kernel = |name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     let found = [
-        is_in_memory(dir).then_some(Hazard::InMemory),
+        File::open(dir).ok().and_then(|dir| of_type(magic(&dir)?, dir.metadata().ok()?.ino())),
+        sector_bytes(dir).map(Hazard::LargeSectors),
         fast_commit_info(dir).filter(|info| counts_commits(info)).map(|_| Hazard::FastCommit),
         faulty_kernel(&kernel("osrelease"), &kernel("version")).map(Hazard::Kernel),
     ];
     found.into_iter().flatten().collect()
 }
 
-fn is_in_memory(dir: &Path) -> bool {
-    let Ok(dir) = File::open(dir) else { return false };
-    let stats = rustix::fs::fstatfs(dir);
-    stats.is_ok_and(|stats| [TMPFS_MAGIC, RAMFS_MAGIC].contains(&(stats.f_type as u32)))
+/// Returns the hazard of a directory with this inode number on a file system of this type.
+fn of_type(magic: u32, inode: u64) -> Option<Hazard> {
+    match magic {
+        TMPFS_MAGIC | RAMFS_MAGIC => Some(Hazard::InMemory),
+        BTRFS_MAGIC => (inode != SUBVOLUME_INODE).then_some(Hazard::SharedSubvolume),
+        _ => COPY_ON_WRITE.iter().find(|it| it.0 == magic).map(|it| Hazard::CopyOnWrite(it.1)),
+    }
+}
+
+/// Returns the sector size if it exceeds a WAL block. Only a regular file reports it.
+fn sector_bytes(dir: &Path) -> Option<u32> {
+    let is_file = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_file());
+    let mut files = fs::read_dir(dir).ok()?.flatten().filter(is_file);
+    oversized_alignment(&files.find_map(|entry| File::open(entry.path()).ok())?)
 }
 
 /// Returns the fast commit statistics of the file system of `dir`, if it is ext4. The feature is in
@@ -98,6 +141,14 @@ mod tests {
         for release in ["6.1.66", "6.1.6", "6.1.640", "6.6.64", ""] {
             assert_eq!(faulty_kernel(release, "#1 SMP"), None, "{release}");
         }
+    }
+
+    #[test]
+    fn file_systems_that_cannot_reserve_space_are_named() {
+        assert_eq!(of_type(0x2fc1_2fc1, 2), Some(Hazard::CopyOnWrite("ZFS")));
+        assert_eq!(of_type(BTRFS_MAGIC, 257), Some(Hazard::SharedSubvolume));
+        assert_eq!(of_type(BTRFS_MAGIC, SUBVOLUME_INODE), None);
+        assert_eq!(of_type(libc::EXT4_SUPER_MAGIC as u32, 257), None);
     }
 
     #[test]

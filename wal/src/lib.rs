@@ -78,6 +78,7 @@ mod config;
 mod disk;
 mod error;
 mod fetch;
+mod file_system;
 mod hazards;
 pub mod index;
 pub mod inspect;
@@ -93,6 +94,8 @@ pub mod relocate;
 mod salvage;
 pub mod scrub;
 pub mod segment;
+#[doc(hidden)]
+pub mod small_file;
 pub mod snapshot;
 mod spare;
 mod storage;

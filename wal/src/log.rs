@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use raft_core::{Entry, GroupId, HardState, Index, LogId, Term};
+use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, Term};
 
 use crate::batch::Builder;
 use crate::checkpoint::Checkpoint;
@@ -223,16 +223,18 @@ impl Log {
             return Err(AppendError::TooLarge { bytes, bytes_max });
         }
         // Hard states and restarts take no lasting space, and may use the reserve. Entries of
-        // `NOTES`, which can be many, may use it only while enough remains to free segments.
+        // `NOTES`, which can be many, may use it only while enough remains to free segments. So may
+        // a new leader's no-op, without which a group that restarts on a full disk serves no reads.
         let takes_space = restart.is_none() && !entries.is_empty();
         let leaves_enough = || {
             let waiting = (self.writer.pending_bytes() + bytes) as u64;
             self.writer.ready_bytes() > 2 * self.room_to_free() + waiting
         };
+        let is_essential = || group == NOTES || entries.iter().all(|it| it.kind == EntryKind::NoOp);
         if takes_space
             && self.writer.is_full_disk()
             && !self.writer.has_room(bytes)
-            && !(group == NOTES && leaves_enough())
+            && !(is_essential() && leaves_enough())
         {
             self.stats.refused += 1;
             return Err(AppendError::StorageFull { pending: self.writer.pending_bytes() });

@@ -11,6 +11,7 @@ use std::path::Path;
 use crate::arena::Blocks;
 use crate::disk::{Access, io_error, sync_dir};
 use crate::error::OpenError;
+use crate::file_system::disable_copy_on_write;
 use crate::op::{NUMBER_END, SegmentId};
 use crate::record::BLOCK_BYTES;
 
@@ -71,7 +72,9 @@ impl NewestFile {
     /// Creates or opens the file, and durably records `segment`. Blocks.
     pub(crate) fn create(dir: &Path, segment: SegmentId, access: Access) -> io::Result<Self> {
         let path = dir.join(FILE);
-        OpenOptions::new().create(true).truncate(false).write(true).open(&path)?;
+        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path)?;
+        // An empty file counts as zero, like one that a crash has torn.
+        disable_copy_on_write(&file)?;
         // With either sync method, one write on the ring must be durable by itself.
         let access = if access == Access::Buffered { access } else { Access::Direct };
         let mut newest = Self { file: access.open(&path)?, block: Blocks::zeroed(BLOCK_BYTES) };

@@ -22,6 +22,7 @@ use self::freed::Freed;
 pub(crate) use self::signals::Signals;
 use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
+use crate::file_system::{disable_copy_on_write, is_copy_on_write};
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 
@@ -337,6 +338,7 @@ impl SegmentFactory {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).custom_flags(self.access.flag());
         let (file, bytes) = (options.mode(SEGMENT_MODE).open(path)?, self.segment_bytes);
+        disable_copy_on_write(&file)?;
         // Without `fallocate`, only zeros reserve the space.
         let required = if preallocate(&file, bytes)? { self.required } else { bytes };
         let filled = fill(&file, 0..bytes, required, self.access, signals)?;
@@ -378,7 +380,7 @@ fn recycle(
 ) -> io::Result<()> {
     let (from, to) = (path_of(dir, old), path_of(dir, new));
     let file = access.open(&from)?;
-    if file.metadata()?.len() != bytes {
+    if file.metadata()?.len() != bytes || is_copy_on_write(&file) {
         return Err(io::ErrorKind::InvalidData.into());
     }
     // Earlier versions left the mode to the umask. Some file systems have no modes.

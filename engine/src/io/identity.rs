@@ -3,13 +3,13 @@
 //! A node must never use the directory of another node or cluster: it would adopt votes and entries
 //! that are not its own.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use net::identity::IdentityState;
-use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
+use rustix::fs::{FlockOperation, flock};
 
 use super::{cluster, layout, quarantine};
 use crate::api::config::EngineConfig;
@@ -21,8 +21,6 @@ const FILE: &str = "NODE";
 const KEY_GROUPS: &str = "GROUPS";
 /// The file that stores [`Identity::bootstrap_shards`].
 const BOOTSTRAP: &str = "BOOTSTRAP";
-/// The temporary file for replacing [`FILE`].
-const SPARE: &str = "NODE.new";
 
 /// The identity of a data directory and of this run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -281,27 +279,15 @@ pub(crate) fn open(
     Ok(Identity { store: record.store, incarnation: record.incarnation, bootstrap_shards })
 }
 
-/// Replaces the `NODE` file so that a crash leaves either the old or the new contents.
-///
-/// The two files are exchanged, so that a spare with allocated space always exists and the node can
-/// start on a full disk.
+/// Replaces the `NODE` file so that a crash leaves either the old or the new contents. It needs no
+/// free space, so the node can start on a full disk.
 fn replace_atomically(dir: &Path, text: &str) -> io::Result<()> {
-    let (whole, aside) = (dir.join(FILE), dir.join(SPARE));
-    write_in_place(&aside, text)?;
-    if renameat_with(CWD, &aside, CWD, &whole, RenameFlags::EXCHANGE).is_err() {
-        // The file does not exist yet, or the file system lacks `RENAME_EXCHANGE`.
-        fs::rename(&aside, &whole)?;
-        write_in_place(&aside, text)?;
-    }
-    File::open(dir)?.sync_all()
+    wal::small_file::replace(dir, FILE, text.as_bytes())
 }
 
 /// Overwrites a file without releasing its allocated space.
 fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.set_len(text.len() as u64)?;
-    file.sync_all()
+    wal::small_file::overwrite(path, text.as_bytes())
 }
 
 pub(crate) fn random_id() -> io::Result<u128> {
@@ -369,7 +355,7 @@ mod tests {
         assert_eq!(first.store, second.store);
         assert!(second.incarnation > first.incarnation);
         // What the last run left aside is written over, not made anew.
-        let spare = fs::metadata(dir.path().join(SPARE)).unwrap().ino();
+        let spare = fs::metadata(dir.path().join("NODE.new")).unwrap().ino();
         open(&config).unwrap();
         assert_eq!(fs::metadata(dir.path().join(FILE)).unwrap().ino(), spare);
         let other = EngineConfig { cluster_id: 5, ..config.clone() };

@@ -48,7 +48,8 @@ pub(crate) fn resolve_sync(sync: LogSync, data: &Path) -> Result<LogSync, StartE
     }
 }
 
-/// Warns about kernels and file systems that are known to lose synced writes.
+/// Warns about kernels and file systems that are known to lose synced writes, or that cannot
+/// reserve space.
 pub(crate) fn warn_of_known_faults(data: &Path) {
     for hazard in wal::hazards(data) {
         tracing::warn!(dir = %data.display(), "{hazard}");
@@ -116,7 +117,7 @@ impl ShardLog {
         tracing::warn!(
             dir = %config.dir.display(),
             "WAL uses blocking buffered I/O, which is slow; put the data directory on a local \
-             ext4 or XFS disk"
+             ext4 or XFS disk with sectors of at most 4 KiB"
         );
         let (files, recovered) = blocking::Driver::open(config)?;
         Ok((Self::Files(files), recovered))

@@ -38,7 +38,18 @@ impl Disks {
     }
 }
 
-/// An ext4 image, unmounted on drop.
+/// The file system of a [`Disk`].
+#[derive(Clone, Copy, Debug)]
+pub enum Format {
+    /// ext4 without reserved blocks.
+    Ext4,
+    /// btrfs. Use 1 GiB: a much smaller one runs out of space for metadata when it is filled.
+    Btrfs,
+    /// XFS on a device with sectors of 16 KiB. Needs 300 MiB and Linux 6.15.
+    LargeSectors,
+}
+
+/// A file system image, unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
     point: PathBuf,
@@ -46,13 +57,33 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Creates and mounts a disk. Fails without root.
+    /// Creates and mounts an ext4 disk. Fails without root.
     pub fn mount(directory: &Path, name: &str, bytes: u64) -> Result<Self, String> {
+        Self::mount_as(Format::Ext4, directory, name, bytes)
+    }
+
+    /// Creates and mounts a disk of this format, or [skips](crate::skip).
+    pub fn formatted(format: Format, directory: &Path, bytes: u64) -> Option<Self> {
+        let skip = |error| crate::skip(format!("cannot mount a disk ({format:?}): {error}"));
+        Self::mount_as(format, directory, "disk", bytes).map_err(skip).ok()
+    }
+
+    fn mount_as(format: Format, directory: &Path, name: &str, bytes: u64) -> Result<Self, String> {
         let (image, point) = (directory.join(format!("{name}.image")), directory.join(name));
         File::create(&image).unwrap().set_len(bytes).unwrap();
         fs::create_dir(&point).unwrap();
-        try_run(Command::new("/sbin/mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
-        try_run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&point))?;
+        let (mkfs, options, sector_bytes) = match format {
+            Format::Ext4 => ("/sbin/mkfs.ext4", "-q -F -m 0", "512"),
+            Format::Btrfs => ("/sbin/mkfs.btrfs", "-q", "512"),
+            Format::LargeSectors => ("/sbin/mkfs.xfs", "-q -b size=16k -s size=16k", "16384"),
+        };
+        try_run(Command::new(mkfs).args(options.split(' ')).arg(&image))?;
+        let attach = ["--find", "--show", "--sector-size", sector_bytes];
+        let device = try_run(Command::new("/sbin/losetup").args(attach).arg(&image))?;
+        let mounted = try_run(Command::new("mount").arg(device.trim()).arg(&point));
+        // The kernel detaches a mounted device when it is unmounted.
+        try_run(Command::new("/sbin/losetup").args(["--detach", device.trim()]))?;
+        mounted?;
         Ok(Self { point, bytes })
     }
 

@@ -1,14 +1,15 @@
 //! Read-only access to the segment files of a directory.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::InspectError;
 use crate::arena::Blocks;
 use crate::disk::{self, io_error, lock_file, path_of};
 use crate::error::OpenError;
+use crate::file_system::open_direct;
 use crate::newest;
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
@@ -136,11 +137,7 @@ impl Files {
     fn file(&mut self, segment: SegmentId) -> Result<&File, OpenError> {
         let path = path_of(&self.dir, segment);
         if self.open.as_ref().is_none_or(|(open, _)| *open != segment) {
-            let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path);
-            let file = match direct {
-                Err(error) if error.raw_os_error() == Some(libc::EINVAL) => File::open(&path),
-                other => other,
-            };
+            let file = open_direct(&path).transpose().unwrap_or_else(|| File::open(&path));
             self.open = Some((segment, file.map_err(|error| io_error("open", &path, error))?));
         }
         match &self.open {

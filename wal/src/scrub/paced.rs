@@ -1,15 +1,15 @@
 //! Reads files from the device at a bounded rate.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::arena::Blocks;
-use crate::disk::open_uncached;
+use crate::file_system::open_from_device;
 use crate::record::BLOCK_BYTES;
 
 /// The size of one read. It is small enough not to delay a WAL write noticeably.
@@ -66,10 +66,7 @@ pub(super) struct PacedFile<'a> {
 impl<'a> PacedFile<'a> {
     /// Opens a file to read at most `bytes_max` bytes, which must be whole blocks or `u64::MAX`.
     pub(super) fn open(path: &Path, bytes_max: u64, pacer: &'a mut Pacer) -> io::Result<Self> {
-        let file = match OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path) {
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => open_uncached(path)?,
-            other => other?,
-        };
+        let file = open_from_device(path)?;
         let bytes = file.metadata()?.len().min(bytes_max);
         let buffer = Blocks::zeroed((bytes.min(READ_BYTES) as usize).next_multiple_of(BLOCK_BYTES));
         Ok(Self { file, pacer, buffer, unread: 0..0, rest: 0..bytes })

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use crate::config::{Recovered, RecoveredGroup, WalConfig};
 use crate::disk::{self, Access, SegmentDir, Segments};
 use crate::error::OpenError;
 use crate::fetch::Fetching;
+use crate::file_system::{is_copy_on_write, oversized_alignment};
 use crate::log::{Durations, Log};
 use crate::op::SegmentId;
 use crate::reader::Shared;
@@ -53,6 +55,9 @@ impl Wal {
     ) -> Result<(Self, Recovered), OpenError> {
         config.check()?;
         let lock = disk::lock(&config.dir)?;
+        if access != Access::Buffered && oversized_alignment(&lock).is_some() {
+            return Err(OpenError::NoDirectIo { dir: config.dir });
+        }
         let mut segment_dir = SegmentDir::new(&config.dir, access);
         let (survey, lost) = segment_dir.recover(config.store, config.core, config.on_damage)?;
         let recovered = Recovered { lost, ..recovered(&survey) };
@@ -148,7 +153,13 @@ fn start_spares(
     for leftover in &survey.leftovers {
         let beyond = leftover.segment.0.saturating_sub(survey.tail.segment.0);
         let ours = beyond < STRAY_FROM;
-        if ours && drained && leftover.clean && leftover.bytes == config.segment_bytes {
+        let is_unused = ours && drained && leftover.clean;
+        // Writing to a copy-on-write file of an earlier release would fail on a full disk.
+        let keeps_space = || {
+            let file = File::open(disk::path_of(&config.dir, leftover.segment));
+            file.is_ok_and(|file| !is_copy_on_write(&file))
+        };
+        if is_unused && leftover.bytes == config.segment_bytes && keeps_space() {
             adopt.push_back(leftover.segment);
         } else {
             remove.push(leftover.segment);

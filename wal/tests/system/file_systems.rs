@@ -1,12 +1,17 @@
-//! The blocking backend on tmpfs, and on a file system without direct I/O.
+//! The blocking backend on tmpfs, without direct I/O and with large sectors; the WAL on btrfs.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use raft_core::{GroupId, Index};
 use tempfile::TempDir;
-use wal::{OpenError, uring};
+use test_support::disks::{Disk, Format};
+use test_support::wait::{TIMEOUT, wait_for};
+use wal::scrub::{ScrubConfig, ScrubEvent, Scrubber};
+use wal::{OpenError, blocking, uring};
 
-use crate::common::{config, temp_dir, write_and_read};
+use crate::common::{Driver, config, fill, open, segments, temp_dir, write_and_read};
 
 #[test]
 fn a_wal_on_tmpfs_is_written_and_read_back() {
@@ -49,4 +54,65 @@ fn a_file_system_without_direct_io_will_do() {
     };
     assert!(matches!(refused, OpenError::NoDirectIo { .. }), "{refused}");
     write_and_read(&home);
+}
+
+#[test]
+fn a_wal_on_large_sectors_is_recovered_and_scrubbed() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::LargeSectors, dir.path(), 320 << 20) else { return };
+    let home = disk.path().join("wal");
+    write_and_read(&home);
+    let refused = wal::Wal::open(config(&home)).err().unwrap();
+    assert!(matches!(refused, OpenError::NoDirectIo { .. }), "{refused}");
+
+    let (log, _) = blocking::Driver::open(config(&home)).unwrap();
+    let (sender, events) = std::sync::mpsc::channel();
+    let settings = ScrubConfig::new(1 << 30, Duration::from_millis(1));
+    let report = move |event| drop(sender.send(event));
+    let _scrubber = Scrubber::start(log.wal(), home, settings, report).unwrap();
+    let mut checked = 0;
+    loop {
+        match events.recv_timeout(TIMEOUT).unwrap() {
+            ScrubEvent::Checked { bytes } => checked += bytes,
+            ScrubEvent::CorruptSegment { cause, .. } => panic!("{cause}"),
+            _ => break assert!(checked > 300 * 2000, "{checked}"),
+        }
+    }
+}
+
+#[test]
+fn copy_on_write_files_of_an_earlier_release_are_not_written_again() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Btrfs, dir.path(), 1 << 30) else { return };
+    let (original, home) = (dir.path().join("wal"), disk.path().join("wal"));
+    let (mut log, _) = open(&original);
+    fill(&mut log, 1, 1, 1..11, 60_000);
+    log.close().unwrap();
+    // Like an earlier release, `cp` creates copy-on-write files.
+    test_support::process::run(Command::new("cp").arg("-r").args([&original, &home]));
+    let copies = segments(&home);
+
+    let (mut log, _) = open(&home);
+    let await_spares = |log: &mut Driver| {
+        wait_for("there are spares", || {
+            log.turn(Duration::from_millis(1)).unwrap();
+            log.wal().stats().spares > 1
+        });
+    };
+    let mut next = 11;
+    // The copies are freed, and offered for recycling.
+    while copies.iter().any(|copy| copy.exists()) {
+        fill(&mut log, 1, 1, next..next + 1, 60_000);
+        await_spares(&mut log);
+        log.wal_mut().purge(GroupId(1), Index(next - 1)).unwrap();
+        next += 1;
+    }
+    for file in segments(&home).into_iter().chain([home.join("NEWEST")]) {
+        // The newest file may still be in preparation, and an old one may just have been removed.
+        let is_written = file.metadata().is_ok_and(|about| about.len() > 0);
+        let flags = std::fs::File::open(&file).map(rustix::fs::ioctl_getflags);
+        if let (true, Ok(flags)) = (is_written, flags) {
+            assert!(flags.unwrap().contains(rustix::fs::IFlags::NOCOW), "{}", file.display());
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //! It prevents a node from adopting another node's votes and log entries.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -140,18 +140,14 @@ pub(crate) fn write(data: &Path, identity: &Identity) -> io::Result<()> {
     write_atomically(data, FILE, identity.format())
 }
 
-/// Replaces a file so that a crash leaves either the old one or the new one.
+/// Replaces a file so that a crash leaves either the old one or the new one. It needs no free
+/// space, so the node can start on a full disk.
 pub(crate) fn write_atomically(
     dir: &Path,
     name: &str,
     contents: impl AsRef<[u8]>,
 ) -> io::Result<()> {
-    let temp_path = dir.join(name).with_extension("new");
-    let mut file = File::create(&temp_path)?;
-    file.write_all(contents.as_ref())?;
-    file.sync_all()?;
-    fs::rename(&temp_path, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    wal::small_file::replace(dir, name, contents.as_ref())
 }
 
 pub(super) fn random() -> io::Result<u128> {

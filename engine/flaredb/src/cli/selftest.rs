@@ -103,8 +103,9 @@ fn disk(folder: &Path) -> Result<(), SelftestError> {
     let measured = match measured {
         Err(ProbeError::NoDirectIo { .. }) => {
             println!(
-                "{} does not support direct I/O: the WAL would use the page cache, which is slow, \
-                 and an in-memory file system is not durable. Use ext4 or XFS on a local disk.",
+                "{} does not support direct I/O of 4 KiB blocks: the WAL would use the page cache, \
+                 which is slow, and an in-memory file system is not durable. Use ext4 or XFS on a \
+                 local disk with sectors of at most 4 KiB.",
                 folder.display()
             );
             return Ok(());

@@ -1,0 +1,51 @@
+//! Writes the small files beside a WAL that a node must update in order to start, also on a full
+//! disk. Shared by the hosts in this workspace; not a part of the stable API.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
+
+use crate::disk::sync_dir;
+use crate::file_system::{BTRFS_MAGIC, disable_copy_on_write, is_copy_on_write, magic};
+use crate::record::BLOCK_BYTES;
+
+/// Replaces the file `name` in `dir` so that a crash leaves either the old or the new contents.
+///
+/// The file is exchanged with a spare that has the extension `new`. The spare keeps its space, so
+/// the next replacement needs none.
+///
+/// # Errors
+/// The OS error. The file then has the old or the new contents.
+pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let path = dir.join(name);
+    let spare = path.with_extension("new");
+    overwrite(&spare, bytes)?;
+    if renameat_with(CWD, &spare, CWD, &path, RenameFlags::EXCHANGE).is_err() {
+        // The file does not exist yet, or the file system lacks `RENAME_EXCHANGE`.
+        fs::rename(&spare, &path)?;
+    }
+    sync_dir(dir)?;
+    if !File::open(&spare).is_ok_and(|spare| !is_copy_on_write(&spare)) {
+        // The replacement has succeeded. The next one retries this, and reports an error.
+        let _ = overwrite(&spare, bytes).and_then(|()| sync_dir(dir));
+    }
+    Ok(())
+}
+
+/// Creates or overwrites a file and flushes it, without releasing its space. Not atomic.
+///
+/// # Errors
+/// The OS error.
+pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    disable_copy_on_write(&file)?;
+    if magic(&file) == Some(BTRFS_MAGIC) && file.metadata()?.len() == 0 {
+        // Otherwise btrfs stores the bytes in its metadata, where it never overwrites in place.
+        let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, BLOCK_BYTES as u64);
+    }
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()
+}
