@@ -34,6 +34,7 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
 /// | State that other threads see | `installed` |
 /// | Speed | `read_shared`, `read_step`, `expect`, `prefetch_apply`, `free_garbage`, `free_piece` |
+/// | Returning memory to the system | `defragment` |
 ///
 /// # Determinism
 /// `apply` receives the same entries in the same order on every replica and must produce the same
@@ -46,9 +47,9 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// [`AdminError::NotMade`](crate::AdminError::NotMade) and is not retried. For `evaluate`, and for
 /// reads that change the state temporarily, see [`StateMachine::is_intact`].
 ///
-/// A panic in `apply`, `proposed`, `installed` or `free_garbage` stops this replica, with
-/// [`Event::Faulted`](crate::Event::Faulted), until its node restarts. The same command may stop
-/// the other replicas too, so reply to invalid input with an error instead. A panic in the
+/// A panic in `apply`, `proposed`, `installed`, `free_garbage` or `defragment` stops this replica,
+/// with [`Event::Faulted`](crate::Event::Faulted), until its node restarts. The same command may
+/// stop the other replicas too, so reply to invalid input with an error instead. A panic in the
 /// constructor or `defers_replies` stops the shard, and one during the restore at startup fails
 /// the start.
 pub trait StateMachine: 'static {
@@ -256,6 +257,17 @@ pub trait StateMachine: 'static {
     /// remains. Every replica calls it after each batch and snapshot chunk, and then in further
     /// loop iterations until it returns `false`. It must not change the replicated state.
     fn free_garbage(&mut self) -> bool {
+        false
+    }
+
+    /// Copies the next part of the state to new allocations and frees the old ones, in well under a
+    /// millisecond. Returns whether more remains; the call after a `false` starts a new pass.
+    ///
+    /// After many deletions, the remaining data keeps a few bytes of every allocator page in use.
+    /// The copies fill some of those pages, so the others become free. Called only during
+    /// [`Client::defragment`](crate::Client::defragment), between any other calls. It must not
+    /// change the replicated state.
+    fn defragment(&mut self) -> bool {
         false
     }
 

@@ -52,6 +52,8 @@ pub(crate) enum ShardMessage {
     DiskReport,
     /// Restarts the scrubber with these settings for the node.
     Scrub(ScrubConfig),
+    /// Defragments the state machines, and then drops the sender.
+    Defragment(std::sync::mpsc::Sender<()>),
     /// A finding of the scrubber.
     Corrupt(CorruptFile),
     /// The nodes of the cluster, from shard 0.

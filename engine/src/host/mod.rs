@@ -425,6 +425,7 @@ impl Host {
                 // Every turn takes the reports.
                 ShardMessage::DiskReport => {}
                 ShardMessage::Scrub(config) => self.start_scrub(config),
+                ShardMessage::Defragment(done) => self.shard.begin_defragmentation(Box::new(done)),
                 ShardMessage::Corrupt(file) => self.replace_corrupt(file),
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
                 ShardMessage::PeerBusy(node) => self.excuse_peers(node, self.shard.now()),

@@ -151,6 +151,26 @@ impl Client {
         (0..self.mesh.shards()).map(send).fold(true, |all, sent| all & sent)
     }
 
+    /// Runs a pass of [`StateMachine::defragment`](crate::StateMachine::defragment) on every
+    /// replica of this node, and blocks until it has ended. Each shard takes one step per loop
+    /// iteration, and keeps serving. Call it when the process holds much more memory than its data
+    /// needs, and then let the allocator release its free pages.
+    ///
+    /// Returns `false` if a shard has stopped or has a full queue, and so was left out. On a
+    /// shard's thread, which must not block, it logs an error and returns `false` at once.
+    pub fn defragment(&self) -> bool {
+        if blocking::refuse("Client::defragment") {
+            return false;
+        }
+        let (done, ended) = std::sync::mpsc::channel();
+        let send = |shard| self.mesh.send(shard, ShardMessage::Defragment(done.clone())).is_ok();
+        let is_complete = (0..self.mesh.shards()).map(send).fold(true, |all, sent| all & sent);
+        drop(done);
+        // Nothing is sent: this returns once every shard has dropped its sender.
+        let _ = ended.recv();
+        is_complete
+    }
+
     /// Closes the client connection with this [`crate::ConnectionInfo::id`]. Its submitted requests
     /// continue. Returns `false` if its shard is unknown, stopped or has a full queue.
     pub fn disconnect(&self, connection: u64) -> bool {

@@ -14,6 +14,7 @@ mod config;
 mod cut;
 mod deadlines;
 mod deferred;
+mod defragment;
 mod digests;
 pub(crate) mod disk;
 mod effects;
@@ -137,6 +138,7 @@ pub(crate) struct Shard<S: Storage> {
     deadlines: deadlines::Deadlines,
     /// The groups whose state machines may have garbage to free.
     garbage: BTreeSet<GroupId>,
+    defragmentation: Option<Box<defragment::Defragmentation>>,
     evaluations: evaluation::Evaluations,
     staged: staging::StagedWrites,
     stalls: stalls::Stalls,
@@ -202,6 +204,7 @@ impl<S: Storage> Shard<S> {
             deferred: Deferred::default(),
             deadlines: deadlines::Deadlines::default(),
             garbage: BTreeSet::new(),
+            defragmentation: None,
             evaluations: evaluation::Evaluations::default(),
             staged: staging::StagedWrites::default(),
             stalls: stalls::Stalls::default(),

@@ -29,6 +29,7 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, Err(RequestError::Uncertain { id: unknown }), io);
             }
         }
+        self.defragmentation = None;
         self.end_cuts(io);
         self.end_follower_reads(io);
         self.end_forwarding(io);

@@ -43,6 +43,7 @@ impl<S: Storage> Shard<S> {
         self.watch_replays();
         more |= self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired() | self.free_garbage();
+        more |= self.defragmentation.is_some() && self.defragment();
         self.expire(io);
         self.expire_deferred(io);
         self.expire_stalled(io);
