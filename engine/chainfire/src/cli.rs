@@ -259,6 +259,7 @@ async fn run_until_signal(servers: Vec<Server>) -> Result<(), Failure> {
     if let Err(error) = systemd::notify_ready() {
         tracing::warn!(%error, "failed to notify the service manager");
     }
+    let _reclaimer = crate::server::reclaim_memory(&servers);
     let failed = async {
         let (stopped_tx, mut stopped_rx) = tokio::sync::mpsc::channel::<()>(1);
         let watch = |server: &Server| {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use raft_core::{NodeId, Role};
+use server_common::reclaim::Reclaimer;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 
@@ -35,10 +36,12 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Server {
     node: RaftNode<Machine>,
     client: SocketAddr,
+    /// The size of the store.
+    bytes: Arc<AtomicUsize>,
     availability: watch::Sender<Availability>,
     stop: oneshot::Sender<()>,
     listener_task: JoinHandle<()>,
-    tasks: [JoinHandle<()>; 6],
+    tasks: [JoinHandle<()>; 7],
 }
 
 impl Server {
@@ -111,12 +114,13 @@ impl Server {
         let tasks = [
             tokio::spawn(register_member(node.clone(), me)),
             tokio::spawn(maintenance),
-            tokio::spawn(quota::warn(bytes, config.quota_bytes)),
+            tokio::spawn(quota::warn(Arc::clone(&bytes), config.quota_bytes)),
+            tokio::spawn(quota::warn_of_cgroup()),
             tokio::spawn(compactor::run(node.clone(), options.clone())),
             tokio::spawn(peer_queries::sync_lease_timers(node.clone())),
             tokio::spawn(peer_queries::compare_hashes(node.clone(), diverged)),
         ];
-        Ok(Self { node, client, availability, stop, listener_task, tasks })
+        Ok(Self { node, client, bytes, availability, stop, listener_task, tasks })
     }
 
     /// Returns this node's latest view of the group.
@@ -156,6 +160,24 @@ impl Server {
         {
             listener_task.abort();
         }
+    }
+}
+
+/// Starts returning the freed memory of the process, which runs these servers, to the system.
+pub(crate) fn reclaim_memory(servers: &[Server]) -> Option<Reclaimer> {
+    let sizes = Vec::from_iter(servers.iter().map(|server| Arc::clone(&server.bytes)));
+    let nodes = Vec::from_iter(servers.iter().map(|server| server.node.clone()));
+    let data_bytes = move || sizes.iter().map(|size| size.load(Ordering::Relaxed) as u64).sum();
+    let runtime = tokio::runtime::Handle::current();
+    let defragment = move || nodes.iter().for_each(|node| runtime.block_on(defragment(node)));
+    Reclaimer::start(data_bytes, defragment)
+}
+
+/// Moves the store to new allocations, in steps so that requests are served in between.
+async fn defragment(node: &RaftNode<Machine>) {
+    let mut pass = None;
+    while let Ok(rest @ Some(_)) = node.local(|machine| machine.store.defragment(pass)).await {
+        pass = rest;
     }
 }
 

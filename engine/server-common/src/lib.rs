@@ -7,7 +7,7 @@
 //! assert_eq!(parse_size::<u64>("64MB"), Ok(64 << 20));
 //! ```
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 pub mod address;
 pub mod atomic_file;
@@ -17,7 +17,9 @@ pub mod connections;
 pub mod data_dir;
 pub mod files;
 pub mod log;
+pub mod memory;
 mod output;
 pub mod ports;
+pub mod reclaim;
 pub mod systemd;
 pub mod values;

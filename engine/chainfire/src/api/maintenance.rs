@@ -62,7 +62,7 @@ pub struct AlarmResponse {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Requests defragmentation, which is a no-op: compaction already frees memory.
+/// Requests defragmentation, which is a no-op: the server defragments its memory by itself.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DefragmentRequest {}
 

@@ -2,6 +2,7 @@
 //! users. It is deterministic and uses no clock or I/O.
 
 pub(crate) mod auth;
+mod defragment;
 mod entry;
 mod error;
 mod import;

@@ -162,6 +162,7 @@ pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
             .map_err(refused)?;
     }
     let nodes = start(&configs)?;
+    let _reclaimer = super::startup::reclaim_memory(&nodes);
     wait_until_ready(&nodes, stop)?;
     if !stop.load(Ordering::Relaxed) {
         announce(options, &nodes, &dir);

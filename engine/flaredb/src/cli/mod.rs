@@ -324,6 +324,7 @@ fn start(mut config: Config) -> ExitCode {
         Ok(thread) => thread,
         Err(error) => return fail(1, &error),
     };
+    let _reclaimer = startup::reclaim_memory([&node]);
     if let Err(error) = systemd::notify_ready() {
         tracing::warn!(%error, "failed to notify the service manager");
     }

@@ -1,15 +1,17 @@
-//! Prepares the process for a node: logging, warnings about settings, and the open file limit.
+//! Prepares the process for a node: logging, warnings about settings, and files and memory.
 
 use std::io::IsTerminal;
 
 use engine::{StartError, TlsError};
 use server_common::address::{Address, is_unresolved};
 use server_common::log::LogFilter;
+use server_common::reclaim::Reclaimer;
 use server_common::{data_dir, files, systemd};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{Config, ConfigError};
 use crate::server::http_listener::connections_max;
+use crate::server::node::Node;
 
 /// Open files of a node beside those of its cores: standard streams, listeners, TLS files.
 const NODE_FILES: usize = 32;
@@ -84,4 +86,13 @@ pub(super) fn fit_file_limit(config: &mut Config, nodes_in_process: usize) {
         );
         config.limits.connections_max = Some(fitting);
     }
+}
+
+/// Starts returning the freed memory of the process, which runs these nodes, to the system.
+pub(super) fn reclaim_memory<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Option<Reclaimer> {
+    let (clients, servers): (Vec<_>, Vec<_>) = nodes.into_iter().map(Node::handles).unzip();
+    let data_bytes = move || servers.iter().map(|server| server.data_bytes()).sum();
+    // A shard that was left out takes part in the next pass.
+    let defragment = move || clients.iter().for_each(|client| _ = client.defragment());
+    Reclaimer::start(data_bytes, defragment)
 }

@@ -65,7 +65,16 @@ pub(crate) struct MemoryBudget {
 
 impl MemoryBudget {
     pub(crate) fn percent(self) -> u64 {
-        self.used.saturating_mul(100) / self.limit
+        self.used.saturating_mul(100) / self.limit.max(1)
+    }
+
+    pub(crate) fn is_nearly_spent(self) -> bool {
+        self.percent() >= WARNING_PERCENT
+    }
+
+    /// Returns the cgroup's limit, which applies to the whole process and only causes warnings.
+    pub(crate) fn of_cgroup() -> Option<Self> {
+        Some(Self { limit: process::cgroup_bytes()?, used: process::used_bytes() })
     }
 }
 
@@ -83,13 +92,25 @@ impl Server {
         self.ownership.memory.limit()
     }
 
-    /// Returns the configured limit or else the cgroup's, which applies to the whole process and
-    /// only causes warnings.
+    /// Returns the memory of keys and values, in bytes, without visiting the groups.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.ownership.memory.used()
+    }
+
+    /// Returns the configured limit, which applies to keys and values.
+    pub(crate) fn data_budget(&self) -> Option<MemoryBudget> {
+        Some(MemoryBudget { limit: self.memory_limit()?, used: self.data_bytes() })
+    }
+
+    /// Returns the configured limit or else the cgroup's.
     pub(crate) fn memory_budget(&self) -> Option<MemoryBudget> {
-        Some(match self.memory_limit() {
-            Some(limit) => MemoryBudget { used: self.ownership.memory.used(), limit },
-            None => MemoryBudget { limit: process::cgroup_bytes()?, used: process::used_bytes() },
-        })
+        self.data_budget().or_else(MemoryBudget::of_cgroup)
+    }
+
+    /// Returns the one of both limits that is closer to being reached.
+    pub(crate) fn tightest_memory_budget(&self) -> Option<MemoryBudget> {
+        let budgets = [self.data_budget(), MemoryBudget::of_cgroup()];
+        budgets.into_iter().flatten().max_by_key(|budget| budget.percent())
     }
 
     /// Unlike [`Self::memory_state`], this reads no file.
@@ -98,9 +119,9 @@ impl Server {
     }
 
     pub(crate) fn memory_state(&self) -> MemoryState {
-        match self.memory_budget() {
+        match self.tightest_memory_budget() {
             _ if self.is_memory_full() => MemoryState::Full,
-            Some(budget) if budget.percent() >= WARNING_PERCENT => MemoryState::NearlyFull,
+            Some(budget) if budget.is_nearly_spent() => MemoryState::NearlyFull,
             _ => MemoryState::Ok,
         }
     }

@@ -130,9 +130,10 @@ metrics! {
     /// 0 if there is none.
     memory_limit_bytes = Gauge(|server, _| server.memory_budget().map_or(0, |budget| budget.limit)),
         INFO "maxmemory" after "used_memory_rss_human";
-    /// Share of that limit in use, in percent. The whole process counts toward a cgroup's limit.
+    /// Share in use of `memory_bytes_max` or of the cgroup's limit, whichever is higher, in
+    /// percent. The whole process counts toward a cgroup's limit.
     memory_used_percent = Gauge(|server, _| {
-        server.memory_budget().map_or(0, MemoryBudget::percent)
+        server.tightest_memory_budget().map_or(0, MemoryBudget::percent)
     });
     /// 1 if this node is over its memory limit, so that its groups refuse writes.
     memory_full = Gauge(|server, _| server.is_memory_full().into());

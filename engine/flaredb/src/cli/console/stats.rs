@@ -53,6 +53,9 @@ pub(super) struct NodeStats {
     pub(super) peer_port_open: bool,
     pub(super) memory_limit: Option<u64>,
     pub(super) memory_used: Option<u64>,
+    /// Of the whole process. An earlier version does not report it.
+    pub(super) process_bytes: Option<u64>,
+    pub(super) cgroup_limit: Option<u64>,
     pub(super) memory_state: MemoryState,
     pub(super) transactions: TransactionState,
     /// Since the node started.
@@ -198,6 +201,8 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
         peer_port_open: now.peer_port_open,
         memory_limit: now.memory_limit,
         memory_used: now.memory_used,
+        process_bytes: now.process_bytes,
+        cgroup_limit: now.cgroup_limit,
         memory_state: now.memory_state,
         ok: now.ok,
         fsync_micros: now.fsync_micros,

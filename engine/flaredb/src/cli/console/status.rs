@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::format::{age, bytes, count, handoff, hot_key, micros};
 use super::stats::{GroupStats, NodeStats, Overview};
+use crate::state::memory::{MemoryBudget, MemoryState};
 
 /// Groups with trouble that are named.
 const GROUPS_NAMED: usize = 10;
@@ -20,13 +21,14 @@ pub(super) fn text(overview: &Overview) -> String {
     if !nodes.is_empty() {
         let _ = writeln!(
             text,
-            "\n{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9} {:>9}  zone",
+            "\n{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>10} {:>8} {:>9} {:>9}  zone",
             "node",
             "client address",
             "uptime",
             "leads",
             "keys",
             "memory",
+            "resident",
             "clients",
             "fsync",
             "peer RTT"
@@ -37,13 +39,14 @@ pub(super) fn text(overview: &Overview) -> String {
         let clients: u64 = node.cores.iter().map(|core| core.clients).sum();
         let _ = writeln!(
             text,
-            "{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>8} {:>9} {:>9}  {}",
+            "{:<5} {:<21} {:>8} {:>6} {:>8} {:>10} {:>10} {:>8} {:>9} {:>9}  {}",
             node.node,
             client_addr.as_deref().unwrap_or("-"),
             age(node.uptime_seconds),
             node.groups_led,
             count(node.keys),
             bytes(node.bytes),
+            node.process_bytes.map_or_else(|| "-".to_owned(), bytes),
             clients,
             micros(node.disk_micros),
             micros(node.peer_micros),
@@ -63,14 +66,8 @@ pub(super) fn text(overview: &Overview) -> String {
              read and change all data; see `flaredb generate certs`"
         );
     }
-    if overview.short_of_memory().next().is_some() {
-        text += "\nshort of memory (delete keys, raise the limit or add nodes):\n";
-    }
-    for node in overview.short_of_memory() {
-        let used = bytes(node.memory_used.unwrap_or(node.bytes));
-        let limit = bytes(node.memory_limit.unwrap_or(0));
-        let _ = writeln!(text, "  node {}: {}, {used} of {limit}", node.node, node.memory_state);
-    }
+    let shortages = overview.short_of_memory().flat_map(memory_shortages);
+    text += &section("short of memory (delete keys, raise the limit or add nodes)", shortages);
     if !handoffs.is_empty() {
         text += "\nslot handoffs:\n";
     }
@@ -121,6 +118,25 @@ pub(super) fn text(overview: &Overview) -> String {
         let _ = writeln!(text, "  and {} more groups", degraded.len() - GROUPS_NAMED);
     }
     text
+}
+
+/// Names each limit that a node is close to or over.
+fn memory_shortages(node: &NodeStats) -> Vec<String> {
+    let used = node.memory_used.unwrap_or(node.bytes);
+    let own = MemoryBudget { used, limit: node.memory_limit.unwrap_or(0) };
+    let cgroup = node.process_bytes.zip(node.cgroup_limit);
+    let cgroup = cgroup.map(|(used, limit)| MemoryBudget { used, limit });
+    let cgroup = cgroup.filter(|budget| budget.is_nearly_spent());
+    let line = |state: MemoryState, MemoryBudget { used, limit }| {
+        format!("node {}: {state}, {} of {}", node.node, bytes(used), bytes(limit))
+    };
+    // Without `memory_bytes_max`, a node reports the cgroup's limit as its own.
+    let is_distinct = node.memory_limit != node.cgroup_limit;
+    let shows_own = cgroup.is_none()
+        || node.memory_state == MemoryState::Full
+        || is_distinct && own.is_nearly_spent();
+    let cgroup = cgroup.map(|it| line(MemoryState::NearlyFull, it) + " (the cgroup's limit)");
+    shows_own.then(|| line(node.memory_state, own)).into_iter().chain(cgroup).collect()
 }
 
 /// Returns nothing if there are no lines.

@@ -327,6 +327,8 @@ mod tests {
             peer_port_open: false,
             memory_limit: None,
             memory_used: None,
+            process_bytes: None,
+            cgroup_limit: None,
             memory_state: Default::default(),
             cross_group: Default::default(),
             transactions: Default::default(),

@@ -175,6 +175,15 @@ impl Record {
         Some(Self::of(bytes, shared))
     }
 
+    /// Moves the bytes to a new allocation, unless a reply shares them.
+    pub(crate) fn reallocate(&mut self) {
+        match &self.0 {
+            Memory::Own(bytes) => *self = Self::of(bytes.to_vec(), false),
+            Memory::Shared(bytes) if bytes.is_unique() => *self = Self::of(bytes.to_vec(), true),
+            Memory::Shared(_) => {}
+        }
+    }
+
     /// The record as it is now, if it is long enough to be handed out.
     pub(crate) fn shared(&self) -> Option<Bytes> {
         match &self.0 {

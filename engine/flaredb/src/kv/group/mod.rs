@@ -5,6 +5,7 @@ mod announcement;
 pub(crate) mod batch;
 pub(crate) mod blocking;
 mod databases;
+mod defragment;
 pub(crate) mod distributed;
 pub(crate) mod events;
 mod export;
@@ -58,6 +59,8 @@ pub struct Kv {
     removed: Vec<Partition>,
     /// There were removed partitions or cleared tables when the gauges were last published.
     has_garbage: bool,
+    /// Set during a pass of defragmentation.
+    defragmenting: Option<Box<defragment::Position>>,
     /// The ranges that are served, in ascending order, each with its index in `partitions`.
     owners: Vec<(SlotRange, usize)>,
     /// `None` until the group's first handoff command. Until then it has exactly one partition, and
@@ -160,6 +163,7 @@ impl Kv {
             partitions: vec![Partition::new(descriptor, Arc::clone(&gauges))],
             removed: Vec::new(),
             has_garbage: false,
+            defragmenting: None,
             owners: initial.map(|range| (range, 0)).into_iter().collect(),
             handoffs: None,
             mailbox: Mailbox::new(group, &[codec::VERSION, entry::MAIL]),
@@ -407,6 +411,10 @@ impl StateMachine for Kv {
 
     fn free_garbage(&mut self) -> bool {
         self.has_garbage && self.free_garbage_step()
+    }
+
+    fn defragment(&mut self) -> bool {
+        self.defragment_step()
     }
 
     fn free_piece(&mut self) -> bool {

@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeBounds};
 
+use super::defragment::{IndexPosition, TablePosition};
 use super::page_trace::PageTrace;
 use super::table::{Location, Table};
-use super::ttl_index::TtlIndex;
+use super::ttl_index::{TtlIndex, TtlPosition};
 use crate::kv::format::record::Record;
 
 /// Bytes of a hash's number before a field's name.
@@ -45,6 +46,14 @@ pub(in crate::kv) struct Fields {
     pub(in crate::kv) trace: Option<Box<PageTrace>>,
 }
 
+/// Where a pass of defragmentation continues in [`Fields`].
+#[derive(Debug, Default)]
+pub(in crate::kv) struct FieldsPosition {
+    table: TablePosition,
+    index: IndexPosition<(u64, u64)>,
+    ttl_index: TtlPosition,
+}
+
 fn name(hash: u64, field: &[u8]) -> Vec<u8> {
     [&hash.to_le_bytes()[..], field].concat()
 }
@@ -75,6 +84,13 @@ impl Fields {
             bytes: 0,
             trace: None,
         }
+    }
+
+    /// Moves the next fields or index entries to new allocations. Returns false at the end.
+    pub(in crate::kv) fn defragment(&mut self, position: &mut FieldsPosition) -> bool {
+        position.table.step(&mut self.table)
+            || position.index.step(&mut self.index)
+            || self.ttl_index.defragment(&mut position.ttl_index)
     }
 
     /// A number for a new hash.

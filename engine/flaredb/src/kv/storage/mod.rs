@@ -1,6 +1,7 @@
 //! The tables, indexes and clock that hold a partition's data. They know no commands.
 
 pub(super) mod cursor;
+pub(super) mod defragment;
 pub(super) mod fields;
 pub(super) mod gauges;
 pub(super) mod journal;

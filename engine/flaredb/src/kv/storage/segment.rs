@@ -152,6 +152,17 @@ impl Segment {
         self.slots.iter_mut().for_each(|slot| slot.set_mark(0));
     }
 
+    /// The number of slots, including empty ones.
+    pub(crate) fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Moves the slots to a new allocation, which is smaller if few are in use. Records may be in
+    /// other slots afterwards.
+    pub(crate) fn reallocate(&mut self) {
+        self.resize(slots_for(self.len + self.len / 4 + 1).min(self.slots.len()));
+    }
+
     /// Doubles the segment: for records that no split can part.
     pub(crate) fn grow(&mut self) {
         self.resize(self.slots.len() * 2);

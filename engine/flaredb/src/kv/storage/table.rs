@@ -316,6 +316,12 @@ impl Table {
         }
     }
 
+    /// Returns a segment, to be changed without changing its keys or values.
+    pub(super) fn segment_mut(&mut self, number: usize) -> Option<&mut Segment> {
+        self.moved(number);
+        self.segments.get_mut(number)
+    }
+
     /// Bytes the table itself takes, without the records.
     pub(crate) fn overhead_bytes(&self) -> usize {
         self.directory.len() * 4 + self.segments.len() * size_of::<Segment>()

@@ -6,6 +6,16 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::defragment::IndexPosition;
+
+/// Where a pass of defragmentation continues in a [`TtlIndex`].
+#[derive(Debug, Default)]
+pub(super) struct TtlPosition {
+    order: IndexPosition<(u64, u64)>,
+    by_hash: IndexPosition<(u64, u64, u64)>,
+    keys: IndexPosition<(u64, u64)>,
+}
+
 /// Hash fields with a TTL, ordered by deadline.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct TtlIndex {
@@ -21,6 +31,13 @@ pub(in crate::kv) struct TtlIndex {
 }
 
 impl TtlIndex {
+    /// Moves the next entries to new allocations. Returns false at the end.
+    pub(super) fn defragment(&mut self, position: &mut TtlPosition) -> bool {
+        position.order.step(&mut self.order)
+            || position.by_hash.step(&mut self.by_hash)
+            || position.keys.step(&mut self.keys)
+    }
+
     /// Notes where the key of a hash is.
     pub(in crate::kv) fn note_key(&mut self, hash: u64, place: u64) {
         self.keys.insert((hash, place));

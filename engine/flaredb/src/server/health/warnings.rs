@@ -11,7 +11,7 @@ use engine::{Client, ClusterHealth, GroupHealth, NodeCondition, NodeId, NodeView
 use super::{collect, named};
 use crate::server::periodic::Periodic;
 use crate::state::Server;
-use crate::state::memory::MemoryState;
+use crate::state::memory::{MemoryBudget, MemoryState};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum interval between different warnings.
@@ -31,20 +31,23 @@ fn is_collection_due(checks: usize, shards: usize) -> bool {
 /// Starts the thread.
 pub(crate) fn start(client: Client, server: Arc<Server>) -> std::io::Result<Periodic> {
     let (mut warnings, mut signs) = (Warnings::default(), 0);
-    let mut memory_warnings = Warnings::default();
+    let (mut memory_warnings, mut cgroup_warnings) = (Warnings::default(), Warnings::default());
     let (mut troubled, mut checks) = (Default::default(), 0);
     Periodic::start("health", CHECK_INTERVAL, move || {
         let view = client.view();
         match memory_warnings.update(describe_memory(&server, view), Instant::now()) {
             Some("") => tracing::info!("memory is within its limit again"),
             Some(text) => {
-                let limit = match server.memory_budget().filter(|_| server.memory_limit().is_none())
-                {
-                    Some(_) => "the cgroup's limit, at which the kernel kills the node,",
-                    None => "memory_bytes_max",
-                };
-                tracing::warn!("{text}; delete keys, raise {limit} or add nodes");
+                tracing::warn!("{text}; delete keys, raise memory_bytes_max or add nodes")
             }
+            None => {}
+        }
+        match cgroup_warnings.update(describe_cgroup(view), Instant::now()) {
+            Some("") => tracing::info!("memory is within the cgroup's limit again"),
+            Some(text) => tracing::warn!(
+                "{text}; delete keys, raise the cgroup's limit, at which the kernel kills the \
+                 node, or add nodes"
+            ),
             None => {}
         }
         let (unreachable, impaired) = (unreachable_nodes(view), describe_conditions(view));
@@ -72,10 +75,18 @@ fn describe_memory(server: &Server, view: &NodeView) -> String {
         let nodes = named("node", full);
         parts.push(format!("{} on {nodes}, so writes fail with OOM", MemoryState::Full));
     }
-    if let state @ MemoryState::NearlyFull = server.memory_state() {
-        parts.push(format!("{state} on node {}", view.node()));
+    if !server.is_memory_full() && server.data_budget().is_some_and(MemoryBudget::is_nearly_spent) {
+        parts.push(format!("{} on node {}", MemoryState::NearlyFull, view.node()));
     }
     parts.join("; ")
+}
+
+/// Returns an empty text unless the process is close to the limit of its cgroup.
+fn describe_cgroup(view: &NodeView) -> String {
+    let budget = MemoryBudget::of_cgroup().filter(|budget| budget.is_nearly_spent());
+    budget
+        .map(|_| format!("{} on node {}", MemoryState::NearlyFull, view.node()))
+        .unwrap_or_default()
 }
 
 fn describe_conditions(view: &NodeView) -> Vec<String> {

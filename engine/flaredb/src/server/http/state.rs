@@ -12,6 +12,7 @@ use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use crate::slots::{SlotRange, slot_of};
 use crate::state::hot_keys::COMMANDS;
 use crate::state::memory::MemoryState;
+use crate::state::process;
 use crate::state::topology::Health;
 
 /// Durations are counted below 2^n microseconds, for n from 0 to this.
@@ -51,6 +52,10 @@ pub(crate) struct NodeState {
     pub(crate) memory_limit: Option<u64>,
     /// The memory that counts toward that limit.
     pub(crate) memory_used: Option<u64>,
+    /// The memory of the whole process, without the pages of files.
+    pub(crate) process_bytes: Option<u64>,
+    /// The limit of the cgroup, which applies to `process_bytes`.
+    pub(crate) cgroup_limit: Option<u64>,
     #[serde(default)]
     pub(crate) memory_state: MemoryState,
     /// The nodes that are known to be over their memory limit.
@@ -231,6 +236,8 @@ impl NodeState {
             peer_port_open: source.is_peer_port_open,
             memory_limit: memory.map(|memory| memory.limit),
             memory_used: memory.map(|memory| memory.used),
+            process_bytes: Some(process::used_bytes()),
+            cgroup_limit: process::cgroup_bytes(),
             memory_state: server.memory_state(),
             full_nodes: server.full_nodes(view).iter().map(|node| node.0).collect(),
             cores: view.shards().iter().enumerate().map(core).collect(),

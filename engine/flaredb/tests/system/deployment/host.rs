@@ -201,15 +201,22 @@ fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
     if !limited("true").output().is_ok_and(|output| output.status.success()) {
         return test_support::skip("cannot mount a file system");
     }
-    let site = Site::new();
-    let mut node = site.start(limited(PROGRAM), "");
+    let (site, http) = (Site::new(), ports::address());
+    let mut node = site.start(limited(PROGRAM), &format!("http = '{http}'"));
     for field in ["maxmemory:1048576", "total_system_memory:1048576", "state:nearly_full"] {
         shows(site.call("INFO memory").text(), field);
     }
     assert_eq!(site.call("SET k v"), text("OK"));
     node.wait_for_output("raise the cgroup's limit");
     assert_eq!(site.call("CONFIG SET maxmemory 5000000"), text("OK"));
-    for field in ["maxmemory:5000000", "maxmemory_state:ok"] {
+    // Both limits are watched.
+    for field in ["maxmemory:5000000", "maxmemory_state:nearly_full"] {
         shows(site.call("INFO memory").text(), field);
     }
+    let (code, status) = run(flaredb().args(["status", "--at", &http.to_string()]));
+    assert_eq!(code, 1, "{status}");
+    shows(&status, "(the cgroup's limit)");
+    let metrics = get(http, "/metrics", "");
+    let percent = metrics.lines().find_map(|it| it.strip_prefix("flaredb_memory_used_percent "));
+    assert!(percent.unwrap().parse::<u64>().unwrap() > 100, "{percent:?}");
 }

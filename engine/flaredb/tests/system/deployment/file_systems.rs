@@ -1,0 +1,63 @@
+//! Disks with large sectors, and restarts on full disks.
+
+use test_support::disks::{Disk, Format};
+
+use super::*;
+
+#[test]
+fn a_node_restarts_on_a_disk_with_large_sectors() {
+    let site = Site::new();
+    let Some(disk) = Disk::formatted(Format::LargeSectors, site.dir.path(), 320 << 20) else {
+        return;
+    };
+    let data = disk.path().join("data");
+    for (start, log_sync) in ["auto", "dsync", "flush"].into_iter().enumerate() {
+        let settings = format!("data = {data:?}\nlog_sync = '{log_sync}'");
+        let mut node = site.start(flaredb(), &settings);
+        assert_eq!(site.call("INCR starts"), Reply::Integer(start as i64 + 1));
+        if start > 0 {
+            shows(&node.output(), "sectors of 16384 bytes");
+        }
+        if start == 1 { node.kill() } else { node.terminate() }
+    }
+    let (code, output) =
+        run(flaredb().args(["inspect", "wal", "verify"]).arg(data.join("core-000/wal")));
+    assert_eq!(code, 0, "{output}");
+    let (code, output) = run(flaredb().args(["selftest", "disk"]).arg(disk.path()));
+    assert_eq!(code, 0, "{output}");
+    shows(&output, "sectors of at most 4 KiB");
+}
+
+/// Fills the disk of a running node, and restarts it. Returns its log, unless the test is skipped.
+fn fill_and_restart(format: Format) -> Option<String> {
+    let site = Site::new();
+    let disk = Disk::formatted(format, site.dir.path(), 1 << 30)?;
+    let settings = format!("data = {:?}\nsegment_bytes = 1048576", disk.path().join("data"));
+    let mut node = site.start(flaredb(), &settings);
+    assert_eq!(site.call("SET kept value"), text("OK"));
+    disk.fill();
+    let (value, mut connection, mut written) = ("v".repeat(100_000), site.connect(), 0);
+    wait_for("a write is refused", || {
+        let reply = connection.call(&["SET", &format!("key{written}"), &value]).unwrap();
+        written += usize::from(reply == text("OK"));
+        format!("{reply:?}").contains("disk_full")
+    });
+    assert_eq!(site.call("GET kept").text(), "value");
+
+    node.kill();
+    let node = site.start(flaredb(), &settings);
+    assert_eq!(site.call(&format!("GET key{}", written - 1)).text(), value);
+    disk.empty();
+    wait_for("writes resume", || site.call("SET after 1") == text("OK"));
+    Some(node.output())
+}
+
+#[test]
+fn a_full_btrfs_disk_refuses_writes_and_serves_reads() {
+    fill_and_restart(Format::Btrfs).inspect(|log| shows(log, "btrfs subvolume create"));
+}
+
+#[test]
+fn a_node_that_restarts_on_a_full_ext4_disk_serves_reads() {
+    fill_and_restart(Format::Ext4);
+}

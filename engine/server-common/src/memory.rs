@@ -1,0 +1,48 @@
+//! The memory of this process and of its machine, from `/proc`. An unavailable value is 0.
+
+use std::fs::read_to_string;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A cgroup's limit can change, but finding it takes several files.
+const CGROUP_CACHE_TIME: Duration = Duration::from_secs(5);
+
+/// Returns the bytes that this process uses: its resident memory without the pages of files.
+#[must_use]
+pub fn used_bytes() -> u64 {
+    bytes("/proc/self/status", "RssAnon:")
+}
+
+/// Returns the peak of [`resident_bytes`].
+#[must_use]
+pub fn resident_peak_bytes() -> u64 {
+    bytes("/proc/self/status", "VmHWM:")
+}
+
+/// Returns the resident memory of this process, in bytes.
+#[must_use]
+pub fn resident_bytes() -> u64 {
+    bytes("/proc/self/status", "VmRSS:")
+}
+
+/// Returns the memory of the machine, in bytes.
+#[must_use]
+pub fn machine_bytes() -> u64 {
+    bytes("/proc/meminfo", "MemTotal:")
+}
+
+/// Returns the memory limit of this process's cgroup, in bytes, if the machine has more.
+pub fn cgroup_bytes() -> Option<u64> {
+    static CACHE: Mutex<Option<(Instant, Option<u64>)>> = Mutex::new(None);
+    let cache = &mut *CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    cache.take_if(|(read_at, _)| read_at.elapsed() > CGROUP_CACHE_TIME);
+    let read = || crate::cgroup::memory_limit().filter(|limit| *limit < machine_bytes());
+    cache.get_or_insert_with(|| (Instant::now(), read())).1
+}
+
+fn bytes(file: &str, name: &str) -> u64 {
+    let text = read_to_string(file).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let kibibytes = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    kibibytes.unwrap_or(0) << 10
+}

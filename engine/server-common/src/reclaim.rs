@@ -1,0 +1,169 @@
+//! Returns freed memory to the system, on a thread of its own.
+//!
+//! The *excess* is the memory that the process uses beyond its data. It has two avoidable causes.
+//! mimalloc releases free pages only while threads keep allocating, so this thread *purges* them.
+//! And deletions leave pages nearly empty but not free, so it has the server *defragment* its data.
+//! While the excess is small, or neither step helps, the cost is one read of `/proc` per second.
+
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
+
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+use crate::memory::used_bytes;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A smaller amount of memory is not worth any work.
+const NOTABLE_BYTES: u64 = 32 << 20;
+/// A pass is followed by a pause this many times as long, which bounds its share of the CPU.
+const PAUSE_FACTOR: u32 = 4;
+
+/// The memory of the process and the size of its data, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Usage {
+    process: u64,
+    data: u64,
+}
+
+impl Usage {
+    const fn excess(self) -> u64 {
+        self.process.saturating_sub(self.data)
+    }
+}
+
+/// Decides when the excess is worth reclaiming.
+#[derive(Debug, Default)]
+struct Policy {
+    /// The excess that a pass could not remove, such as buffers, or the least one since.
+    unavoidable: u64,
+}
+
+impl Policy {
+    /// A pass can leave the allocator's pages a third empty, so less than that is not attempted.
+    fn is_due(&mut self, usage: Usage) -> bool {
+        self.unavoidable = self.unavoidable.min(usage.excess());
+        usage.excess() > NOTABLE_BYTES + (usage.data / 2).max(self.unavoidable / 4 * 5)
+    }
+
+    /// Takes the usage before and after a pass. Another pass may achieve more if this one freed
+    /// much, or if the data changed meanwhile.
+    fn note_pass(&mut self, before: Usage, after: Usage) {
+        let is_close = |a: u64, b: u64| a.abs_diff(b) <= (a / 8).max(NOTABLE_BYTES / 8);
+        let is_final = is_close(before.process, after.process) && is_close(before.data, after.data);
+        self.unavoidable = if is_final { after.excess() } else { 0 };
+    }
+}
+
+/// Keeps the kernel from undoing a pass. The pages that remain in use are scattered, and
+/// `khugepaged` would round each of them up to a huge page again. Existing huge pages stay.
+#[derive(Debug, Default)]
+struct HugePages {
+    /// While new huge pages are disabled: the memory of the process before its holes appeared.
+    peak: Option<u64>,
+}
+
+impl HugePages {
+    fn note_pass(&mut self, before: Usage, after: Usage) {
+        let has_holes = before.process > after.process + NOTABLE_BYTES.max(after.process / 8);
+        // An operator's own setting is left alone.
+        let is_ours = self.peak.is_some() || transparent_huge_pages_are_disabled() == Ok(false);
+        if has_holes && is_ours && disable_transparent_huge_pages(true).is_ok() {
+            self.peak = self.peak.max(Some(before.process));
+        }
+    }
+
+    /// Enables huge pages again once new data has filled most of the holes.
+    fn note_settled(&mut self, usage: Usage) {
+        if self.peak.take_if(|peak| usage.process >= *peak / 10 * 9).is_some() {
+            // Without them the process is only a little slower.
+            let _ = disable_transparent_huge_pages(false);
+        }
+    }
+}
+
+/// Returns mimalloc's free pages to the system. It blocks no other thread's allocations.
+#[allow(unsafe_code, reason = "mimalloc has no safe binding for it")]
+fn purge() {
+    // SAFETY: the function has no preconditions, and any thread may call it.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
+/// The handle of the thread, which ends soon after this is dropped.
+#[derive(Debug)]
+pub struct Reclaimer {
+    _stop: Sender<()>,
+}
+
+impl Reclaimer {
+    /// Starts the thread. `data_bytes` returns the size of all data in this process. `defragment`
+    /// moves that data to new allocations, and returns when it has finished.
+    ///
+    /// It changes settings of the whole process, so a program calls it, not a library.
+    /// Logs a warning and returns `None` if the thread cannot be started.
+    pub fn start(
+        data_bytes: impl Fn() -> u64 + Send + 'static,
+        defragment: impl Fn() + Send + 'static,
+    ) -> Option<Self> {
+        let (stop, stopped) = mpsc::channel();
+        let run = move || {
+            let usage = || Usage { process: used_bytes(), data: data_bytes() };
+            let (mut policy, mut huge_pages) = (Policy::default(), HugePages::default());
+            let mut pause = CHECK_INTERVAL;
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                pause = CHECK_INTERVAL;
+                let found = usage();
+                if !policy.is_due(found) {
+                    huge_pages.note_settled(found);
+                    continue;
+                }
+                purge();
+                let (before, began) = (usage(), Instant::now());
+                if !policy.is_due(before) {
+                    continue;
+                }
+                defragment();
+                purge();
+                let (after, took) = (usage(), began.elapsed());
+                tracing::debug!(?before, ?after, ?took, "defragmented the data");
+                policy.note_pass(before, after);
+                huge_pages.note_pass(before, after);
+                pause = pause.max(took * PAUSE_FACTOR);
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("reclaim".to_owned()).spawn(run) {
+            tracing::warn!(%error, "failed to start a thread; freed memory may stay resident");
+            return None;
+        }
+        Some(Self { _stop: stop })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn mib(process: u64, data: u64) -> Usage {
+        Usage { process: process << 20, data: data << 20 }
+    }
+
+    #[test]
+    fn a_useless_pass_is_not_repeated_until_the_excess_grows() {
+        let mut policy = Policy::default();
+        assert!(!policy.is_due(mib(30, 0)) && !policy.is_due(mib(1400, 1000)));
+        assert!(policy.is_due(mib(300, 100)));
+        policy.note_pass(mib(300, 100), mib(298, 100));
+        assert!(!policy.is_due(mib(298, 100)) && !policy.is_due(mib(340, 100)));
+        assert!(policy.is_due(mib(298, 10)));
+        // Buffers were released, so the same excess has a new cause.
+        assert!(!policy.is_due(mib(120, 100)) && policy.is_due(mib(298, 100)));
+    }
+
+    #[test]
+    fn a_pass_is_repeated_if_it_helped_or_deletions_overtook_it() {
+        for after in [mib(500, 200), mib(900, 50)] {
+            let mut policy = Policy { unavoidable: 500 << 20 };
+            policy.note_pass(mib(900, 200), after);
+            assert!(policy.is_due(after));
+        }
+    }
+}
