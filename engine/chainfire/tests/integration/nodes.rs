@@ -380,7 +380,8 @@ async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<Raft
         let config =
             NodeConfig { election_timeout_ticks: 100, ..config(id, &members, folder.path()) };
         nodes.push(start(config).await);
-        fs::create_dir(folder.path().join(format!("node-{id}")).join("NODE.new")).unwrap();
+        let spare = folder.path().join(format!("node-{id}")).join("NODE.new");
+        fs::remove_file(&spare).and_then(|()| fs::create_dir(&spare)).unwrap();
     }
     wait_for_async("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
     let has_voted = |node: &RaftNode<List>| node.health().condition != Condition::CatchingUp;
