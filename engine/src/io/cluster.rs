@@ -8,7 +8,7 @@ use net::Tls;
 use net::identity::{IDENTITY_FILE, IdentityState, Survey, groups_digest};
 use raft_core::NodeId;
 
-use super::{identity, state_file};
+use super::identity;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 
@@ -23,7 +23,7 @@ pub(super) fn state_of(data: &Path) -> io::Result<Option<IdentityState>> {
 }
 
 pub(crate) fn store(data: &Path, state: &IdentityState) -> io::Result<()> {
-    state_file::replace(data, IDENTITY_FILE, state.encode().as_bytes())
+    wal::small_file::replace(data, IDENTITY_FILE, state.encode().as_bytes())
 }
 
 /// Returns the voters of the initial groups, or all nodes if there are no groups.

@@ -144,7 +144,7 @@ impl Cluster {
 }
 
 fn store(data: &Path, state: &IdentityState) -> io::Result<()> {
-    identity::write_atomically(data, IDENTITY_FILE, state.encode())
+    wal::small_file::replace(data, IDENTITY_FILE, state.encode().as_bytes())
 }
 
 /// Returns the identity of a member of a cluster that has the same UUID in every test.
