@@ -3,8 +3,8 @@
 //! 1. The acceptor sends its credentials.
 //! 2. The dialer sends its own, with its verdict.
 //! 3. If both accept, the acceptor replies with its hello. Otherwise it sends its credentials
-//!    again, with its verdict, and closes the connection. In an inquiry it always sends them, before
-//!    the reply.
+//!    again, with its verdict, and closes the connection. In an inquiry it always sends them,
+//!    before the reply.
 //!
 //! A peer of an earlier release has no credentials. Its frames are searched for its report of this
 //! node's incarnation, and are not processed before that report has been checked.

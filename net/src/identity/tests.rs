@@ -294,6 +294,7 @@ fn an_earlier_release_is_accepted_if_it_knows_this_node_or_is_known() {
 fn only_an_emptied_node_believes_most_peers_of_an_earlier_release() {
     let reports = |node: &Node| [2, 3].map(|peer| node.dial_earlier(peer, 50 + peer, 99));
     let emptied = Node::start(1, 3, 10, IdentityState::default(), Runs::default());
+    assert_eq!(emptied.dial_earlier(3, 70, 98), Err(HandshakeError::Unverified), "a stranger");
     assert_eq!(reports(&emptied), [Err(HandshakeError::Unverified), Ok(())]);
     assert_eq!(reports(&upgraded(1, 3)), [Err(HandshakeError::Unverified); 2]);
     assert_eq!(reports(&cluster(10)[0]), [Err(HandshakeError::Unverified); 2]);

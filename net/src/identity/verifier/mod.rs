@@ -99,8 +99,8 @@ struct Peer {
     vouched: Option<u64>,
     /// The node has connected since this one started, and has not reported a rollback.
     has_confirmed: bool,
-    /// The node's latest report names a run that the data directory cannot confirm.
-    disputes: bool,
+    /// The run that the node has reported last, if the data directory cannot confirm it.
+    disputed: Option<u64>,
     wants_poll: bool,
     is_polling: bool,
     has_been_polled: bool,
@@ -211,7 +211,9 @@ impl Verifier {
             peer.key_groups = Some(theirs.key_groups).filter(|_| !theirs.is_new);
         }
         match own_uuid.zip(theirs.uuid()) {
-            Some((own, uuid)) if own == uuid => peer.disputes = status == RunStatus::Missing,
+            Some((own, uuid)) if own == uuid => {
+                peer.disputed = (status == RunStatus::Missing).then_some(theirs.seen);
+            }
             Some(_) => {}
             // A call in the other direction completes the evidence for both nodes.
             None => peer.wants_poll |= peer.answered != theirs.incarnation,
@@ -229,7 +231,7 @@ impl Verifier {
         let peer = self.peer(theirs.node);
         (peer.verified, peer.accepted) = (Some(theirs.clone()), None);
         peer.has_confirmed |= confirms;
-        peer.disputes &= !confirms;
+        peer.disputed.take_if(|_| confirms);
         self.admit(theirs)
     }
 
@@ -255,7 +257,9 @@ impl Verifier {
                 Err(HandshakeError::Diverged)
             }
             // A directory is not rolled back under a running process.
-            Some(_) if reports_rollback && peer.has_confirmed && self.disputing() < 2 => {
+            Some(_)
+                if reports_rollback && peer.has_confirmed && self.witnesses(theirs.seen) < 2 =>
+            {
                 Err(HandshakeError::Contradiction)
             }
             Some(_) => Ok(()),
@@ -282,8 +286,9 @@ impl Verifier {
             || self.peers.get(&node).is_some_and(is_accepted)
     }
 
-    fn disputing(&self) -> usize {
-        self.peers.values().filter(|peer| peer.disputes).count()
+    /// Returns the number of peers that report this run, which the data directory cannot confirm.
+    fn witnesses(&self, incarnation: u64) -> usize {
+        self.peers.values().filter(|peer| peer.disputed == Some(incarnation)).count()
     }
 
     /// Records a hello without [`FEATURE_IDENTITY`](super::FEATURE_IDENTITY). Fails if this node
@@ -320,11 +325,11 @@ impl Verifier {
                 return Err(HandshakeError::Pending);
             }
         }
-        // Where no peer can vouch, a lost disk shows in that most peers remember a forgotten run.
-        peer.disputes = status.is_unconfirmed() && !is_recorded;
-        let (disputes, disputing) = (peer.disputes, self.disputing());
-        let is_majority = disputing >= 2 && 2 * disputing >= self.members.len();
-        let is_corroborated = disputes && is_majority && self.state.uuid().is_none();
+        // Where no peer can vouch, a lost disk shows in that most peers remember the same lost run.
+        peer.disputed = (status.is_unconfirmed() && !is_recorded).then_some(seen);
+        let witnesses = self.witnesses(seen);
+        let is_majority = witnesses >= 2 && 2 * witnesses >= self.members.len();
+        let is_corroborated = !is_recorded && is_majority && self.state.uuid().is_none();
         if !is_known && status.is_unconfirmed() && !is_corroborated {
             self.poll_upgraded_members();
             return Err(HandshakeError::Unverified);

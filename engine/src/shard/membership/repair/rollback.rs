@@ -155,7 +155,7 @@ impl<S: Storage> Shard<S> {
         } else if self.index == 0 && repair.check.founding.is_some_and(|at| at <= self.now) {
             repair.check.founding = Some(next_warning);
             if awaited.len() == peers.len() {
-                // No peer connects before the cluster has a UUID, and that wait has its own warning.
+                // No peer connects without a cluster UUID, and that wait has its own warning.
                 return;
             }
             tracing::warn!(
