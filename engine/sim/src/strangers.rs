@@ -76,6 +76,8 @@ pub(crate) enum StrangerEvent {
 /// The state of the stranger scenario.
 pub(crate) struct Strangers {
     plant: Option<StrangerPlant>,
+    /// The cluster was founded by the earlier release.
+    began_earlier: bool,
     rng: Rng,
     members: Vec<Member>,
     stranger: Option<Stranger>,
@@ -93,6 +95,7 @@ impl Strangers {
             let is_upgraded = rng.one_in(2);
             Self {
                 plant: scenario.stranger_plant,
+                began_earlier: !is_upgraded,
                 rng: Rng::new(rng.next()),
                 members: (0..plan.nodes).map(|_| Member::new(is_upgraded)).collect(),
                 stranger: None,

@@ -90,12 +90,13 @@ impl Cluster {
         let is_replicated = |group| {
             let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
             self.is_redundant(group)
-                && replicas.all(|r| r.conf().voters.is_empty() || r.status().last.index.0 > 0)
+                && replicas.all(|r| r.conf().voters.is_empty() || r.status().durable.0 > 0)
         };
         let hosts = self.nodes.iter().filter_map(|node| node.host.as_ref());
         let mut hosted = hosts.flat_map(|host| host.shard.raft().groups());
-        // A state machine that opens slowly also keeps a founding member without entries.
-        self.plan.reshard.is_none() && !self.is_on_disk
+        // A state machine that opens slowly also keeps a founding member without entries, and so
+        // does a stranger at its address.
+        self.plan.reshard.is_none() && !self.is_on_disk && self.strangers.is_none()
             || hosted.all(|group| self.lives.has(group))
                 && self.groups().into_iter().all(is_replicated)
     }

@@ -131,7 +131,8 @@ impl Cluster {
                 };
                 let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone())
                     .needs_all_founders(run.is_automatic)
-                    .has_initial_replicas(true);
+                    // An upgraded cluster makes a founder restart and join unless it has met it.
+                    .has_initial_replicas(!strangers.began_earlier);
                 let identity = ClusterIdentity::new(settings, state, history);
                 identity.set_members(nodes);
                 identity
