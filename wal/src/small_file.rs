@@ -21,6 +21,8 @@ use crate::record::BLOCK_BYTES;
 pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = dir.join(name);
     let spare = path.with_extension("new");
+    // After a crash in the last exchange, the disk may still name the spare as the file.
+    sync_dir(dir)?;
     overwrite(&spare, bytes)?;
     if renameat_with(CWD, &spare, CWD, &path, RenameFlags::EXCHANGE).is_err() {
         // The file does not exist yet, or the file system lacks `RENAME_EXCHANGE`.
