@@ -52,7 +52,7 @@ pub(crate) enum ShardMessage {
     DiskReport,
     /// Restarts the scrubber with these settings for the node.
     Scrub(ScrubConfig),
-    /// Defragments the state machines, and then drops the sender.
+    /// Defragments the state machines, and then reports that.
     Defragment(std::sync::mpsc::Sender<()>),
     /// A finding of the scrubber.
     Corrupt(CorruptFile),
@@ -334,7 +334,7 @@ impl Waker {
 
     /// Whether the shard has stopped. If this is false after [`Mesh::send`], the shard handles or
     /// drops that message.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
     }
 

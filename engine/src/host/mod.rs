@@ -425,7 +425,10 @@ impl Host {
                 // Every turn takes the reports.
                 ShardMessage::DiskReport => {}
                 ShardMessage::Scrub(config) => self.start_scrub(config),
-                ShardMessage::Defragment(done) => self.shard.begin_defragmentation(Box::new(done)),
+                ShardMessage::Defragment(done) => {
+                    // The caller may have given up.
+                    self.shard.begin_defragmentation(Box::new(move || _ = done.send(())));
+                }
                 ShardMessage::Corrupt(file) => self.replace_corrupt(file),
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
                 ShardMessage::PeerBusy(node) => self.excuse_peers(node, self.shard.now()),

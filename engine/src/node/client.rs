@@ -156,19 +156,21 @@ impl Client {
     /// iteration, and keeps serving. Call it when the process holds much more memory than its data
     /// needs, and then let the allocator release its free pages.
     ///
-    /// Returns `false` if a shard has stopped or has a full queue, and so was left out. On a
+    /// Returns `false` if a shard has a full queue, or stops before the end of its pass. On a
     /// shard's thread, which must not block, it logs an error and returns `false` at once.
     pub fn defragment(&self) -> bool {
         if blocking::refuse("Client::defragment") {
             return false;
         }
-        let (done, ended) = std::sync::mpsc::channel();
-        let send = |shard| self.mesh.send(shard, ShardMessage::Defragment(done.clone())).is_ok();
-        let is_complete = (0..self.mesh.shards()).map(send).fold(true, |all, sent| all & sent);
-        drop(done);
-        // Nothing is sent: this returns once every shard has dropped its sender.
-        let _ = ended.recv();
-        is_complete
+        let begin = |shard| {
+            let (done, completion) = std::sync::mpsc::channel();
+            self.mesh.send(shard, ShardMessage::Defragment(done)).ok()?;
+            // A message that arrives after the shard's end is never dropped.
+            self.mesh.waker(shard).is_some_and(|waker| !waker.has_ended()).then_some(completion)
+        };
+        let passes = Vec::from_iter((0..self.mesh.shards()).map(begin));
+        let completed = passes.iter().flatten().filter(|completion| completion.recv().is_ok());
+        completed.count() == passes.len()
     }
 
     /// Closes the client connection with this [`crate::ConnectionInfo::id`]. Its submitted requests

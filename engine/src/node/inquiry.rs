@@ -22,7 +22,8 @@ impl ClusterDiscovery {
         self.joins
     }
 
-    /// Returns the [`EngineConfig::key_groups`] of the running cluster, if one was found now.
+    /// Returns the [`EngineConfig::key_groups`] of the running cluster, if one was found now and
+    /// its count is not zero. Later starts read the count with [`crate::key_groups_of`].
     #[must_use]
     pub fn key_groups(&self) -> Option<u32> {
         self.key_groups

@@ -1,8 +1,6 @@
 //! A pass of [`StateMachine::defragment`](crate::StateMachine::defragment) over a shard's replicas,
 //! one step per turn.
 
-use std::any::Any;
-
 use raft_core::Storage;
 
 use super::Shard;
@@ -12,13 +10,14 @@ use super::Shard;
 pub(super) struct Defragmentation {
     /// The place of the replica that takes the next step.
     place: usize,
-    /// Dropping these tells the callers that the pass has ended.
-    waiters: Vec<Box<dyn Any>>,
+    /// Called when the pass is complete.
+    waiters: Vec<Box<dyn FnOnce()>>,
 }
 
 impl<S: Storage> Shard<S> {
-    /// Starts a pass unless one is running, and drops `waiter` when it ends.
-    pub(crate) fn begin_defragmentation(&mut self, waiter: Box<dyn Any>) {
+    /// Starts a pass unless one is running, and calls `waiter` once it is complete. If the shard
+    /// stops first, `waiter` is dropped.
+    pub(crate) fn begin_defragmentation(&mut self, waiter: Box<dyn FnOnce()>) {
         if !self.failed {
             self.defragmentation.get_or_insert_default().waiters.push(waiter);
         }
@@ -36,8 +35,9 @@ impl<S: Storage> Shard<S> {
         if has_more != Some(true) {
             pass.place += 1;
         }
-        if pass.place >= self.replicas.places() {
-            self.defragmentation = None;
+        let places = self.replicas.places();
+        if let Some(pass) = self.defragmentation.take_if(|pass| pass.place >= places) {
+            pass.waiters.into_iter().for_each(|waiter| waiter());
         }
         self.defragmentation.is_some()
     }

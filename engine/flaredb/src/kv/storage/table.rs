@@ -40,7 +40,7 @@ pub(crate) struct Table {
     journal: Option<Box<Journal>>,
 }
 
-/// Where a record is, until its table gains or loses one.
+/// Where a record is, until its table gains or loses one, or is defragmented.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Location {
     segment: usize,
