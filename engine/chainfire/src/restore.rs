@@ -11,7 +11,7 @@ use wal::snapshot::{FileReader, FileWriter};
 
 use crate::cli::Failure;
 use crate::config::Config;
-use crate::node::{BootstrapError, bootstrap_from_snapshot};
+use crate::node::{BootstrapError, bootstrap_from_snapshot, check_data_directory};
 use crate::store::{REVISION_END, Store, edit_for_restore};
 use crate::{backup, etcd_snapshot};
 
@@ -33,6 +33,7 @@ pub(crate) struct RestoreOptions {
 }
 
 pub(crate) fn restore(config: &Config, options: &RestoreOptions) -> Result<(), Failure> {
+    check_data_directory(&config.data)?;
     let path = &options.from;
     let unreadable = |error: Failure| format!("cannot read backup {}: {error}", path.display());
     let (node, cluster) = (config.node, &config.cluster);

@@ -82,9 +82,13 @@ const IMPURE: &[&str] = &[
 /// Plain data and pure code under those prefixes.
 const PLAIN_DATA: &[&str] = &[
     "net::BUSY_GRACE_TIMEOUTS",
+    "net::FEATURE_REPAIR",
+    "net::Hello",
     "net::Impairment",
     "net::Piece",
     "net::health",
+    "net::identity::History",
+    "net::identity::RunStatus",
     "std::net::SocketAddr",
     "wal::NOTES",
 ];
