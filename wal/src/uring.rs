@@ -192,6 +192,14 @@ impl Wal {
         self.no_spare
     }
 
+    /// Returns whether the disk is full and the reserved segment is in use, as after a restart on a
+    /// full disk. The WAL then still accepts hard states, purges and no-ops, but no commands.
+    #[must_use]
+    #[inline]
+    pub fn is_on_reserve(&self) -> bool {
+        self.no_spare.is_some() && self.shared.log.borrow().writer().spares() == 0
+    }
+
     /// Pushes ready operations onto `sq` and returns their number. If the queue is full, the next
     /// call retries. Call it once per loop iteration, even if nothing was appended.
     ///

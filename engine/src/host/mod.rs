@@ -264,6 +264,7 @@ impl Host {
             wal.submit(now, sq);
             sockets.submit(sq);
         });
+        self.shard.set_wal_on_reserve(self.wal.is_on_reserve());
         written
     }
 

@@ -53,10 +53,10 @@ pub(super) fn start_agent(
     let remedy = match repairs {
         true => {
             "Only they can confirm that the directory does not replace a lost one. If it does, \
-             start with --join. To create a cluster without them, start once with \
-             on_wal_corruption = \"fail\""
+             set `join`. To create a cluster without them, start once without automatic repair \
+             (in FlareDB, on_wal_corruption = \"fail\")"
         }
-        false => "A majority of them is enough. To join a running cluster, start with --join",
+        false => "A majority of them is enough. To join a running cluster, set `join`",
     };
     Agent::start(cluster_identity, tls, addresses, store, remedy)
 }

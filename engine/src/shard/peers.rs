@@ -92,9 +92,11 @@ impl<S: Storage> Shard<S> {
             }
             return !self.hold_transfer(group, from, *request);
         }
-        if (self.is_disk_behind() || self.is_apply_behind(group))
-            && matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
-        {
+        let Message::AppendEntries(append) = message else { return true };
+        let must_defer = self.is_disk_behind()
+            || self.is_apply_behind(group)
+            || self.persistence.reserve_excludes(&append.entries);
+        if must_defer && !append.entries.is_empty() {
             // The leader resends the entries after this node's next reply.
             self.metrics.entries_deferred.add(1);
             return false;

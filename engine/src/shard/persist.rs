@@ -3,12 +3,15 @@
 //! A full disk is not a failure: units queue here, in order, until the WAL has space. Their
 //! receipts wait too, so no dependent message is sent, while heartbeats and reads continue.
 //! Catalogue records and deletions go first, because they free space.
+//!
+//! A WAL that runs on its reserve still accepts votes and no-ops, which a group needs to serve
+//! reads. A queued command would hold those of all groups back, so the shard then admits none.
 
 use std::collections::VecDeque;
 use std::slice;
 
 use multi_raft::{MultiReady, Receipt};
-use raft_core::{Entries, Entry, GroupId, HardState, LogId, Storage, Tick};
+use raft_core::{Entries, Entry, EntryKind, GroupId, HardState, LogId, Storage, Tick};
 
 use super::effects::Persisted;
 use super::membership::Ack;
@@ -122,6 +125,7 @@ pub(crate) struct Persistence {
     awaits_segment_since: Option<Tick>,
     /// When the lack of space was reported.
     stuck_since: Option<Tick>,
+    is_on_reserve: bool,
     backlog: VecDeque<Unit>,
     /// Logs to reset to a snapshot in the next batch, in ascending order of group.
     restarts: VecDeque<(GroupId, LogId)>,
@@ -140,12 +144,22 @@ impl Persistence {
         Some(after)
     }
 
-    /// Whether appends are waiting for WAL space. New writes are refused meanwhile.
-    pub(super) fn is_stuck(&self) -> bool {
+    /// Whether appends are waiting for WAL space.
+    fn has_queue(&self) -> bool {
         !self.backlog.is_empty() || !self.steps.is_empty()
     }
 
-    /// Whether they wait for a slow disk, and not for a full one.
+    /// Whether the WAL has no space for a command. New writes are refused meanwhile.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.is_on_reserve || self.has_queue()
+    }
+
+    /// Whether the WAL runs on its reserve, which is not for these entries.
+    pub(super) fn reserve_excludes(&self, entries: &[Entry]) -> bool {
+        self.is_on_reserve && entries.iter().any(|entry| entry.kind != EntryKind::NoOp)
+    }
+
+    /// Whether appends wait for a slow disk, and not for a full one.
     pub(super) fn awaits_segment(&self) -> bool {
         self.is_stuck() && self.awaits_segment_since.is_some()
     }
@@ -181,7 +195,7 @@ impl Persistence {
         mark: &mut u64,
         io: &mut impl Effects,
     ) -> bool {
-        if !self.is_stuck() {
+        if !self.has_queue() {
             match io.persist(group, restart, hard_state, entries) {
                 Persisted::At(at) => {
                     *mark = at;
@@ -282,6 +296,11 @@ impl Persistence {
 }
 
 impl<S: Storage> Shard<S> {
+    /// Reports whether the WAL [runs on its reserve](wal::Wal::is_on_reserve).
+    pub(crate) fn set_wal_on_reserve(&mut self, is_on_reserve: bool) {
+        self.persistence.is_on_reserve = is_on_reserve;
+    }
+
     /// Reports that the WAL is durable up to position `mark`.
     pub(crate) fn durable(&mut self, mark: u64) {
         let log = &mut self.persistence;

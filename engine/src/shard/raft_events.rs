@@ -86,8 +86,8 @@ impl<S: Storage> Shard<S> {
     fn drop_lost(&mut self, group: GroupId, io: &mut impl Effects) {
         tracing::error!(
             %group,
-            "replica dropped because its data was lost; add the node to the group again, and use \
-             --join to start a node that lost its disk"
+            "replica dropped because its data was lost; add the node to the group again, and set \
+             `join` to start a node that lost its disk"
         );
         self.destroy_replica(group, false, Vec::new(), io);
         self.keep_fault(group, "its data was lost");

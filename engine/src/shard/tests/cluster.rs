@@ -166,7 +166,7 @@ pub(super) struct World {
     pub(super) mark: u64,
     pub(super) log_fails: bool,
     pub(super) log_is_full: bool,
-    /// A full log still takes what makes room.
+    /// A full log still accepts catalogue records, deletions, hard states and no-ops.
     pub(super) log_has_reserve: bool,
     pub(super) prepares_segment: bool,
     pub(super) jobs: Vec<SnapshotJob>,
@@ -209,7 +209,9 @@ impl Effects for World {
         if self.log_fails {
             return Persisted::Failed;
         }
-        if self.log_is_full && !(self.log_has_reserve && group == CATALOGUE) {
+        let is_no_op = |entry: &Entry| entry.kind == raft_core::EntryKind::NoOp;
+        let may_use_reserve = group == CATALOGUE || entries.iter().all(is_no_op);
+        if self.log_is_full && !(self.log_has_reserve && may_use_reserve) {
             return Persisted::Later;
         }
         self.mark += 1;

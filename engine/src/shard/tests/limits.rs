@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::admin::AdminOp;
+use crate::api::busy::BusyCause;
 use crate::shard::snapshot::jobs::SnapshotJob;
 
 /// More than the log of a test may hold back.
@@ -67,6 +68,32 @@ fn a_slow_segment_is_no_full_disk_until_it_takes_three_seconds() {
         shard.now.0 += 200;
         shard.report_disk_space(world);
         assert_eq!(shard.metrics.disk_full.read(), is_full);
+    }
+}
+
+#[test]
+fn a_wal_on_its_reserve_queues_no_command_and_counts_as_full() {
+    for (place, is_leader) in [(0, true), (1, false)] {
+        let mut cluster = Cluster::led();
+        let Member { shard, world, .. } = &mut cluster.members[place];
+        (world.log_is_full, world.log_has_reserve) = (true, true);
+        shard.set_wal_on_reserve(true);
+        cluster.write(0, 1);
+        cluster.settle_stuck();
+        let cause = cluster.outcome(0, 1).unwrap().as_ref().err().map(RequestError::busy_cause);
+        assert_eq!(cause, is_leader.then_some(Some(BusyCause::DiskFull)));
+        let Member { shard, world, .. } = &mut cluster.members[place];
+        assert!(shard.persistence.is_idle(), "a vote or a no-op would wait behind the command");
+        assert_eq!(shard.metrics.disk_full.read(), 1);
+
+        world.log_is_full = false;
+        shard.set_wal_on_reserve(false);
+        cluster.write(0, 2);
+        cluster.settle();
+        assert!(matches!(cluster.outcome(0, 2), Some(Ok(_))));
+        let last = |place: usize| cluster.members[place].world.log.last_index();
+        assert_eq!(last(place), last(2));
+        assert_eq!(cluster.members[place].shard.metrics.disk_full.read(), 0);
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) enum HelloError {
     #[error(
         "the peer placed the cluster's initial groups for {theirs} cores, this node for {ours}, so \
          they disagree about the voters; create all nodes with the same count and change it \
-         afterwards, or start the new node on an empty data directory with --join"
+         afterwards, or start the new node on an empty data directory with `join` set"
     )]
     Bootstrap { theirs: u32, ours: u32 },
     /// A reverse dial that crossed this node's own, or was meant for another node.

@@ -161,8 +161,9 @@ impl<S: Storage> Shard<S> {
             tracing::warn!(
                 nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
                 "waiting for these nodes to start: the data directory is new, and only they can \
-                 confirm that it does not replace a lost one. If it does, start with --join. To \
-                 create a cluster without them, start once with on_wal_corruption = \"fail\""
+                 confirm that it does not replace a lost one. If it does, set `join`. To create a \
+                 cluster without them, start once without automatic repair (in FlareDB, \
+                 on_wal_corruption = \"fail\")"
             );
         }
     }
