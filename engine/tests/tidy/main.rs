@@ -22,6 +22,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("wal", &["raft-core", "flaredb-checksum"]),
     ("net", &["raft-core", "flaredb-checksum"]),
     ("engine", &["raft-core", "multi-raft", "wal", "net", "linearizability"]),
+    ("engine-demo", &["engine"]),
     // For process tests and the simulator.
     ("linearizability", &[]),
     ("server-common", &[]),
@@ -147,7 +148,7 @@ fn named_in_code(text: &str, word: &str) -> bool {
 
 fn may_name_glommio(path: &str) -> bool {
     // Examples and tests use the re-export, as embedders do.
-    let allowed = ["engine/src/io/runtime/", "engine/examples/", "engine/tests/"];
+    let allowed = ["engine/src/io/runtime/", "engine/demo/", "engine/examples/", "engine/tests/"];
     allowed.iter().any(|directory| path.starts_with(directory))
 }
 

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use server_common::address::wait_for_names;
 use server_common::{data_dir, print_line, systemd};
-use signal_hook::consts::SIGPIPE;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGPIPE, SIGTERM};
 
 use self::admin::AdminOptions;
 use self::backup::{BackupOptions, RestoreOptions, SalvageOptions};
@@ -358,14 +358,13 @@ fn fail(code: u8, error: &dyn std::error::Error) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// A flag that SIGINT and SIGTERM set.
+/// A flag that SIGINT, SIGTERM and SIGHUP set.
 fn stop_flag() -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
-    let set = Arc::clone(&stop);
-    if let Err(error) = ctrlc::set_handler(move || set.store(true, Ordering::Relaxed)) {
-        eprintln!(
-            "flaredb: cannot install the signal handler: {error}; stop the process with SIGKILL"
-        );
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        if let Err(error) = signal_hook::flag::register(signal, Arc::clone(&stop)) {
+            eprintln!("flaredb: cannot handle signal {signal}: {error}");
+        }
     }
     stop
 }
