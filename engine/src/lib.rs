@@ -137,6 +137,10 @@ struct Guide;
 #[doc = include_str!("../docs/ON-DISK.md")]
 struct OnDisk;
 
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;
+
 // Names of earlier releases.
 #[doc(no_inline)]
 pub use self::{

@@ -1,6 +1,6 @@
 //! Differential tests of `raft-core` against the `raft` crate (raft-rs).
 //!
-//! This package has only tests, in `tests/differential`. They are separate so that `raft-core` has
+//! This package has only tests, in `tests/system`. They are separate so that `raft-core` has
 //! no dependency that its users do not need.
 //!
 //! - `single`: one replica of each, in equal states, gets equal inputs. The replies and resulting

@@ -1,6 +1,7 @@
 //! Differential tests of `raft-core` against raft-rs.
 //!
-//! A soak: `TEST_SCALE=100 cargo test -p raft-differential --profile checked -- --nocapture`.
+//! A soak:
+//! `TEST_SCALE=100 cargo test -p raft-differential --test system --profile checked -- --nocapture`.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
 mod changes;
