@@ -3,7 +3,7 @@
 
 mod common;
 
-use common::{Node, Store, config};
+use common::{Node, Store, config, exchange};
 use raft_core::{GroupId, NodeId};
 use test_support::allocations::{self, Counting, live_bytes};
 
@@ -28,32 +28,12 @@ fn connected_nodes() -> Vec<Node> {
     nodes
 }
 
-fn run_until_idle(nodes: &mut [Node]) {
-    loop {
-        let mut busy = false;
-        for at in 0..nodes.len() {
-            nodes[at].settle();
-            let (from, node_messages) =
-                (nodes[at].id, std::mem::take(&mut nodes[at].node_messages));
-            for (to, message) in node_messages {
-                busy = true;
-                nodes[to.0 as usize - 1].multi.step_node(from, message);
-            }
-            for batch in std::mem::take(&mut nodes[at].outbox) {
-                busy = true;
-                for (group, message) in batch.messages {
-                    nodes[batch.to.0 as usize - 1].multi.step(group, from, message).unwrap();
-                }
-            }
-        }
-        if !busy {
-            return;
-        }
-    }
-}
-
 fn quiesced_replicas(nodes: &[Node]) -> usize {
-    nodes.iter().map(|n| n.multi.quiet_groups()).map(|(hang, sleep)| hang + sleep).sum()
+    nodes
+        .iter()
+        .map(|n| n.multi.quiet_groups())
+        .map(|(followers, leaders)| followers + leaders)
+        .sum()
 }
 
 #[test]
@@ -77,11 +57,11 @@ fn an_idle_replica_is_small_and_costs_nothing() {
         for group in first..(first + 64).min(GROUPS + 1) {
             nodes[group as usize % 3].multi.campaign(GroupId(group)).unwrap();
         }
-        run_until_idle(&mut nodes);
+        exchange(&mut Vec::from_iter(&mut nodes));
     }
     for _ in 0..60 {
         nodes.iter_mut().for_each(|n| n.multi.tick());
-        run_until_idle(&mut nodes);
+        exchange(&mut Vec::from_iter(&mut nodes));
     }
     assert_eq!(quiesced_replicas(&nodes) as u64, 3 * GROUPS);
     // Count only the shards: memory that remains after dropping them belongs to the test.
@@ -90,7 +70,7 @@ fn an_idle_replica_is_small_and_costs_nothing() {
     let allocations_before = allocations::count();
     for _ in 0..60 {
         nodes.iter_mut().for_each(|n| n.multi.tick());
-        run_until_idle(&mut nodes);
+        exchange(&mut Vec::from_iter(&mut nodes));
     }
     let beats = allocations::count() - allocations_before;
     assert!(beats < 60 * 30, "{beats} allocations for the beats of three nodes");

@@ -2,55 +2,17 @@
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 use raft_core::{
-    AppendEntriesReply, AppendOutcome, Applied, Bytes, ConfState, Config, Entry, Index,
-    InitialState, Message, NodeId, RaftCore, Ready, RequestVoteReply, Role, SnapshotMeta, Storage,
-    StorageError, Term,
+    AppendEntriesReply, AppendOutcome, Applied, Bytes, Config, MemStorage, Message, NodeId,
+    RaftCore, Ready, RequestVoteReply, Role, Term,
 };
 use test_support::allocations::{self, Counting};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// An empty log whose entries are never read.
-#[derive(Debug)]
-struct EmptyStorage;
-
-impl Storage for EmptyStorage {
-    fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let conf = ConfState::of_voters((1..=3).map(NodeId));
-        Ok(InitialState { conf, ..InitialState::default() })
-    }
-
-    fn entries(
-        &self,
-        _: Index,
-        _: Index,
-        _: usize,
-        _: &mut Vec<Entry>,
-    ) -> Result<(), StorageError> {
-        Err(StorageError::Unavailable)
-    }
-
-    fn term_at(&self, _: Index) -> Result<Term, StorageError> {
-        Ok(Term(0))
-    }
-
-    fn first_index(&self) -> Index {
-        Index(1)
-    }
-
-    fn last_index(&self) -> Index {
-        Index(0)
-    }
-
-    fn snapshot_meta(&self) -> SnapshotMeta {
-        SnapshotMeta::default()
-    }
-}
-
 /// A leader and its host. The simulated followers accept every append.
 struct Leader {
-    core: RaftCore<EmptyStorage>,
+    core: RaftCore<MemStorage>,
     ready: Ready,
     replies: Vec<(NodeId, Message)>,
     committed: u64,
@@ -60,7 +22,8 @@ struct Leader {
 impl Leader {
     fn elected() -> Self {
         let config = Config { pre_vote: false, ..Config::new(NodeId(1)) };
-        let core = RaftCore::new(config, EmptyStorage).unwrap();
+        // The storage stays empty: writing to it would allocate, and it is never read.
+        let core = RaftCore::new(config, MemStorage::new((1..=3).map(NodeId))).unwrap();
         let (ready, replies) = (Ready::default(), Vec::new());
         let mut leader = Self { core, ready, replies, committed: 0, hard_states: 0 };
         leader.core.handle_campaign();

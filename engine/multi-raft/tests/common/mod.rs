@@ -2,6 +2,8 @@
 #![allow(dead_code, reason = "each test program uses its own part")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
 
+pub(crate) mod random;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -9,7 +11,7 @@ use std::rc::Rc;
 use multi_raft::{BeatConfig, MultiRaft, MultiReady, PeerBatch, Receipt};
 use raft_core::{
     Applied, Bytes, Config, Entries, Entry, Event, GroupId, HardState, Index, InitialState, LogId,
-    MemStorage, NodeId, NodeMessage, RaftCore, ReadId, ReadOutcome, SnapshotMeta, Storage,
+    MemStorage, Message, NodeId, NodeMessage, RaftCore, ReadId, ReadOutcome, SnapshotMeta, Storage,
     StorageError, Term,
 };
 
@@ -248,6 +250,12 @@ impl Node {
         *self = Self::with(self.id.0, stores, self.config.clone(), incarnation);
     }
 
+    pub(crate) fn deliver(&mut self, from: NodeId, messages: Vec<(GroupId, Message)>) {
+        for (group, message) in messages {
+            self.multi.step(group, from, message).unwrap();
+        }
+    }
+
     /// The group's replica.
     pub(crate) fn replica(&self, group: u64) -> &RaftCore<Store> {
         self.multi.replica(GroupId(group)).unwrap()
@@ -255,6 +263,29 @@ impl Node {
 
     pub(crate) fn propose(&mut self, group: u64, data: &str) -> LogId {
         self.multi.propose(GroupId(group), Bytes::from(data.to_owned())).unwrap()
+    }
+}
+
+/// Exchanges messages among `nodes` until idle. Messages to other nodes are dropped.
+pub(crate) fn exchange(nodes: &mut [&mut Node]) {
+    loop {
+        let (mut batches, mut node_messages) = (Vec::new(), Vec::new());
+        for node in &mut *nodes {
+            node.settle();
+            batches.extend(node.outbox.drain(..).map(|batch| (node.id, batch)));
+            node_messages.extend(node.node_messages.drain(..).map(|sent| (node.id, sent)));
+        }
+        if batches.is_empty() && node_messages.is_empty() {
+            return;
+        }
+        for (from, batch) in batches {
+            let Some(node) = nodes.iter_mut().find(|node| node.id == batch.to) else { continue };
+            node.deliver(from, batch.messages);
+        }
+        for (from, (to, message)) in node_messages {
+            let Some(node) = nodes.iter_mut().find(|node| node.id == to) else { continue };
+            node.multi.step_node(from, message);
+        }
     }
 }
 

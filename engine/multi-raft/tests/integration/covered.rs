@@ -1,45 +1,31 @@
 //! Safety and liveness of coalesced heartbeats, with many groups and seeded faults.
 
-use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
 
 use multi_raft::PeerBatch;
-use raft_core::{
-    Bytes, Config, Event, GroupId, LogId, NodeId, NodeMessage, ReadId, ReadOutcome, Role, Term,
-    Tick,
-};
+use raft_core::{Bytes, Config, GroupId, Message, NodeId, NodeMessage, ReadId, Role, Tick};
 
+use crate::common::random::{History, Random, is_settled};
 use crate::common::{Node, Store, config};
 
 const TIMEOUT: u64 = 10;
 
-/// A packet in flight.
+/// A packet in flight, with its recipient.
 #[derive(Clone)]
 enum Packet {
-    Messages(PeerBatchCopy),
+    Messages(NodeId, Vec<(GroupId, Message)>),
     Node(NodeId, NodeMessage),
 }
 
-/// A batch that can be delivered twice.
-#[derive(Clone)]
-struct PeerBatchCopy {
-    to: NodeId,
-    messages: Vec<(GroupId, raft_core::Message)>,
-}
-
 struct Run {
-    random: u64,
+    random: Random,
     groups: u64,
     nodes: Vec<Node>,
     network: Vec<(NodeId, Packet)>,
     /// The remaining ticks for which each node is paused. A paused node neither polls nor receives.
     paused: Vec<u32>,
-    committed: BTreeMap<GroupId, Vec<LogId>>,
-    leaders: BTreeMap<(GroupId, Term), NodeId>,
-    reads: BTreeMap<(usize, ReadId), usize>,
-    reads_ready: u64,
-    last_id: u64,
+    history: History,
     messages: usize,
     /// Whether faults are injected: message loss, duplication and reordering, crashes and pauses.
     faulty: bool,
@@ -55,30 +41,18 @@ impl Run {
             Node::with(*id, stores, config.clone(), Some(1))
         };
         let mut run = Self {
-            random: (seed + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
+            random: Random::new(seed),
             groups,
             nodes: voters.iter().map(node).collect(),
             network: Vec::new(),
             paused: vec![0; nodes as usize],
-            committed: BTreeMap::new(),
-            leaders: BTreeMap::new(),
-            reads: BTreeMap::new(),
-            reads_ready: 0,
-            last_id: 0,
+            history: History::default(),
             messages: 0,
             faulty: true,
             trace: DefaultHasher::new(),
         };
         (0..nodes as usize).for_each(|n| run.connect(n));
         run
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        self.random ^= self.random >> 12;
-        self.random ^= self.random << 25;
-        self.random ^= self.random >> 27;
-        let drawn = self.random.wrapping_mul(0x2545_F491_4F6C_DD1D);
-        ((u128::from(drawn) * bound as u128) >> 64) as usize
     }
 
     /// Reports the connections between node `n` and all others as up.
@@ -93,32 +67,28 @@ impl Run {
     }
 
     fn step(&mut self) {
-        let n = self.below(self.nodes.len());
-        let group = GroupId(1 + self.below(self.groups as usize) as u64);
-        match self.below(1000) {
+        let n = self.random.below(self.nodes.len());
+        let group = GroupId(1 + self.random.below(self.groups as usize) as u64);
+        match self.random.below(1000) {
             0..150 => self.tick(),
             150..500 => (0..4).for_each(|_| self.deliver_one()),
             500..700 => {
-                let count = self.below(self.nodes[n].writes() + 1);
+                let count = self.random.below(self.nodes[n].writes() + 1);
                 self.nodes[n].sync(count);
             }
-            700..730 => {
-                self.last_id += 1;
-                let data = Bytes::from(self.last_id.to_string());
-                let _ = self.nodes[n].multi.propose(group, data);
-            }
-            730..780 => self.read(n, group),
+            700..730 => self.history.propose(&mut self.nodes[n], group),
+            730..780 if self.paused[n] == 0 => self.history.read(&mut self.nodes[n], group),
             780..783 if self.faulty => self.crash(n),
-            783..786 if self.faulty => self.paused[n] = 1 + self.below(60) as u32,
+            783..786 if self.faulty => self.paused[n] = 1 + self.random.below(60) as u32,
             786..788 => {
-                let to = NodeId(1 + self.below(self.nodes.len()) as u64);
+                let to = NodeId(1 + self.random.below(self.nodes.len()) as u64);
                 let _ = self.nodes[n].multi.transfer_leader(group, to);
             }
             788 => self.nodes[n].multi.campaign(group).unwrap(),
             789 => self.connect(n),
             _ => {}
         }
-        if self.below(2) == 0 && self.paused[n] == 0 {
+        if self.random.below(2) == 0 && self.paused[n] == 0 {
             self.poll(n);
         }
     }
@@ -137,55 +107,33 @@ impl Run {
     }
 
     fn crash(&mut self, n: usize) {
-        let kept = self.below(self.nodes[n].writes() + 1);
-        self.nodes[n].crash(kept);
-        self.reads.retain(|(node, _), _| *node != n);
+        self.history.crash(&mut self.nodes[n], &mut self.random);
         self.connect(n);
-    }
-
-    fn read(&mut self, n: usize, group: GroupId) {
-        if self.paused[n] > 0 {
-            return;
-        }
-        self.last_id += 1;
-        let id = ReadId(self.last_id);
-        if self.nodes[n].multi.read_index(group, id).is_ok() {
-            let known = self.committed.get(&group).map_or(0, Vec::len);
-            self.reads.insert((n, id), known);
-        }
     }
 
     fn deliver_one(&mut self) {
         if self.network.is_empty() {
             return;
         }
-        let late = self.faulty && self.below(4) == 0;
-        let at = if late { self.below(self.network.len()) } else { 0 };
-        let (from, packet) = if self.faulty && self.below(20) == 0 {
+        let late = self.faulty && self.random.below(4) == 0;
+        let at = if late { self.random.below(self.network.len()) } else { 0 };
+        let (from, packet) = if self.faulty && self.random.below(20) == 0 {
             self.network[at].clone()
         } else {
             self.network.remove(at)
         };
         // Packets for a paused node stay queued.
-        let to = match &packet {
-            Packet::Messages(batch) => batch.to,
-            Packet::Node(to, _) => *to,
-        };
+        let (Packet::Node(to, _) | Packet::Messages(to, _)) = &packet;
         if self.paused[to.0 as usize - 1] > 0 {
             self.network.push((from, packet));
-        } else if !self.faulty || self.below(20) > 0 {
+        } else if !self.faulty || self.random.below(20) > 0 {
             self.deliver(from, packet);
         }
     }
 
     fn deliver(&mut self, from: NodeId, packet: Packet) {
         match packet {
-            Packet::Messages(batch) => {
-                let node = &mut self.nodes[batch.to.0 as usize - 1];
-                for (group, message) in batch.messages {
-                    node.multi.step(group, from, message).expect("a sound message");
-                }
-            }
+            Packet::Messages(to, batch) => self.nodes[to.0 as usize - 1].deliver(from, batch),
             Packet::Node(to, message) => {
                 self.nodes[to.0 as usize - 1].multi.step_node(from, message);
             }
@@ -199,40 +147,18 @@ impl Run {
             format!("{} {:?}", node.id, batch).hash(&mut self.trace);
             let PeerBatch { to, messages } = batch;
             self.messages += messages.len();
-            self.network.push((node.id, Packet::Messages(PeerBatchCopy { to, messages })));
+            self.network.push((node.id, Packet::Messages(to, messages)));
         }
         for (to, message) in node.node_messages.drain(..) {
             format!("{} {to} {message:?}", node.id).hash(&mut self.trace);
             self.network.push((node.id, Packet::Node(to, message)));
         }
-        for (group, event) in node.events.drain(..) {
-            match event {
-                Event::Fault(fault) => panic!("{group} stops: {fault:?}"),
-                Event::Changed { role: Role::Leader, term, .. } => {
-                    let leader = *self.leaders.entry((group, term)).or_insert(node.id);
-                    assert_eq!(leader, node.id, "Election Safety in {group}, term {term}");
-                }
-                _ => {}
-            }
-        }
-        for (group, machine) in &node.machines {
-            let known = self.committed.entry(*group).or_default();
-            let same = known.len().min(machine.len());
-            assert_eq!(known[..same], machine[..same], "State Machine Safety in {group}");
-            known.extend_from_slice(&machine[same..]);
-        }
-        for (group, id, outcome) in node.reads.drain(..) {
-            let needed = self.reads.remove(&(n, id)).expect("one outcome per read");
-            if let ReadOutcome::Ready { index } = outcome {
-                self.reads_ready += 1;
-                assert!(index.0 >= needed as u64, "a stale read in {group}");
-            }
-        }
+        self.history.check(node);
         for group in (1..=self.groups).map(GroupId) {
             let core = node.multi.replica(group).unwrap();
             let follows = core.role() == Role::Follower && core.leader().is_some();
-            assert!(!core.hangs() || follows, "who hangs follows somebody");
-            assert!(!core.sleeps() || core.role() == Role::Leader, "who sleeps leads");
+            assert!(!core.hangs() || follows, "a quiesced follower has a leader");
+            assert!(!core.sleeps() || core.role() == Role::Leader, "a quiesced leader still leads");
         }
         any
     }
@@ -250,7 +176,7 @@ impl Run {
             let waiting = std::mem::take(&mut self.network);
             busy |= !waiting.is_empty();
             for (from, packet) in waiting {
-                let (Packet::Node(to, _) | Packet::Messages(PeerBatchCopy { to, .. })) = &packet;
+                let (Packet::Node(to, _) | Packet::Messages(to, _)) = &packet;
                 if on(to.0 as usize - 1) && on(from.0 as usize - 1) {
                     self.deliver(from, packet);
                 }
@@ -282,13 +208,6 @@ impl Run {
         None
     }
 
-    fn is_settled(&self, group: GroupId) -> bool {
-        let status = |n: &Node| n.multi.status(group).expect("the group is here");
-        let all: Vec<_> = self.nodes.iter().map(status).collect();
-        all.iter().any(|s| s.established)
-            && all.iter().all(|s| s.applied == s.last.index && s.last == all[0].last)
-    }
-
     /// Whether all replicas are quiesced, except those on node `without`.
     fn is_quiet(&self, without: Option<usize>) -> bool {
         let on = self.nodes.iter().enumerate().filter(|(n, _)| Some(*n) != without);
@@ -306,23 +225,23 @@ impl Run {
     fn await_quiescence(&mut self, without: Option<usize>) {
         for _ in 0..4 {
             let took = self.run_until(30 * TIMEOUT, without, |run| run.is_quiet(without));
-            assert!(took.is_some(), "everybody comes to rest");
+            assert!(took.is_some(), "all replicas quiesce");
             let before = self.touches();
             assert!(self.run_until(10 * TIMEOUT, without, |_| false).is_none());
             if self.touches() == before {
                 return;
             }
         }
-        panic!("somebody is touched again and again");
+        panic!("a replica never stays quiesced");
     }
 
     /// Stops the faults and checks that every group elects a leader, converges and quiesces.
     fn recover(&mut self) {
         let groups = self.groups;
-        let all_settled = |run: &Self| (1..=groups).all(|g| run.is_settled(GroupId(g)));
+        let all_settled = |run: &Self| (1..=groups).all(|g| is_settled(&run.nodes, GroupId(g)));
         assert!(self.run_until(400, None, all_settled).is_some(), "no progress");
         self.await_quiescence(None);
-        assert!(self.reads.is_empty(), "every read has an outcome");
+        assert!(self.history.reads.is_empty(), "every read has an outcome");
     }
 }
 
@@ -334,8 +253,8 @@ fn quiescing_groups_are_safe_under_faults() {
         let mut run = Run::new(seed, nodes, 9, seed % 2 == 1);
         (0..8000).for_each(|_| run.step());
         run.recover();
-        commits += run.committed.values().map(Vec::len).sum::<usize>();
-        reads += run.reads_ready;
+        commits += run.history.committed.values().map(Vec::len).sum::<usize>();
+        reads += run.history.reads_ready;
     }
     println!("{commits} committed, {reads} reads");
     assert!(commits > 0 && reads > 0);
@@ -378,7 +297,8 @@ fn groups_of_a_failed_node_elect_new_leaders() {
                     && alive.iter().all(|n| run.nodes[*n].multi.leader(g) == leader)
             })
         };
-        let took = run.run_until(10 * TIMEOUT, Some(dead), all_led).expect("all are led again");
+        let took =
+            run.run_until(10 * TIMEOUT, Some(dead), all_led).expect("every group has a leader");
         assert!(took <= 3 * TIMEOUT, "round {round}: {orphans} groups took {took} ticks");
         run.await_quiescence(Some(dead));
         let after: Vec<u64> = alive.iter().map(|n| run.nodes[*n].multi.touches()).collect();
@@ -406,9 +326,9 @@ fn a_proposal_wakes_only_its_group() {
     assert!(run.nodes.iter().all(|n| n.machines[&group].len() == 2));
     let id = ReadId(1);
     run.nodes[leader].multi.read_index(group, id).unwrap();
-    run.reads.insert((leader, id), 2);
+    run.history.reads.insert((run.nodes[leader].id, id), 2);
     run.await_quiescence(None);
-    assert_eq!(run.reads_ready, 1);
+    assert_eq!(run.history.reads_ready, 1);
 }
 
 #[test]
@@ -416,7 +336,7 @@ fn a_write_takes_four_messages_while_many_groups_are_active() {
     for (groups, expected) in [(6, 6..=6), (180, 4..=4)] {
         let mut run = Run::new(1, 3, groups, false);
         run.await_quiescence(None);
-        let (terms, mut before) = (run.leaders.len(), 0);
+        let (terms, mut before) = (run.history.leaders.len(), 0);
         for round in 0..12 {
             before = if round == 2 { run.messages } else { before };
             for group in (1..=groups).map(GroupId) {
@@ -430,7 +350,7 @@ fn a_write_takes_four_messages_while_many_groups_are_active() {
         assert!(expected.contains(&per_write), "{per_write} with {groups} groups");
         // The followers still learn of the last commit, and nobody has lost its leader.
         run.recover();
-        assert_eq!(run.leaders.len(), terms);
+        assert_eq!(run.history.leaders.len(), terms);
     }
 }
 

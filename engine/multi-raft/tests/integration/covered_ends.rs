@@ -33,28 +33,8 @@ fn nodes_of(config: &Config, voters: &[u64]) -> Vec<Node> {
 
 /// Exchanges messages among the nodes `on` until idle. Messages to other nodes are dropped.
 fn exchange(nodes: &mut [Node], on: &[usize]) {
-    loop {
-        let (mut messages, mut node_messages) = (Vec::new(), Vec::new());
-        for n in on {
-            let node = &mut nodes[*n];
-            node.settle();
-            messages.extend(node.outbox.drain(..).map(|batch| (node.id, batch)));
-            node_messages
-                .extend(node.node_messages.drain(..).map(|(to, message)| (node.id, to, message)));
-        }
-        if messages.is_empty() && node_messages.is_empty() {
-            return;
-        }
-        let is_on = |to: NodeId| on.contains(&(to.0 as usize - 1));
-        for (from, batch) in messages.into_iter().filter(|(_, batch)| is_on(batch.to)) {
-            for (group, message) in batch.messages {
-                nodes[batch.to.0 as usize - 1].multi.step(group, from, message).unwrap();
-            }
-        }
-        for (from, to, message) in node_messages.into_iter().filter(|(_, to, _)| is_on(*to)) {
-            nodes[to.0 as usize - 1].multi.step_node(from, message);
-        }
-    }
+    let running = nodes.iter_mut().filter(|node| on.contains(&(node.id.0 as usize - 1)));
+    crate::common::exchange(&mut Vec::from_iter(running));
 }
 
 fn run_ticks(nodes: &mut [Node], on: &[usize], ticks: u64) {
@@ -85,7 +65,7 @@ fn a_quiesced_leader_resends_a_lost_snapshot() {
     assert_eq!(state(&nodes[0]), PeerState::Snapshot);
 
     run_ticks(&mut nodes, &[0, 1], 3 * TIMEOUT);
-    assert!(nodes[0].replica(1).sleeps(), "it has a quorum that hangs");
+    assert!(nodes[0].replica(1).sleeps(), "a quorum is quiesced");
     let time = nodes[0].multi.now();
     nodes[2].multi.advance_to(time);
     nodes[0].multi.peer_up(NodeId(3), true);
@@ -105,7 +85,7 @@ fn a_quiesced_leader_finds_a_silent_learner() {
     let add = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
     nodes[0].multi.propose_conf_change(G, &add).unwrap();
     run_ticks(&mut nodes, &[0, 1], 3 * TIMEOUT);
-    assert!(nodes[0].replica(1).sleeps(), "it has a quorum that hangs");
+    assert!(nodes[0].replica(1).sleeps(), "a quorum is quiesced");
     let time = nodes[0].multi.now();
     nodes[2].multi.advance_to(time);
     run_ticks(&mut nodes, &[0, 1, 2], 10 * TIMEOUT);
@@ -185,7 +165,7 @@ fn election_retries_without_a_quorum_do_not_block_other_groups() {
     let electing = |node: &Node, group| node.multi.replica(group).unwrap().is_electing();
     let all_campaign = |node: &Node| (2..=STUCK).all(|g| electing(node, GroupId(g)));
     for tick in 0_u64.. {
-        assert!(tick < STUCK, "every group begins its election some day");
+        assert!(tick < STUCK, "every group eventually campaigns");
         node.multi.step(G, NodeId(2), heartbeat.clone()).unwrap();
         node.multi.tick();
         node.settle();

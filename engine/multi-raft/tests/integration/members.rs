@@ -8,37 +8,13 @@ use raft_core::{
     SnapshotMeta, SnapshotStatus, Term, Tick,
 };
 
-use crate::common::{Node, Store, config};
+use crate::common::{Node, Store, config, exchange};
 
 const GROUP: GroupId = GroupId(1);
 
 /// A node with a replica of the group, which has these initial voters.
 fn node(id: u64, voters: &[u64]) -> Node {
     Node::on(id, BTreeMap::from([(GROUP, Store::new(voters))]))
-}
-
-/// Exchanges messages among `nodes` until idle. Messages to other nodes are dropped.
-fn exchange(nodes: &mut [&mut Node]) {
-    loop {
-        nodes.iter_mut().for_each(|node| node.settle());
-        let mut sent = Vec::new();
-        for node in nodes.iter_mut() {
-            sent.extend(node.outbox.drain(..).map(|batch| (node.id, batch)));
-        }
-        if sent.is_empty() {
-            return;
-        }
-        for (from, batch) in sent {
-            let Some(to) = nodes.iter_mut().find(|n| n.id == batch.to) else { continue };
-            deliver(to, from, batch.messages);
-        }
-    }
-}
-
-fn deliver(node: &mut Node, from: NodeId, messages: Vec<(GroupId, Message)>) {
-    for (group, message) in messages {
-        node.multi.step(group, from, message).unwrap();
-    }
 }
 
 /// Runs all of `nodes` for `ticks` ticks.
@@ -123,10 +99,10 @@ fn a_joining_node_starts_from_a_snapshot() {
         }
         one.multi.tick();
         let mut sent = std::mem::take(&mut one.outbox);
-        sent.drain(..).for_each(|batch| deliver(&mut two, NodeId(1), batch.messages));
+        sent.drain(..).for_each(|batch| two.deliver(NodeId(1), batch.messages));
         two.settle();
         let sent = std::mem::take(&mut two.outbox);
-        sent.into_iter().for_each(|batch| deliver(&mut one, NodeId(2), batch.messages));
+        sent.into_iter().for_each(|batch| one.deliver(NodeId(2), batch.messages));
     }
     assert_eq!(snapshots(&one), 1);
     let peer = |node: &Node| node.replica(1).peers().next().unwrap().state;

@@ -328,7 +328,7 @@ impl Cluster {
         self.input(n, |core| {
             let proposals = core.handle_proposals(vec![data; count]);
             if let Some(first) = proposals.first {
-                assert_eq!(core.status().transfer, None, "a leader that hands over takes nothing");
+                assert_eq!(core.status().transfer, None, "proposals are refused during a transfer");
                 let places = first.index.0..first.index.0 + proposals.taken as u64;
                 accepted.extend(places.map(|index| LogId::new(first.term, Index(index))));
             }

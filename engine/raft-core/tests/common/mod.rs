@@ -17,3 +17,14 @@ use raft_core::{Index, LogId, Term};
 pub(crate) fn id(term: u64, index: u64) -> LogId {
     LogId::new(Term(term), Index(index))
 }
+
+/// Names the input of a run if the test panics while this is alive.
+pub(crate) struct FailureLabel(pub(crate) String);
+
+impl Drop for FailureLabel {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("failed with {}", self.0);
+        }
+    }
+}

@@ -131,7 +131,7 @@ impl Oracle {
             self.check_leader(node, core.term(), &view);
         }
         let newest = view.conf_at(view.last().index);
-        assert_eq!(newest, *core.conf(), "in force is the newest in the log");
+        assert_eq!(newest, *core.conf(), "the newest configuration is active");
         for index in (view.base.index.0..=core.commit().0).filter(|i| *i > 0) {
             let id = view.id_at(Index(index)).expect("committed entries are in the log");
             match self.committed.get(index as usize - 1) {
@@ -203,7 +203,7 @@ fn check_batch(ready: &Ready, issued: HardState) {
     let hard = ready.hard_state;
     let due = hard.is_some_and(|h| (h.term, h.vote) != (issued.term, issued.vote));
     let due = due || !ready.entries_to_persist.is_empty() || ready.snapshot.is_some();
-    assert_eq!(due, ready.receipt.is_some(), "a batch for a reason");
+    assert_eq!(due, ready.receipt.is_some(), "a batch has something to persist");
     assert!(hard.is_none() || due, "no batch for the commit index alone");
 }
 
@@ -233,7 +233,7 @@ fn check_durable(to: NodeId, message: &Message, me: NodeId, disk: &Disk) {
         Message::TimeoutNow(m) => assert!(hard.term >= m.term, "a leader's term is durable"),
         Message::InstallSnapshot(m) => {
             assert!(hard.term >= m.term, "a leader's term is durable");
-            assert!(disk.holds(m.snapshot.last), "a snapshot is of what is durable");
+            assert!(disk.holds(m.snapshot.last), "a snapshot covers only durable entries");
         }
         Message::PreVote(_) => {}
         Message::PreVoteReply(m) => assert!(hard.term >= m.term, "an answer's term is durable"),

@@ -39,6 +39,13 @@ pub(crate) fn config() -> Config {
     }
 }
 
+/// The length of a lease in [`leased`], in ticks.
+pub(crate) const LEASE: u64 = 8;
+
+pub(crate) fn leased() -> Config {
+    Config { lease_ticks: LEASE, ..config() }
+}
+
 pub(crate) fn entry(term: u64, index: u64) -> Entry {
     let data = Bytes::from(format!("{term}/{index}"));
     Entry { id: id(term, index), kind: EntryKind::Normal, data }
@@ -104,6 +111,24 @@ impl Solo {
 
     pub(crate) fn leader(voters: &[u64]) -> Self {
         Self::leader_on(config(), Disk::new(voters))
+    }
+
+    /// A replica that has run long enough not to be bound by a lease from before its start.
+    pub(crate) fn past_lease_guard(disk: Disk) -> Self {
+        let mut solo = Self::on(leased(), disk);
+        solo.core.handle_campaign_at(Tick(2 * TIMEOUT));
+        solo.ticks(TIMEOUT);
+        assert_eq!((solo.core.role(), solo.core.leader()), (Role::Follower, None));
+        solo
+    }
+
+    /// Becomes the leader of term 1, whose followers 2 and 3 have its no-op entry.
+    pub(crate) fn established(mut self) -> Self {
+        self.elect();
+        self.step(2, accepted(1, 1));
+        self.step(3, accepted(1, 1));
+        self.take();
+        self
     }
 
     /// Campaigns, and grants as many votes as it needs.

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use crate::common::FailureLabel;
 use crate::play;
 
 #[test]
@@ -11,9 +12,8 @@ fn the_corpus_violates_no_invariant() {
     let mut tally = play::Tally::default();
     for file in std::fs::read_dir(folder).expect("a folder") {
         let path = file.expect("a file").path();
-        let guard = Guard(path.display().to_string());
+        let _label = FailureLabel(path.display().to_string());
         tally += play::run(&std::fs::read(&path).expect("readable"));
-        std::mem::forget(guard);
     }
     tally.assert_seen(&[
         "change of members",
@@ -26,13 +26,4 @@ fn the_corpus_violates_no_invariant() {
         "snapshot sent",
         "transfer aborted",
     ]);
-}
-
-/// Prints the file name of a failing run.
-struct Guard(String);
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        eprintln!("failed with {}", self.0);
-    }
 }

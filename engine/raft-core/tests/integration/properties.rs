@@ -1,19 +1,19 @@
 //! Seeded random runs of small clusters under faults. Every output is checked against the
 //! invariants.
 
+use crate::common::FailureLabel;
 use crate::common::cluster::Cluster;
 
 #[test]
 fn laws_hold_under_faults() {
     let mut totals: Vec<(&str, u64)> = Vec::new();
     for seed in test_support::settings::seeds(200) {
-        let guard = Guard(seed);
+        let _label = FailureLabel(format!("TEST_SEED={seed}"));
         let mut cluster = Cluster::new(seed, false);
         for _ in 0..1500 {
             cluster.step();
         }
         cluster.recover();
-        std::mem::forget(guard);
         let run = cluster.counts();
         totals.resize(run.len(), ("", 0));
         for (total, (name, n)) in totals.iter_mut().zip(run) {
@@ -37,14 +37,5 @@ fn a_seed_gives_one_history() {
             cluster.trace()
         };
         assert_eq!(run(), run(), "seed {seed}");
-    }
-}
-
-/// Prints the seed of a failing run.
-struct Guard(u64);
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        eprintln!("failed with TEST_SEED={}", self.0);
     }
 }

@@ -251,10 +251,10 @@ fn the_term_is_not_incremented_without_a_majority_of_pre_votes() {
         s.ticks(2 * TIMEOUT);
         assert_eq!((s.core.role(), s.term()), (Role::PreCandidate, 0));
     }
-    assert!(s.hard.is_empty(), "asking needs no disk");
+    assert!(s.hard.is_empty(), "a pre-vote needs no write");
     assert!(s.take().contains(&(3, ask_pre_vote(1, id(0, 0)))));
     s.step(2, pre_vote(0, 99, true));
-    assert_eq!(s.core.role(), Role::PreCandidate, "the answer to another question");
+    assert_eq!(s.core.role(), Role::PreCandidate, "a reply to another request");
     s.step(2, pre_vote(0, 1, true));
     assert_eq!((s.core.role(), s.term()), (Role::Candidate, 1));
     assert_eq!(s.take(), [(2, ask_vote(1, id(0, 0))), (3, ask_vote(1, id(0, 0)))]);

@@ -130,7 +130,7 @@ fn a_leader_with_only_one_majority_steps_down() {
         s.step(4, heartbeat_reply(1, 0));
         s.step(5, heartbeat_reply(1, 0));
     }
-    panic!("the new servers alone keep no leader");
+    panic!("CheckQuorum needs the old majority too");
 }
 
 /// 4.3: once the joint configuration is committed, the leader appends the new one. That takes
@@ -226,7 +226,7 @@ fn a_voter_becomes_a_learner_when_the_joint_configuration_is_left() {
     assert_eq!((conf.learners, conf.learners_next), (vec![], vec![NodeId(3)]));
     s.step(3, accepted(1, 2));
     s.step(4, accepted(1, 2));
-    assert_eq!(s.core.commit(), Index(2), "its voice is one of the old majority");
+    assert_eq!(s.core.commit(), Index(2), "it counts towards the old majority");
     assert_eq!(s.core.conf(), &members(&[1, 2, 4], &[3]));
 }
 

@@ -7,33 +7,13 @@ use raft_core::{
 use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{
-    Solo, TIMEOUT, accepted, ask_pre_vote, ask_transfer_vote, ask_vote, config, disk_with,
-    heartbeat, heartbeat_reply, pre_vote, stale, timeout_now, vote,
+    LEASE, Solo, TIMEOUT, accepted, ask_pre_vote, ask_transfer_vote, ask_vote, config, disk_with,
+    heartbeat, heartbeat_reply, leased, pre_vote, stale, timeout_now, vote,
 };
-
-const LEASE: u64 = 8;
-
-fn leased() -> Config {
-    Config { lease_ticks: LEASE, ..config() }
-}
-
-/// A replica that has run long enough not to be bound by a lease from before its start.
-fn past_lease_guard(disk: Disk) -> Solo {
-    let mut s = Solo::on(leased(), disk);
-    s.core.handle_campaign_at(Tick(2 * TIMEOUT));
-    s.ticks(TIMEOUT);
-    assert_eq!((s.core.role(), s.core.leader()), (Role::Follower, None));
-    s
-}
 
 /// An established leader of three voters.
 fn leading() -> Solo {
-    let mut s = past_lease_guard(Disk::new(&[1, 2, 3]));
-    s.elect();
-    s.step(2, accepted(1, 1));
-    s.step(3, accepted(1, 1));
-    s.take();
-    s
+    Solo::past_lease_guard(Disk::new(&[1, 2, 3])).established()
 }
 
 /// Ticks until a heartbeat is sent. Returns the tick and the round number.
@@ -140,7 +120,7 @@ impl Solo {
 /// 6.4: there is no lease and no read until a current-term entry is committed.
 #[test]
 fn no_lease_before_the_term_is_established() {
-    let mut s = past_lease_guard(Disk::new(&[1, 2, 3]));
+    let mut s = Solo::past_lease_guard(Disk::new(&[1, 2, 3]));
     s.elect();
     let (_, round) = next_heartbeat(&mut s);
     s.step(2, heartbeat_reply(1, round));
@@ -174,7 +154,7 @@ fn leases_are_off_unless_asked_for_and_shorter_than_the_timeout() {
 /// campaigns, even if it learns of a new term. The lease depends on that.
 #[test]
 fn a_lease_bound_follower_neither_votes_nor_campaigns() {
-    let mut f = past_lease_guard(disk_with(&[1, 2, 3], &[1], 1));
+    let mut f = Solo::past_lease_guard(disk_with(&[1, 2, 3], &[1], 1));
     f.step(2, heartbeat(1, 1, 0));
     f.take();
     f.step(3, ask_vote(2, id(1, 1)));

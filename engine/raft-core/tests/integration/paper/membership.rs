@@ -187,7 +187,7 @@ fn a_learner_gets_the_log_and_does_not_count() {
             return;
         }
     }
-    panic!("a learner's answers keep no leader");
+    panic!("a learner does not count for CheckQuorum");
 }
 
 /// 4.2.1: a candidate requests no votes from learners, and a learner does not campaign. It does
@@ -242,7 +242,7 @@ fn a_removed_leader_leads_until_that_is_committed_and_does_not_count_itself() {
     s.take();
     s.step(3, accepted(1, 2));
     assert_eq!((s.core.role(), s.core.commit()), (Role::Follower, Index(2)));
-    assert!(s.take().contains(&(2, timeout_now(1))), "who has most is asked to lead");
+    assert!(s.take().contains(&(2, timeout_now(1))), "the most up-to-date voter");
     assert_eq!(s.core.next_deadline(), None, "it has no part in elections any more");
 }
 

@@ -11,11 +11,7 @@ fn ready(index: u64) -> ReadOutcome {
 }
 
 fn established() -> Solo {
-    let mut s = Solo::leader(&[1, 2, 3]);
-    s.step(2, accepted(1, 1));
-    s.step(3, accepted(1, 1));
-    s.take();
-    s
+    Solo::new(&[1, 2, 3]).established()
 }
 
 /// 6.4: until it commits in its own term, a leader's commit index may be behind, so reads wait.

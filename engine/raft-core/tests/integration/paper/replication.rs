@@ -31,7 +31,7 @@ fn a_majority_commits() {
     s.step(2, accepted(1, 2));
     assert_eq!(s.core.commit(), Index(0));
     s.step(2, accepted(1, 2));
-    assert_eq!(s.core.commit(), Index(0), "one voice is counted once");
+    assert_eq!(s.core.commit(), Index(0), "a voter is counted once");
     s.step(3, accepted(1, 1));
     assert_eq!(s.core.commit(), Index(1));
     s.step(4, accepted(1, 2));

@@ -261,7 +261,7 @@ fn compacting_keeps_the_configuration_in_force() {
     f.compact(3);
     assert_eq!(f.disk.image.borrow().snapshot.conf, second);
     assert_eq!((f.core.conf(), f.core.conf_at(Index(3))), (&third, Some(&second)));
-    assert_eq!(f.core.conf_at(Index(1)), None, "of what was compacted no snapshot is made");
+    assert_eq!(f.core.conf_at(Index(1)), None, "a snapshot cannot end in compacted entries");
     f.step(3, append(2, id(1, 3), 3, &[(2, 4)]));
     assert_eq!(f.core.conf(), &second, "and falls back to it");
 }

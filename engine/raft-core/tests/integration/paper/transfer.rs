@@ -14,11 +14,7 @@ use crate::common::solo::{
 
 /// A leader of term 1 whose followers have its no-op entry.
 fn leading() -> Solo {
-    let mut s = Solo::leader(&[1, 2, 3]);
-    s.step(2, accepted(1, 1));
-    s.step(3, accepted(1, 1));
-    s.take();
-    s
+    Solo::new(&[1, 2, 3]).established()
 }
 
 fn propose(s: &mut Solo) -> Result<(), ProposeError> {

@@ -270,7 +270,7 @@ fn corrupt_configurations_do_not_boot() {
         assert_eq!(boot(&disk).map(drop), Err(corrupt()));
     }
     let disk = Disk::with_conf(ConfState { learners: vec![NodeId(1)], ..members(&[1, 2], &[]) });
-    assert_eq!(boot(&disk).map(drop), Err(corrupt()), "what the group began with");
+    assert_eq!(boot(&disk).map(drop), Err(corrupt()), "the initial configuration");
     let disk = torn();
     disk.image.borrow_mut().snapshot.conf.voters.reverse();
     assert_eq!(boot(&disk).map(drop), Err(corrupt()), "that of the snapshot");
@@ -284,7 +284,7 @@ fn an_empty_configuration_joins() {
     assert_eq!((s.core.next_deadline(), s.core.conf_at(Index(0))), (None, None));
     let entries = vec![entry(3, 1), conf_entry(3, 2, &members(&[2, 3], &[1]))];
     s.step(2, append_entries(3, id(0, 0), 1, entries));
-    assert_eq!(s.core.conf_at(Index(1)), None, "no snapshot ends where nobody is a member");
+    assert_eq!(s.core.conf_at(Index(1)), None, "a snapshot needs a known membership");
     let s = s.restart();
     assert_eq!((s.core.conf(), s.term()), (&members(&[2, 3], &[1]), 3));
 }

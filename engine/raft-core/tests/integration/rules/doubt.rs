@@ -53,7 +53,7 @@ fn a_new_group_elects_its_first_leaders_normally() {
     let mut s = s.restart();
     s.core.set_predecessor(LogId::end_of(Term(0)));
     s.step(2, ask_vote(3, id(0, 0)));
-    assert_eq!(s.take(), [(2, vote(3, true))], "there was nobody before it");
+    assert_eq!(s.take(), [(2, vote(3, true))], "it has no predecessor");
 
     let mut leader = maybe_lost(&[1, 2, 3]);
     leader.elect();

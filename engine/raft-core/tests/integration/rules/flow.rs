@@ -124,7 +124,7 @@ fn a_heartbeat_reply_ends_the_probe_of_an_up_to_date_follower() {
     s.take();
     s.propose("a");
     s.propose("b");
-    assert_eq!(appends(&s.take_for(2)).len(), 2, "what comes next does not wait for answers");
+    assert_eq!(appends(&s.take_for(2)).len(), 2, "later entries are pipelined");
 }
 
 /// Rule 6: the window is full and all its messages are lost. Replication resumes after one
@@ -140,7 +140,7 @@ fn a_lost_window_recovers_within_a_heartbeat_round() {
     s.ticks(2);
     s.take();
     s.step(2, heartbeat_reply(1, 0));
-    assert_eq!(appends(&s.take_for(2)), [(id(1, 3), 1, id(1, 3))], "an empty one asks");
+    assert_eq!(appends(&s.take_for(2)), [(id(1, 3), 1, id(1, 3))], "an empty append probes");
     s.step(2, rejected(1, 3, id(1, 1), 1));
     assert_eq!(appends(&s.take_for(2)), [(id(1, 1), 1, id(1, 2))]);
     s.step(2, accepted(1, 2));
@@ -225,7 +225,7 @@ fn a_window_lost_and_compacted_ends_in_a_snapshot() {
     assert_eq!(appends(&s.take_for(2)), []);
     s.step(2, heartbeat_reply(1, 0));
     let gone = snapshot(1, id(1, 4), s.core.conf());
-    assert_eq!(s.take_for(2), [gone], "what it needs next is in no log");
+    assert_eq!(s.take_for(2), [gone], "its next entry was compacted");
     s.step(2, accepted(1, 4));
     assert_eq!(appends(&s.take_for(2)), [(id(1, 4), 5, id(1, 5))]);
 }
@@ -318,7 +318,7 @@ fn evicted_entries_are_fetched() {
     s.disk.fault.set(None);
     s.propose("a");
     let to_others = s.take();
-    assert!(to_others.iter().any(|(to, _)| *to == 3), "who needs no old entries gets the new");
+    assert!(to_others.iter().any(|(to, _)| *to == 3), "an up-to-date follower gets new entries");
     s.ticks(2);
     s.step(2, heartbeat_reply(2, 0));
     assert_eq!(appends(&s.take_for(2)), [], "not before they are there");

@@ -1,30 +1,19 @@
 //! Rules 8 and 9: which replicas may campaign, and the effect of a delayed `TimeoutNow`.
 
 use raft_core::{
-    Config, Event, Index, Message, NodeId, PreVoteReply, ReadOutcome, Role, Term, Tick, TimeoutNow,
+    Config, Event, Index, Message, NodeId, PreVoteReply, ReadOutcome, Role, Term, TimeoutNow,
 };
 
 use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{
-    Solo, TIMEOUT, accepted, append, append_entries, ask_transfer_vote, conf_entry, config,
-    disk_with, entry, heartbeat, heartbeat_reply, joint, members, timeout_now, vote,
+    Solo, TIMEOUT, accepted, append, append_entries, ask_transfer_vote, conf_entry, disk_with,
+    entry, heartbeat, heartbeat_reply, joint, leased, members, timeout_now, vote,
 };
-
-fn leased() -> Config {
-    Config { lease_ticks: 8, ..config() }
-}
 
 /// A leader of three in term 1 with leases on, long after its start.
 fn leading() -> Solo {
-    let mut s = Solo::on(leased(), Disk::new(&[1, 2, 3]));
-    s.core.handle_campaign_at(Tick(2 * TIMEOUT));
-    s.ticks(TIMEOUT);
-    s.elect();
-    s.step(2, accepted(1, 1));
-    s.step(3, accepted(1, 1));
-    s.take();
-    s
+    Solo::past_lease_guard(Disk::new(&[1, 2, 3])).established()
 }
 
 /// Ticks until node `from` is sent a heartbeat, and replies to it.

@@ -5,6 +5,7 @@ use raft_core::{
     StepError, Term,
 };
 
+use crate::common::FailureLabel;
 use crate::common::id;
 use crate::common::random::Random;
 use crate::common::solo::{
@@ -162,11 +163,10 @@ fn unsolicited_votes_elect_no_leader() {
 fn no_input_panics() {
     let mut tally = play::Tally::default();
     for seed in 0..1500 {
-        let guard = Guard(seed);
+        let _label = FailureLabel(format!("seed {seed}"));
         let mut random = Random::new(seed);
         let bytes: Vec<u8> = (0..40 + random.below(600)).map(|_| random.next() as u8).collect();
         tally += play::run(&bytes);
-        std::mem::forget(guard);
     }
     tally.assert_seen(&[
         "leads",
@@ -192,13 +192,4 @@ fn no_input_panics() {
         "message of a stranger",
         "restart of a stopped replica",
     ]);
-}
-
-/// Prints the seed of a failing run.
-struct Guard(u64);
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        eprintln!("failed with seed {}", self.0);
-    }
 }

@@ -1,18 +1,17 @@
 //! Quiesced leaders and followers.
 
-use raft_core::{Config, Message, NodeId, Reach, Role, Seen, Term, Tick};
+use raft_core::{Message, NodeId, Reach, Role, Seen, Term, Tick};
 
 use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{
-    Solo, TIMEOUT, accepted, append, ask_pre_vote, ask_vote, config, heartbeat, heartbeat_reply,
+    LEASE, Solo, TIMEOUT, accepted, append, ask_pre_vote, ask_vote, heartbeat, heartbeat_reply,
+    leased,
 };
-
-const LEASE: u64 = 8;
 
 /// A replica that has run long enough not to be bound by a lease from before its start.
 fn past_lease_guard() -> Solo {
-    let mut s = Solo::on(Config { lease_ticks: LEASE, ..config() }, Disk::new(&[1, 2, 3]));
+    let mut s = Solo::on(leased(), Disk::new(&[1, 2, 3]));
     s.core.allow_sleep();
     s.core.handle_campaign_at(Tick(2 * TIMEOUT));
     s.ticks(TIMEOUT);
@@ -61,7 +60,7 @@ fn a_quiesced_leader_has_no_timers() {
 #[test]
 fn a_leader_quiesces_only_with_a_quiesced_quorum() {
     let away = |node| if node == NodeId(3) { Reach::Away } else { Reach::Hangs };
-    assert!(leader().core.try_sleep(away), "a third that is away keeps nobody awake");
+    assert!(leader().core.try_sleep(away), "an unreachable follower does not prevent it");
     assert!(!leader().core.try_sleep(|_| Reach::Away));
     assert!(!leader().core.try_sleep(|_| Reach::Awake));
     let awake = |node| if node == NodeId(3) { Reach::Awake } else { Reach::Hangs };

@@ -1,19 +1,13 @@
 //! Waits that must be bounded, and actions that must not start early: leases, outdated snapshots,
 //! stalled disks and unconfirmed reads.
 
-use raft_core::{
-    Applied, Bytes, Config, Event, Fault, Index, Message, ReadError, ReadId, Role, Tick,
-};
+use raft_core::{Applied, Bytes, Event, Fault, Index, Message, ReadError, ReadId, Role, Tick};
 
 use crate::common::disk::Disk;
 use crate::common::id;
 use crate::common::solo::{
-    Solo, accepted, append, appends, config, heartbeat, heartbeat_reply, rejected, snapshot, stale,
+    Solo, accepted, append, appends, heartbeat, heartbeat_reply, leased, rejected, snapshot, stale,
 };
-
-fn leased() -> Config {
-    Config { lease_ticks: 8, ..config() }
-}
 
 /// Rule 9: a follower bound by a lease does not campaign, even if it has learned of a later term
 /// and its timer was set long before the last heartbeat.
@@ -119,7 +113,7 @@ fn a_leader_with_a_stalled_disk_steps_down() {
     assert_eq!(s.core.role(), Role::Follower);
     assert!((20..30).contains(&ticks), "two election timeouts, looked at once in each: {ticks}");
     let asked = s.take().into_iter().any(|(to, m)| to == 2 && matches!(m, Message::TimeoutNow(_)));
-    assert!(asked, "who knows most is to lead");
+    assert!(asked, "the most up-to-date voter");
 }
 
 #[test]

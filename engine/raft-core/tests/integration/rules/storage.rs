@@ -36,7 +36,7 @@ macro_rules! delegate {
             bytes_max: usize,
             out: &mut Vec<Entry>,
         ) -> Result<(), StorageError> {
-            assert!(self.$($disk)+.reads.get() < READS_MAX, "it is asked for ever");
+            assert!(self.$($disk)+.reads.get() < READS_MAX, "the scan does not terminate");
             self.$($disk)+.entries(from, to, bytes_max, out)
         }
 
