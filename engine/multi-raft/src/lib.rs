@@ -6,37 +6,38 @@
 //!
 //! # Example
 //!
-//! A hundred single-voter groups elect themselves and commit a command each. [`SyncMultiRaft`]
-//! drives them, and [`raft_core::MemStorage`] stands in for the disk.
+//! Start with the [`simple`] module. Here a hundred single-voter groups elect themselves and commit
+//! a command each, with their logs in memory.
 //!
 //! ```
-//! use multi_raft::{MultiRaft, SyncMultiRaft};
-//! use raft_core::{Applied, Config, EntryKind, GroupId, MemStorage, NodeId};
+//! use multi_raft::simple::{Applied, Config, EntryKind, GroupId, MemStorage, MultiRaft, NodeId};
 //!
 //! let node = NodeId(1);
-//! let mut shard = SyncMultiRaft::new(MultiRaft::new(node));
-//! let mut waiting: Vec<_> = (1..=100).map(GroupId).collect();
+//! let mut multi = MultiRaft::default();
+//! let mut waiting: Vec<_> = (0..100).map(GroupId).collect();
 //! for &group in &waiting {
-//!     shard.multi_mut().create(group, Config::new(node), MemStorage::new([node]))?;
+//!     multi.add_group(group, Config::new(node), [node], MemStorage::default())?;
 //! }
 //!
-//! let mut commands = 0;
-//! for _ in 0..1000 {
-//!     // Propose or tick. With more nodes, also step their messages and send `ready.messages`.
-//!     let ready = match waiting.iter().position(|&g| shard.multi().leader(g) == Some(node)) {
-//!         Some(at) => shard.propose(waiting.swap_remove(at), "set x 1".into())?.1,
-//!         None => shard.tick(),
-//!     };
-//!     for write in ready.writes() {
-//!         let storage = shard.storage_mut(write.group).ok_or("unknown group")?;
-//!         storage.write(write.snapshot, write.hard_state, write.entries.iter())?;
+//! let (mut commands, mut applied) = (0, [0; 100]);
+//! for _ in 0..300 {
+//!     let mut ready = multi.tick();
+//!     for group in std::mem::take(&mut waiting) {
+//!         match multi.group_mut(group).ok_or("unknown group")?.try_propose("set x 1".into()) {
+//!             Ok((_id, output)) => ready.merge(group, output),
+//!             Err(_no_leader_yet) => waiting.push(group),
+//!         }
 //!     }
-//!     let mut applied = Vec::new();
-//!     for (group, entries) in &ready.committed_entries {
-//!         commands += entries.iter().filter(|entry| entry.kind == EntryKind::Normal).count();
-//!         applied.extend(entries.last().map(|entry| (*group, Applied(entry.id.index))));
+//!     // With more nodes, also merge the output of `multi.step`, and send `ready.messages`.
+//!     for (group, ready) in ready.per_group {
+//!         let replica = multi.group_mut(group).ok_or("unknown group")?;
+//!         replica.storage_mut().persist(&ready);
+//!         for entry in ready.committed_entries {
+//!             commands += usize::from(entry.kind == EntryKind::Normal);
+//!             applied[group.0 as usize] = entry.index;
+//!         }
+//!         replica.advance(Applied(applied[group.0 as usize]));
 //!     }
-//!     shard.advance(applied);
 //! }
 //! assert_eq!(commands, 100);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -44,8 +45,9 @@
 //!
 //! # The event loop
 //!
-//! A host that writes asynchronously, or batches its inputs without allocating, uses [`MultiRaft`]
-//! directly:
+//! The rest of this page describes the [`MultiRaft`] of the crate root, which scales to many more
+//! groups. [`SyncMultiRaft`] drives it for a synchronous host. A host that writes asynchronously,
+//! or batches its inputs without allocating, uses it directly:
 //!
 //! 1. Pass in inputs with [`MultiRaft::advance_to`], [`MultiRaft::step`], [`MultiRaft::propose`],
 //!    [`MultiRaft::read_index`] and related methods.
@@ -62,6 +64,8 @@
 //! - A destroyed replica leaves a [`Tombstone`], and no message to or from it affects a successor.
 //! - Output is deterministic and never depends on hash table order.
 #![forbid(unsafe_code)]
+
+pub mod simple;
 
 mod busy;
 mod covered;

@@ -17,7 +17,7 @@ use crate::receipts::Receipt;
 /// 5. Call [`advance`](Self::advance). There is no need to return the receipt.
 ///
 /// Output that `advance` releases is part of the next `MultiReady`. To get it without waiting for
-/// the next input, call [`poll`](Self::poll). The [crate docs](crate) have an example.
+/// the next input, call [`poll`](Self::poll). `engine/docs/GUIDE.md` has an example.
 ///
 /// # Panics
 /// `tick`, `step`, `propose` and `poll` panic unless `advance` has followed the previous

@@ -7,43 +7,43 @@
 //!
 //! # Example
 //!
-//! Three nodes elect a leader and replicate a command. [`SyncRaft`] drives each replica,
-//! [`MemStorage`] stands in for its disk, and queues for the network.
+//! Start with the [`simple`] module. Here three nodes elect a leader and replicate a command, with
+//! their logs in memory and queues for the network.
 //!
 //! ```
 //! use std::collections::VecDeque;
-//! use raft_core::{Applied, Config, EntryKind, Index, MemStorage, NodeId, Role, SyncRaft};
+//! use raft_core::simple::{Applied, Config, EntryKind, MemStorage, NodeId, RaftCore, Role};
 //!
 //! let ids = [1, 2, 3].map(NodeId);
 //! let mut nodes = Vec::new();
 //! for id in ids {
-//!     nodes.push(SyncRaft::new(Config::new(id), MemStorage::new(ids))?);
+//!     nodes.push(RaftCore::new(Config::new(id), ids, MemStorage::default())?);
 //! }
 //! let mut inboxes = vec![VecDeque::new(); 3];
 //! let mut commands = [vec![], vec![], vec![]];
-//! let mut applied = [Index(0); 3];
+//! let mut applied = [0; 3];
 //! let mut proposal = Some("set x 1");
 //!
 //! for _ in 0..1000 {
 //!     for (i, node) in nodes.iter_mut().enumerate() {
 //!         // Step, propose or tick.
-//!         let ready = if let Some((from, message)) = inboxes[i].pop_front() {
-//!             node.step(from, message)?
-//!         } else if let Some(command) = proposal.take_if(|_| node.core().role() == Role::Leader) {
-//!             node.propose(command.into())?.1
+//!         let ready = if let Some(message) = inboxes[i].pop_front() {
+//!             node.step(message)
+//!         } else if let Some(command) = proposal.take_if(|_| node.role() == Role::Leader) {
+//!             node.propose(command.into())
 //!         } else {
 //!             node.tick()
 //!         };
 //!         // Persist, send, apply and advance.
-//!         node.storage_mut().persist(&ready)?;
+//!         node.storage_mut().persist(&ready);
 //!         for (to, message) in ready.messages {
-//!             inboxes[to.0 as usize - 1].push_back((ids[i], message));
+//!             inboxes[to.0 as usize - 1].push_back(message);
 //!         }
-//!         for entry in &ready.committed_entries {
+//!         for entry in ready.committed_entries {
 //!             if entry.kind == EntryKind::Normal {
-//!                 commands[i].push(entry.data.clone());
+//!                 commands[i].push(String::from_utf8(entry.data)?);
 //!             }
-//!             applied[i] = entry.id.index;
+//!             applied[i] = entry.index;
 //!         }
 //!         node.advance(Applied(applied[i]));
 //!     }
@@ -54,8 +54,8 @@
 //!
 //! # The event loop
 //!
-//! A host that writes asynchronously, or must not allocate for each input, uses [`RaftCore`]
-//! directly:
+//! A host that writes asynchronously, or must not allocate for each input, uses the [`RaftCore`]
+//! of the crate root:
 //!
 //! 1. Pass in time ([`RaftCore::handle_time`]), messages ([`RaftCore::handle_message`]), proposals
 //!    and reads.
@@ -82,6 +82,8 @@
 #![forbid(unsafe_code)]
 
 extern crate alloc;
+
+pub mod simple;
 
 mod beat;
 mod boot;

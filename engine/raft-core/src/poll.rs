@@ -252,8 +252,9 @@ impl<S: Storage> RaftCore<S> {
     /// Reports the applied index ([`RaftCore::handle_applied`]) and returns the resulting output.
     /// Call it after applying [`Ready::committed_entries`].
     ///
-    /// It does not report that anything is durable: also call [`RaftCore::persisted`], or use
-    /// [`crate::SyncRaft`], whose `advance` does both.
+    /// **It does not report that anything is durable,** so no leader is elected unless you also
+    /// call [`RaftCore::persisted`]. For a loop of only `tick`, `step`, `propose` and `advance`,
+    /// use [`simple::RaftCore`](crate::simple::RaftCore).
     pub fn advance(&mut self, applied: Applied) -> Ready {
         self.handle_applied(applied);
         self.polled()

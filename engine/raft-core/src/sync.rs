@@ -20,8 +20,10 @@ use crate::storage::Storage;
 /// 5. Call [`advance`](Self::advance). There is no need to return the receipt.
 ///
 /// Output that `advance` releases, such as a vote or an acknowledgement, is part of the next
-/// `Ready`. To get it without waiting for the next input, call [`poll`](Self::poll). The
-/// [crate docs](crate) have an example.
+/// `Ready`. To get it without waiting for the next input, call [`poll`](Self::poll).
+///
+/// [`simple::RaftCore`](crate::simple::RaftCore) offers this loop with plainer types. Use
+/// `SyncRaft` for a fallible [`Storage`], for events, or to avoid copying commands.
 ///
 /// # Panics
 /// `tick`, `step`, `propose` and `poll` panic unless `advance` has followed the previous `Ready`,
@@ -31,7 +33,7 @@ pub struct SyncRaft<S: Storage> {
     core: RaftCore<S>,
     /// Whether a `Ready` awaits `advance`.
     in_progress: bool,
-    /// The batch in that `Ready`, if it has one.
+    /// The latest batch that awaits `advance`.
     batch: Option<PersistSeq>,
 }
 
@@ -112,6 +114,18 @@ impl<S: Storage> SyncRaft<S> {
         self.core.storage_mut()
     }
 
+    /// Returns the pending output, even if an earlier `Ready` awaits `advance`. The next `advance`
+    /// covers both, so the caller must check that both are stored.
+    pub(crate) fn poll_more(&mut self) -> Ready {
+        let ready = self.core.polled();
+        self.begin(ready)
+    }
+
+    /// Whether the next `advance` declares any write durable.
+    pub(crate) fn has_batch(&self) -> bool {
+        self.batch.is_some()
+    }
+
     #[track_caller]
     fn assert_advanced(&self) {
         assert!(!self.in_progress, "call SyncRaft::advance after each Ready, before the next");
@@ -119,7 +133,7 @@ impl<S: Storage> SyncRaft<S> {
 
     fn begin(&mut self, ready: Ready) -> Ready {
         self.in_progress = true;
-        self.batch = ready.receipt.as_ref().map(Receipt::seq);
+        self.batch = ready.receipt.as_ref().map(Receipt::seq).or(self.batch);
         ready
     }
 }

@@ -10,3 +10,4 @@ mod groups;
 mod lifecycle;
 mod members;
 mod random;
+mod simple;

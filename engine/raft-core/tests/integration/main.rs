@@ -10,4 +10,5 @@ mod paper;
 mod play;
 mod properties;
 mod rules;
+mod simple;
 mod transcripts;
