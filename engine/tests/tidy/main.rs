@@ -259,9 +259,10 @@ fn pure_crates_have_no_clock_thread_or_unordered_map() {
         }
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         // `simple::MultiReady` hands two hash maps to the host, and never iterates over them.
-        let is_allowed = |word| word == "HashMap" && path == "engine/multi-raft/src/simple.rs";
+        let is_allowed =
+            |word: &str| word == "HashMap" && path == "engine/multi-raft/src/simple.rs";
         for line in code {
-            for word in foreign.iter().filter(|word| line.contains(**word) && !is_allowed(**word)) {
+            for word in foreign.iter().filter(|word| line.contains(**word) && !is_allowed(word)) {
                 violations.push(format!("{path}: {word}: {}", line.trim()));
             }
         }
