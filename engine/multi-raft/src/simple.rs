@@ -28,6 +28,12 @@ impl<S: Storage> Default for MultiRaft<S> {
 }
 
 impl<S: Storage> MultiRaft<S> {
+    /// Creates a node with no groups.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
     /// Starts or restarts the replica of a group, as [`RaftCore::new`] does. The group ID is mixed
     /// into `config.seed`, so that groups do not all elect the same node.
     ///

@@ -10,7 +10,7 @@ use multi_raft::simple::{
     Applied, Config, EntryKind, GroupId, HardState, LogEntry, MemStorage, Message, MultiRaft,
     MultiReady, NodeId, RaftCore, Ready, Snapshot, Storage,
 };
-use raft_core::{ConfState, Term, TimeoutNow};
+use raft_core::{ConfState, HeartbeatReply, Term, TimeoutNow};
 
 use crate::common::config;
 
@@ -40,7 +40,7 @@ struct Node {
 
 impl Node {
     fn start(id: NodeId, mut storage_of: impl FnMut(GroupId) -> MemStorage) -> Self {
-        let mut node = Self { multi: MultiRaft::default(), machines: BTreeMap::new() };
+        let mut node = Self { multi: MultiRaft::new(), machines: BTreeMap::new() };
         // Without a cache and with small messages, lagging followers are served from the storage.
         let limits = Config { log_cache_bytes_max: 0, message_bytes_max: 8, ..config() };
         for gid in GROUPS {
@@ -154,6 +154,23 @@ fn the_loop_replicates_catches_up_by_snapshot_and_restarts() {
     for machine in nodes.iter().flat_map(|node| node.machines.values()) {
         assert_eq!(machine.data, b"abcd");
     }
+}
+
+#[test]
+fn a_lost_snapshot_is_sent_again_once_the_loss_is_reported() {
+    let (mut nodes, gid) = (cluster(), GROUPS[0]);
+    replicate(&mut nodes[..2], b"a");
+    let at = nodes[0].replica(gid).status().soft.leader.unwrap().0 as usize - 1;
+    nodes[at].compact(gid);
+    let leader = nodes[at].replica(gid);
+    let reply = HeartbeatReply { term: Term(leader.storage().get_hard_state().term), round: 0 };
+    let reply = Message::from_parts(IDS[2], raft_core::Message::HeartbeatReply(reply), Vec::new());
+    let has_snapshot =
+        |ready: Ready| matches!(ready.messages[..], [(_, Message::InstallSnapshot(..))]);
+    assert!(has_snapshot(leader.step(reply.clone())));
+    assert!(!has_snapshot(leader.step(reply.clone())), "the first may still be in flight");
+    leader.report_unreachable(IDS[2]);
+    assert!(has_snapshot(leader.step(reply)));
 }
 
 #[test]

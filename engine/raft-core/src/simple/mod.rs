@@ -19,7 +19,8 @@
 //!   state that they depend on. Sending before persisting is therefore safe. [`RaftCore::poll`]
 //!   returns them without waiting for the next input.
 //! - **Several `Ready`s may be outstanding.** Handle them in order. `advance` does not name one, so
-//!   it takes effect only once the storage has the writes of all of them.
+//!   it confirms those that it finds in the storage. A write that the storage shows must therefore
+//!   be durable by the next `advance`.
 //! - **A proposal can be refused,** for example by a follower, and a `Ready` has no place for the
 //!   error. Use [`RaftCore::try_propose`] if a client waits for the result.
 //! - **Reading the leader's state machine is not linearizable,** because a newer leader may exist.

@@ -1,5 +1,6 @@
 //! The replica: translates inputs and output for a [`SyncRaft`].
 
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem;
 
@@ -7,9 +8,17 @@ use super::adapter::Adapter;
 use super::{Applied, HardState, LogEntry, Message, Ready, Snapshot, Storage};
 use crate::{
     BootError, ConfChange, ConfChangeError, ConfState, Config, Event, Fault, Index, LogId, NodeId,
-    ProposeError, ReadError, ReadId, ReadOutcome, Role, SnapshotMeta, Status, Storage as _,
-    SyncRaft,
+    PersistSeq, ProposeError, ReadError, ReadId, ReadOutcome, Role, SnapshotMeta, SnapshotStatus,
+    Status, Storage as _, SyncRaft,
 };
+
+/// The state in which the writes of one [`Ready`] leave the storage.
+#[derive(Debug)]
+struct Write {
+    seq: PersistSeq,
+    hard_state: HardState,
+    last: LogId,
+}
 
 /// One replica of one Raft group. The [module docs](super) describe its loop.
 #[derive(Debug)]
@@ -17,7 +26,9 @@ pub struct RaftCore<S: Storage> {
     raft: SyncRaft<Adapter<S>>,
     /// The last hard state that was loaded or handed out.
     hard_state: HardState,
-    /// The number of `Ready`s minus the number of `advance` calls.
+    /// The writes that were handed out and are not known to be stored, oldest first.
+    writes: VecDeque<Write>,
+    /// The number of `Ready`s minus the number of `advance` calls without newly applied entries.
     outstanding: u64,
     reads: Vec<(ReadId, ReadOutcome)>,
     fault: Option<Fault>,
@@ -40,7 +51,14 @@ impl<S: Storage> RaftCore<S> {
     ) -> Result<Self, BootError> {
         let hard_state = storage.get_hard_state();
         let raft = SyncRaft::new(config, Adapter::new(storage, ConfState::of_voters(voters)))?;
-        Ok(Self { raft, hard_state, outstanding: 0, reads: Vec::new(), fault: None })
+        Ok(Self {
+            raft,
+            hard_state,
+            writes: VecDeque::new(),
+            outstanding: 0,
+            reads: Vec::new(),
+            fault: None,
+        })
     }
 
     /// Advances the clock by one tick. The default [`Config`] suits a tick of 10 ms.
@@ -110,19 +128,36 @@ impl<S: Storage> RaftCore<S> {
     /// Reports that everything written to the storage is durable, and how far the state machine has
     /// applied the log. `applied` may lag behind the committed entries, but not behind a snapshot.
     ///
-    /// Call it after each [`Ready`], or once after several. It has no effect while the storage
-    /// lacks the writes of any of them.
+    /// Call it after each [`Ready`], or once after several. It confirms those whose writes are in
+    /// the storage. A state machine that applies in the background may report progress at any time.
     ///
     /// # Panics
     /// If writes are still missing after as many calls as this replica has returned `Ready`s. It
-    /// would otherwise wait for them forever. Make extra calls only when everything is written.
+    /// would otherwise wait for them forever. A call that raises `applied` never panics, and is not
+    /// counted.
     #[track_caller]
     pub fn advance(&mut self, applied: Applied) {
-        self.outstanding = self.outstanding.saturating_sub(1);
-        if !self.raft.has_batch() || self.is_stored() || self.fault.is_some() {
-            self.raft.advance(crate::Applied(Index(applied.0)));
-        } else {
-            assert!(self.outstanding > 0, "write each Ready to the Storage before calling advance");
+        debug_assert_eq!(self.raft.has_batch(), !self.writes.is_empty());
+        let (applied, stored) = (crate::Applied(Index(applied.0)), self.take_stored());
+        if applied.0 <= self.status().applied {
+            self.outstanding = self.outstanding.saturating_sub(1);
+            let is_forgotten = self.outstanding == 0 && !self.writes.is_empty();
+            assert!(
+                !is_forgotten || self.fault.is_some(),
+                "write each Ready to the Storage before calling advance"
+            );
+        }
+        if self.writes.is_empty() {
+            return self.raft.advance(applied);
+        }
+        // A host that takes inputs while it writes may never have stored all of its output.
+        let core = self.raft.core_mut();
+        if let Some(seq) = stored {
+            core.handle_persisted_through(seq);
+        }
+        // A snapshot counts as applied only once it is stored.
+        if !core.is_installing() {
+            core.handle_applied(applied);
         }
     }
 
@@ -139,8 +174,7 @@ impl<S: Storage> RaftCore<S> {
     /// Returns `None`, and changes nothing, if `index` has not been reported as applied, is covered
     /// by a snapshot, or precedes the first membership that a joining replica knows.
     ///
-    /// A lagging follower gets the snapshot in one message, which is repeated after
-    /// [`Config::snapshot_timeout_ticks`] if it is lost. The input that sends it panics if
+    /// A lagging follower gets the snapshot in one message. The input that sends it panics if
     /// [`Storage::snapshot`] does not return it.
     #[must_use = "store the snapshot before the next input"]
     pub fn compact(&mut self, index: u64, data: Vec<u8>) -> Option<Snapshot> {
@@ -153,6 +187,15 @@ impl<S: Storage> RaftCore<S> {
         core.handle_compacted(index);
         core.storage_mut().set_snapshot(meta.clone());
         Some(Snapshot::new(meta, data))
+    }
+
+    /// Reports that messages to `to` may have been lost, as when a send fails or a connection
+    /// breaks. A snapshot among them is sent again when that node next replies.
+    ///
+    /// Without this call, the leader cannot tell a lost snapshot from a slow one, and waits for
+    /// [`Config::snapshot_timeout_ticks`].
+    pub fn report_unreachable(&mut self, to: NodeId) {
+        self.raft.core_mut().handle_snapshot_status(to, SnapshotStatus::Failed);
     }
 
     /// Returns the current role.
@@ -185,13 +228,19 @@ impl<S: Storage> RaftCore<S> {
         self.raft.storage_mut().host_mut()
     }
 
-    /// Whether the storage has all writes handed out so far. They are stored in order, and a log
-    /// never returns to an earlier state within a term, so the hard state and last entry show it.
-    fn is_stored(&self) -> bool {
-        let (storage, last) = (self.raft.core().storage(), self.status().last);
-        storage.host().get_hard_state() == self.hard_state
-            && storage.last_index() == last.index
-            && storage.term_at(last.index) == Ok(last.term)
+    /// Removes the writes that the storage has, and returns the latest. They are stored in order,
+    /// and a log never returns to an earlier state within a term, so the hard state and the last
+    /// entry identify it.
+    fn take_stored(&mut self) -> Option<PersistSeq> {
+        if self.writes.is_empty() {
+            return None;
+        }
+        let storage = self.raft.core().storage();
+        let (hard_state, index) = (storage.host().get_hard_state(), storage.last_index());
+        let last = LogId::new(storage.term_at(index).ok()?, index);
+        let is_current = |write: &Write| write.hard_state == hard_state && write.last == last;
+        let latest = self.writes.iter().rposition(is_current)?;
+        self.writes.drain(..=latest).next_back().map(|write| write.seq)
     }
 
     /// Collects the output of an input, which may have `received` a snapshot.
@@ -209,6 +258,10 @@ impl<S: Storage> RaftCore<S> {
             .map(|hard| HardState { term: hard.term.0, voted_for: hard.vote })
             .filter(|hard| *hard != self.hard_state);
         self.hard_state = hard_state.unwrap_or(self.hard_state);
+        if let Some(receipt) = ready.receipt {
+            let (seq, last) = (receipt.seq(), self.status().last);
+            self.writes.push_back(Write { seq, hard_state: self.hard_state, last });
+        }
         let snapshot = ready.snapshot.map(|meta| {
             self.raft.storage_mut().set_snapshot(meta.clone());
             // The core repeats an installation that a crash interrupted, without a message.

@@ -13,8 +13,8 @@ pub trait Storage {
     /// Returns the stored term and vote.
     fn get_hard_state(&self) -> HardState;
 
-    /// Returns the entries `start..end`, which are all in the log. Returning none stops the
-    /// replica.
+    /// Returns the entries from `start` up to but excluding `end`, which are all in the log.
+    /// Returning none stops the replica.
     fn get_log_entries(&self, start: u64, end: u64) -> Vec<LogEntry>;
 
     /// Returns the index of the last entry. For an empty log, that is the snapshot's index or zero.

@@ -227,9 +227,47 @@ fn advance_does_not_confirm_a_later_ready_that_is_not_stored() {
     let second = node.raft.step(sent_by(2, append(1, id(1, 1), 0, &[(1, 2)])));
     assert_eq!(node.raft.tick(), Ready::default());
     assert_eq!(node.handle(first), []);
-    assert_eq!(node.raft.poll(), None);
+    assert_eq!(node.raft.poll().unwrap().messages, [(NodeId(2), sent_by(1, accepted(1, 1)))]);
     assert_eq!(node.handle(second), []);
     assert_eq!(node.raft.poll().unwrap().messages, [(NodeId(2), sent_by(1, accepted(1, 2)))]);
+}
+
+#[test]
+fn advance_does_not_confirm_an_entry_whose_replacement_is_not_stored() {
+    let mut node = cluster(3).remove(0);
+    let first = node.raft.step(sent_by(2, append(1, id(0, 0), 0, &[(1, 1)])));
+    let second = node.raft.step(sent_by(3, append(2, id(0, 0), 0, &[(2, 1)])));
+    assert_eq!(node.handle(first), []);
+    assert_eq!(node.raft.poll(), None);
+    assert_eq!(node.handle(second), []);
+    assert_eq!(node.raft.poll().unwrap().messages, [(NodeId(3), sent_by(1, accepted(2, 1)))]);
+}
+
+#[test]
+fn a_host_that_always_has_a_write_outstanding_commits() {
+    let mut nodes = cluster(1);
+    run(&mut nodes);
+    let node = &mut nodes[0];
+    let mut writing = Ready::default();
+    for number in 0..100 {
+        let next = node.raft.propose(vec![number]);
+        node.handle(std::mem::replace(&mut writing, next));
+    }
+    assert_eq!(node.commands.len(), 97, "all but the commands that are still in the pipeline");
+}
+
+#[test]
+fn applied_entries_can_be_reported_while_a_write_is_outstanding() {
+    let mut node = cluster(3).remove(0);
+    let ready = node.raft.step(sent_by(2, append(1, id(0, 0), 2, &[(1, 1), (1, 2)])));
+    node.handle(ready);
+    let unwritten = node.raft.step(sent_by(2, append(1, id(1, 2), 2, &[(1, 3)])));
+    assert_eq!(unwritten.committed_entries.len(), 2);
+    for index in [1, 2] {
+        node.raft.advance(Applied(index));
+        assert_eq!(node.raft.status().applied, Index(index));
+    }
+    assert_eq!(node.raft.poll(), None, "entry 3 is not acknowledged");
 }
 
 #[test]
