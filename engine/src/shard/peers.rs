@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use multi_raft::PeerShard;
 use net::BUSY_GRACE_TIMEOUTS;
-use raft_core::{GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term, Tick};
+use raft_core::{Entries, GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term, Tick};
 
 use super::{ControlMessage, Effects, Shard};
 use crate::plant::Plant;
@@ -33,7 +33,7 @@ impl<S: Storage> Shard<S> {
         }
         self.metrics.messages_received.add(1);
         let is_usual = match &message {
-            Message::AppendEntries(_) => !self.is_disk_behind() && !self.is_apply_behind(group),
+            Message::AppendEntries(append) => !self.must_defer(group, &append.entries),
             Message::AppendEntriesReply(_) | Message::Heartbeat(_) | Message::HeartbeatReply(_) => {
                 true
             }
@@ -50,8 +50,12 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn is_disk_behind(&self) -> bool {
+    /// Whether the WAL or the state machine cannot take a leader's entries now.
+    #[inline]
+    fn must_defer(&self, group: GroupId, entries: &Entries) -> bool {
         self.persistence.bytes() > 2 * self.limits.log_fill_bytes_max
+            || self.is_apply_behind(group)
+            || self.persistence.reserve_excludes(entries)
     }
 
     /// Returns whether Raft should get a message, and otherwise handles it here.
@@ -93,10 +97,7 @@ impl<S: Storage> Shard<S> {
             return !self.hold_transfer(group, from, *request);
         }
         let Message::AppendEntries(append) = message else { return true };
-        let must_defer = self.is_disk_behind()
-            || self.is_apply_behind(group)
-            || self.persistence.reserve_excludes(&append.entries);
-        if must_defer && !append.entries.is_empty() {
+        if !append.entries.is_empty() && self.must_defer(group, &append.entries) {
             // The leader resends the entries after this node's next reply.
             self.metrics.entries_deferred.add(1);
             return false;

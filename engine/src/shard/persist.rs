@@ -155,7 +155,7 @@ impl Persistence {
     }
 
     /// Whether the WAL runs on its reserve, which is not for these entries.
-    pub(super) fn reserve_excludes(&self, entries: &[Entry]) -> bool {
+    pub(super) fn reserve_excludes(&self, entries: &Entries) -> bool {
         self.is_on_reserve && entries.iter().any(|entry| entry.kind != EntryKind::NoOp)
     }
 
