@@ -15,33 +15,33 @@ use crate::queue::Event;
 use crate::snapshots::Shelf;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// What a node would come back with.
+/// A copy of a shard's durable state, to which it can be rolled back.
 struct Image {
     disk: Disk,
     shelf: Shelf,
     incarnation: u64,
 }
 
-/// The course of a run beyond what Raft survives.
+/// The state of a run outside Raft's fault model.
 #[derive(Default)]
 pub(crate) struct Beyond {
     images: Vec<Image>,
-    /// Acknowledged writes may be gone since then.
+    /// A majority was rolled back or wiped, so acknowledged writes may be lost.
     pub(crate) lost: bool,
 }
 
-/// Laws that hold even when a majority has forgotten.
+/// The invariants that hold even after a majority has lost data.
 const ALWAYS: [&str; 5] = ["panic", "One Answer", "Apply Once", "Committed Is Final", "Progress"];
 
 impl Beyond {
-    /// Whether what was broken counts.
+    /// Whether this violation fails the run.
     pub(crate) fn counts(&self, what: &str) -> bool {
         !self.lost || ALWAYS.iter().any(|law| what.starts_with(law))
     }
 }
 
 impl Cluster {
-    /// Plans what will be too much.
+    /// Schedules the copying of the disks, and then the failure of a majority.
     pub(crate) fn plan_beyond(&mut self) {
         let first = self.rng.between(1000, 4000) * NANOS_PER_MS;
         let second = first + self.rng.between(10, 3000) * NANOS_PER_MS;
@@ -49,7 +49,7 @@ impl Cluster {
         self.queue.push(second, Event::Beyond);
     }
 
-    /// What the disks hold now, some nodes will come back with.
+    /// Copies every disk for a later rollback.
     pub(crate) fn take_images(&mut self) {
         let Some(beyond) = &mut self.beyond else { return };
         for node in &self.nodes {
@@ -58,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// A majority of the disks is damaged, set back or emptied.
+    /// Corrupts, rolls back or wipes a majority of the disks.
     pub(crate) fn go_beyond(&mut self) {
         let all = self.plan.nodes;
         let many = self.rng.between(all as u64 / 2 + 1, all as u64) as usize;
@@ -72,7 +72,7 @@ impl Cluster {
             let nodes: Vec<usize> = nodes.iter().map(|node| node + 1).collect();
             format!("BEYOND {fault:?} at nodes {nodes:?}")
         });
-        // All of them die before any comes back.
+        // Crash all of them before any disk changes.
         nodes.iter().for_each(|node| self.kill(*node, true));
         for node in nodes {
             if fault == Fault::Rot {

@@ -77,7 +77,7 @@ impl Node {
         for origin in catalogue.origins() {
             let group = origin.group;
             let mut machine = make(group);
-            // What was being installed on an empty disk is nothing yet.
+            // Ignore a snapshot whose installation did not get as far as the empty log.
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
             let storage = self.storage(&log, origin, &newest, plant);
             let loss = Loss::choose(now, group).filter(|_| !plan.faults.is_empty());
@@ -147,7 +147,7 @@ impl Node {
         Ok(())
     }
 
-    /// The log as recovery finds it, and the number of the next segment.
+    /// Recovers the WAL. Also returns the number of the next segment.
     fn open_log(
         &mut self,
         plan: &Plan,
@@ -180,7 +180,7 @@ impl Node {
         Ok((Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), believes }), next))
     }
 
-    /// Makes empty state machines that are watched.
+    /// Returns a factory of empty state machines that report their entries to `applied`.
     fn machines(
         &self,
         applied: &AppliedList,
@@ -207,7 +207,7 @@ impl Node {
         })
     }
 
-    /// Fills a state machine from the newest snapshot that can be read; what that stands for.
+    /// Restores a state machine from the newest readable snapshot, and returns its metadata.
     fn restore(
         &self,
         group: GroupId,
@@ -255,20 +255,20 @@ impl Node {
         match plant {
             Some(Plant::ForgetVote) => hard.vote = None,
             Some(Plant::ForgetHardState) => hard = HardState::default(),
-            // Who has voted for another is a founder of its group.
+            // A replica with a recorded vote for another node counts as a founding member.
             Some(Plant::EmptyDiskVotes) if log.last(group) == Index(0) => {
                 hard.vote = hard.vote.or(Some(NodeId(u64::MAX)));
             }
             _ => {}
         }
-        // The node that the configuration names first for this group.
+        // Node 2 is the preferred leader of group 1.
         let lone = plant == Some(Plant::LoneVoter) && self.node == 1 && group.0 == 1;
         let conf = if lone { ConfState::of_voters([self.id()]) } else { origin.conf.clone() };
         GroupStorage { log: Rc::clone(log), group, hard, conf, newest: Rc::clone(newest) }
     }
 }
 
-/// Makes the logs of replicas that come to be while the shard runs.
+/// Returns the storage factory for replicas that are created while the shard runs.
 fn founder(
     log: &Rc<NodeLog>,
     newest: &Newest,
@@ -325,7 +325,7 @@ fn config(node: NodeId, plan: &Plan) -> EngineConfig {
     config
 }
 
-/// A planted fault: the last block of the log is gone.
+/// For [`Plant::CutTail`]: zeroes the last written block of the WAL.
 fn cut_tail(disk: &mut Disk) {
     let Some(file) = disk.files.values_mut().rev().find(|f| f[4096..].iter().any(|b| *b != 0))
     else {

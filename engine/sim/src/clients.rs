@@ -15,12 +15,12 @@ use crate::requests::{said, watched};
 use crate::workload::{Action, Current, Deed, Exec, Kind, Once, Said, some_with};
 use crate::{NANOS_PER_MS, Nanos};
 
-/// How long an object is used; then its clients go on to the next, so that histories stay short.
+/// Objects are replaced at this interval, which keeps their histories short.
 const OBJECT_LIFE: Nanos = 4000 * NANOS_PER_MS;
-/// How often a client tries what certainly was not applied.
+/// The maximum number of retries of one operation.
 const TRIES_MAX: u32 = 8;
 
-/// What is known of the clocks of the groups.
+/// Bounds on the clock of each group, from the timestamps of writes.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
     issued_ms: BTreeMap<GroupId, u64>,
@@ -28,24 +28,24 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
-    /// A write with this stamp may be applied from now on.
+    /// Records that a write with this timestamp may be applied from now on.
     pub(crate) fn issued(&mut self, group: GroupId, stamp_ms: u64) {
         let newest = self.issued_ms.entry(group).or_default();
         *newest = stamp_ms.max(*newest);
     }
 
-    /// A write with this stamp was applied.
+    /// Records that a write with this timestamp was applied.
     fn applied(&mut self, group: GroupId, stamp_ms: u64) {
         let newest = self.applied_ms.entry(group).or_default();
         *newest = stamp_ms.max(*newest);
     }
 
-    /// The clock of a group has come so far.
+    /// Returns a lower bound of the group's clock.
     fn floor(&self, group: GroupId) -> u64 {
         self.applied_ms.get(&group).copied().unwrap_or_default()
     }
 
-    /// The clock of a group has come no further.
+    /// Returns an upper bound of the group's clock.
     fn ceiling(&self, group: GroupId) -> u64 {
         self.issued_ms.get(&group).copied().unwrap_or_default()
     }
@@ -56,7 +56,7 @@ impl Cluster {
         self.now + self.rng.between(50_000, 400_000)
     }
 
-    /// A request reaches a node; the shard that has the connection hands it to that of the group.
+    /// Passes a client's request to the shard of its group, or refuses it if the node is down.
     pub(crate) fn request(
         &mut self,
         node: usize,
@@ -74,7 +74,7 @@ impl Cluster {
         self.give(place, Input::Request { ticket, group, action });
     }
 
-    /// A request has got its stamp.
+    /// Records the timestamp that a node has given to a request.
     pub(crate) fn stamped(&mut self, ticket: u64, group: GroupId, stamp_ms: u64, is_read: bool) {
         if !is_read {
             self.clocks.issued(group, stamp_ms);
@@ -85,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// A node has answered a request.
+    /// Sends the outcome of a request to its client.
     pub(crate) fn answer(&mut self, ticket: u64, outcome: Outcome) {
         let client = (ticket % self.plan.clients as u64) as usize;
         let at = self.client_delay();
@@ -127,15 +127,15 @@ impl Cluster {
             if self.clients[client].current.as_ref().is_some_and(|current| current.in_doubt) {
                 return self.finish(client, None);
             }
-            // Certainly not applied, each time: as if it had never been.
+            // Every attempt was refused, so the operation is left out of the history.
             self.clients[client].current = None;
             return self.pause(client);
         }
         self.send(client, wait_ms * NANOS_PER_MS);
     }
 
-    /// The fate of the operation is unknown. In a session the client just sends it again; others do
-    /// it once more now and then, as a new one.
+    /// Handles an unknown outcome. A session client resends its write. Other clients record the
+    /// outcome as unknown, and sometimes repeat the write as a new operation.
     fn forget(&mut self, client: usize) {
         let anyone = self.rng.place(self.plan.nodes);
         let c = &mut self.clients[client];
@@ -155,8 +155,7 @@ impl Cluster {
         self.finish(client, None);
     }
 
-    /// A group is about to be destroyed: of what clients are about there nobody knows what it comes
-    /// to.
+    /// Ends the operations in flight to a group that is being destroyed, with unknown outcomes.
     pub(crate) fn abandon(&mut self, group: GroupId) {
         for client in 0..self.clients.len() {
             if self.clients[client].group == group && self.clients[client].current.is_some() {
@@ -183,7 +182,7 @@ impl Cluster {
             if let Some(faults) = &mut self.machine_faults {
                 faults.note_served(group, action.is_read(), self.now);
             }
-            // It may have taken effect when it was sent before.
+            // An earlier attempt may have taken effect, with an earlier timestamp.
             floor_ms = if in_doubt { floor_ms } else { floor_ms.max(stamp_ms) };
             ceiling_ms = self.clocks.ceiling(group).max(stamp_ms);
             if self.plan.messaging.is_some() {
@@ -228,7 +227,7 @@ impl Cluster {
         self.send(client, 0);
     }
 
-    /// Keeps what an answer says of an object that the client watches from now on.
+    /// Saves the values and versions in the reply to a `Watch`, for the client's next transaction.
     fn watch(&mut self, client: usize, bytes: &[u8]) {
         let c = &mut self.clients[client];
         let action = c.current.as_ref().map(|current| &current.action);
@@ -236,7 +235,7 @@ impl Cluster {
         c.watched = watched(bytes).map(|watched| (action.clone(), c.group, watched));
     }
 
-    /// The transaction that depends on what the client watches, if it does.
+    /// Returns the transaction that follows the client's `Watch`, if it has one pending.
     fn exec(&mut self, client: usize) -> Option<(Action, GroupId)> {
         let (action, group, watched) = self.clients[client].watched.take()?;
         let value = format!("{:x}", self.operations).into();
@@ -245,7 +244,7 @@ impl Cluster {
         Some((Action { deed, ..action }, group))
     }
 
-    /// Something to do, unless the group that would do it is not there.
+    /// Draws an operation. Returns `None` if the group of the drawn object does not exist now.
     fn choose(&mut self) -> Option<(Action, GroupId)> {
         let number = self.rng.below(self.plan.objects.len() as u64);
         let group = *self.lives.living.get(&(1 + number % self.plan.groups))?;
@@ -274,7 +273,7 @@ impl Cluster {
         let Some(Current { action, .. }) = c.current.clone() else { return };
         let group = c.group;
         let home = c.home.filter(|_| action.is_read() && c.tries == 0);
-        // Now and then a client asks whoever comes to its mind.
+        // Some requests go to a random node instead of the last known leader.
         let node = if lost { anyone } else { home.unwrap_or(c.hints[group.number() as usize]) };
         self.queue.push(at, Event::Request { node, client, ticket, group, action });
         self.queue.push(at + patience, Event::GiveUp { client, ticket });

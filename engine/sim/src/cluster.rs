@@ -32,10 +32,13 @@ use crate::turn::Effect;
 use crate::workload::Client;
 use crate::{Failure, NANOS_PER_MS, Nanos, Report, Scenario};
 
-/// A run that takes more events than this goes round in circles.
+/// A run with more events than this is reported as a livelock.
 const EVENTS_MAX: u64 = 20_000_000;
 
-/// Everything there is.
+/// The whole state of a run: nodes, network, clients, faults and checkers.
+///
+/// `nodes` has one element per shard. Its index is called a *place*: shard `s` of node `n` is at `s
+/// * plan.nodes + n`, so the index of a node is also the place of its shard 0.
 pub(crate) struct Cluster {
     pub(crate) seed: u64,
     pub(crate) now: Nanos,
@@ -65,13 +68,13 @@ pub(crate) struct Cluster {
     pub(crate) operations: u64,
     pub(crate) answered: u64,
     pub(crate) undecided: u64,
-    /// Starts refused and replicas stopped because of a damaged disk.
+    /// Starts refused and replicas stopped because of a corrupt disk.
     pub(crate) refusals: u64,
     pub(crate) events: u64,
-    /// At which operation of the logs a node dies, and how many there were.
+    /// The WAL operation at which a node crashes, as counted by `log_operations`.
     dies_at: Option<u64>,
     log_operations: u64,
-    /// More is lost than Raft survives.
+    /// Set if the run exceeds Raft's fault model.
     pub(crate) beyond: Option<Beyond>,
     pub(crate) new_disk: Option<NewDisk>,
     pub(crate) repair: Repair,
@@ -82,7 +85,7 @@ pub(crate) struct Cluster {
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
     pub(crate) quiet: bool,
-    /// The last operation of each group that succeeded.
+    /// For each group, the start time of the operation that succeeded last.
     pub(crate) served: BTreeMap<GroupId, Nanos>,
     pub(crate) failure: Option<Failure>,
     ended: bool,
@@ -124,7 +127,7 @@ impl Cluster {
         let mut nodes: Vec<Node> =
             (0..plan.nodes).map(|node| Node::new(node, 0, &mut rng)).collect();
         for place in plan.nodes..plan.nodes * plan.shards {
-            // All shards of a node go by its clock.
+            // All shards of a node share its clock.
             let first = &nodes[place % plan.nodes];
             let (rate, wall_skew_ms) = (first.rate, first.wall_skew_ms);
             let node = Node::new(place % plan.nodes, place / plan.nodes, &mut rng);
@@ -135,7 +138,7 @@ impl Cluster {
         }
         let hints = vec![0; plan.groups as usize + 1];
         let mut client = |number| {
-            // A lease matters to who reads where somebody led.
+            // Only a client that keeps reading from a deposed leader can expose a stale lease.
             let reads_at_home = rng.one_in(4) || plan.leases;
             let home = reads_at_home.then(|| rng.place(plan.nodes));
             let session = rng.one_in(2).then(|| session_number(WALL_START_MS, number as u64));
@@ -190,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// Lets everything happen, to the end or to the first broken law.
+    /// Processes events until the run ends or an invariant is violated.
     pub(crate) fn run(&mut self) {
         self.start_strangers();
         for node in 0..self.plan.nodes {
@@ -251,12 +254,12 @@ impl Cluster {
         self.ended = true;
     }
 
-    /// The groups there are to be.
+    /// Returns the groups that exist and are not being destroyed.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.lives.living.values().copied().collect()
     }
 
-    /// The node turns at this time, or earlier if that is planned.
+    /// Schedules a turn of the shard, unless an earlier one is scheduled.
     pub(crate) fn wake(&mut self, place: usize, at: Nanos) {
         let node = &mut self.nodes[place];
         let at = at.max(node.paused_until);
@@ -266,7 +269,7 @@ impl Cluster {
         }
     }
 
-    /// Something for a node's next turn.
+    /// Queues an input for the shard's next turn.
     pub(crate) fn give(&mut self, place: usize, input: Input) {
         if let Some(host) = &mut self.nodes[place].host {
             host.inputs.push(input);
@@ -277,7 +280,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the node was to die at this step, and did.
+    /// Crashes the node if a crash is due at this step. Returns whether it crashed.
     pub(crate) fn passes(&mut self, place: usize, step: Step) -> bool {
         let Some((due, left)) = &mut self.nodes[place].dies else { return false };
         if *due != step {
@@ -292,8 +295,8 @@ impl Cluster {
         true
     }
 
-    /// An operation of a log has begun, has ended, or its end was told to others. Whether the node
-    /// was to die there, and did.
+    /// Counts a crash point of `sim deaths`: a WAL operation was submitted, has completed, or was
+    /// acknowledged to peers. Crashes the node at the selected one, and returns whether it did.
     pub(crate) fn passes_operation(&mut self, place: usize) -> bool {
         if self.dies_at.is_none() || self.healed.is_some() {
             return false;
@@ -306,7 +309,7 @@ impl Cluster {
         dies
     }
 
-    /// What a turn left behind goes on its way, and the laws are held against the node.
+    /// Routes the replies of a turn, and checks the invariants on the shard's new state.
     pub(crate) fn look(&mut self, place: usize, effect: Effect) {
         let node = place % self.plan.nodes;
         let mut buried = Vec::new();
@@ -335,7 +338,7 @@ impl Cluster {
             let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost)
                 || self.machine_faults.as_ref().is_some_and(|it| it.is_faulty(node));
             if stopped && (self.nodes[place].suspect || lost || self.repair.may_stop(node, group)) {
-                // Nothing but its word is wanted of it: that it said nothing wrong before.
+                // The replica had a reason to stop, and its earlier actions were checked.
                 continue;
             }
             if stopped {
@@ -349,7 +352,7 @@ impl Cluster {
             let term_at = |index: Index| replica.term_at(index);
             broken.extend(self.oracle.stays(node, group, replica.commit(), term_at).err());
             match self.oracle.commits(node, group, replica.commit(), term_at) {
-                // Of a group that is being destroyed some replicas are gone already.
+                // A group that is being destroyed may already lack a quorum of replicas.
                 Ok(true) if self.lives.has(group) => news.push((group, confs_of(replica))),
                 Ok(_) => {}
                 Err(what) => broken.push(what),
@@ -374,7 +377,7 @@ impl Cluster {
         broken.into_iter().for_each(|what| self.fail(what));
     }
 
-    /// Whether the newest committed entry of a group is still on the disks of a quorum.
+    /// Checks that the newest committed entry of a group is still durable on a quorum.
     pub(crate) fn durable(&self, group: GroupId) -> Broken {
         self.oracle.held(group, &self.holders(group))
     }
@@ -440,8 +443,8 @@ fn is_listed(view: &NodeView, group: GroupId, conf: &ConfState) -> Broken {
     ))
 }
 
-/// The configurations under which a replica may have committed in the turn that has just ended: the
-/// newest one, and the one before, as a change may have come behind the entry.
+/// Returns the configurations under which a replica may have committed in its last turn: the
+/// newest, and the previous one, because a change may have been appended after the entry.
 fn confs_of(replica: &RaftCore<impl Storage>) -> Vec<ConfState> {
     let before = replica.conf_index().0.checked_sub(1).and_then(|at| replica.conf_at(Index(at)));
     [Some(replica.conf()), before].into_iter().flatten().cloned().collect()

@@ -12,7 +12,7 @@ use wal::segment::{Head, SegmentHeader};
 use crate::disk::{Disk, SECTOR_BYTES};
 use crate::rng::Rng;
 
-/// Bytes that are not what was written.
+/// A corrupted range of a segment, with its original bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Damage {
     pub(crate) segment: SegmentId,
@@ -31,7 +31,7 @@ struct Batch {
 }
 
 impl Disk {
-    /// All batches, by what their headers say.
+    /// Lists the batches of all segments by following their headers.
     fn batches(&self) -> Vec<Batch> {
         let mut found = Vec::new();
         for (&segment, file) in &self.files {
@@ -61,13 +61,13 @@ impl Disk {
         batches
     }
 
-    /// Damages a proven batch, or the header of its segment. False if there is none.
+    /// Corrupts a proven batch or the header of its segment. Returns whether any byte changed.
     pub(crate) fn damage(&mut self, rng: &mut Rng) -> bool {
         let batches = self.proven();
         if batches.is_empty() {
             return false;
         }
-        // What was written last is what is still needed.
+        // Prefer recent batches, whose entries are most likely to be read.
         let newest = &batches[batches.len() - batches.len().min(40)..];
         let from = if rng.one_in(4) { &batches[..] } else { newest };
         let batch = from[rng.place(from.len())];
@@ -77,14 +77,14 @@ impl Disk {
         let sector = start + rng.place(len / SECTOR_BYTES) * SECTOR_BYTES;
         let Some(file) = self.files.get(&batch.segment) else { return false };
         let (offset, bad) = match rng.below(4) {
-            // A bit turns over.
+            // A flipped bit.
             0 | 1 => {
                 let at = sector + rng.place(SECTOR_BYTES);
                 (at, vec![file[at] ^ 1 << rng.below(8)])
             }
-            // A sector was never written.
+            // A lost write.
             2 => (sector, vec![0; SECTOR_BYTES]),
-            // A block landed here that belongs elsewhere.
+            // A misdirected write.
             _ => {
                 let block = (sector / BLOCK_BYTES * BLOCK_BYTES, other.offset);
                 let Some(file) = self.files.get(&other.segment) else { return false };
@@ -105,7 +105,7 @@ impl Disk {
         true
     }
 
-    /// Everything is again as it was written.
+    /// Undoes all corruption, and cancels pending bad reads.
     pub(crate) fn restore(&mut self) {
         self.misreads = 0;
         while let Some(damage) = self.damage.pop() {
@@ -115,7 +115,7 @@ impl Disk {
         }
     }
 
-    /// What was written over is not damaged any more.
+    /// Discards the records of corruption in a range that is being overwritten.
     pub(crate) fn written_over(&mut self, segment: SegmentId, offset: usize, len: usize) {
         let apart = |d: &Damage| {
             d.segment != segment || d.offset + d.good.len() <= offset || offset + len <= d.offset
@@ -123,14 +123,14 @@ impl Disk {
         self.damage.retain(apart);
     }
 
-    /// The disk as it would be without its damage.
+    /// Returns a copy of the disk without its corruption.
     pub(crate) fn sound(&self) -> Self {
         let mut sound = self.clone();
         sound.restore();
         sound
     }
 
-    /// A read of a segment comes back wrong, if one is due to: in a proven batch.
+    /// If a bad read is pending, corrupts a proven batch in the read buffer `out`.
     pub(crate) fn misread(&mut self, segment: SegmentId, offset: u64, out: &mut [u8]) {
         if self.misreads == 0 {
             return;
@@ -147,14 +147,14 @@ impl Disk {
         let batch = batches[rng.place(batches.len())];
         let at = batch.offset - start;
         if rng.one_in(2) {
-            // It gives back what lies elsewhere, whole and sound.
+            // A misdirected read returns the intact first block of a random batch.
             let other = batches[rng.place(batches.len())].offset - start;
             return out.copy_within(other..other + BLOCK_BYTES, at);
         }
         out[at + rng.place(batch.len)] ^= 1 << rng.below(8);
     }
 
-    /// A planted fault: the log ends where the damage begins.
+    /// For a planted bug: truncates the WAL at the first corrupt block.
     pub(crate) fn cut_at_damage(&mut self) {
         let first = self.damage.iter().min_by_key(|d| (d.segment, d.offset));
         let Some((segment, offset)) = first.map(|d| (d.segment, d.offset)) else { return };

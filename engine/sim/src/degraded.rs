@@ -38,7 +38,7 @@ const SETTLED_AT: Nanos = FAULT_AT + 10 * SECOND;
 const HEALED_AT: Nanos = SETTLED_AT + 9 * SECOND;
 /// The interval between rounds of probes, and the time in which each must complete.
 const ROUND: Nanos = 2 * SECOND;
-/// The elections of a group after [`SETTLED_AT`] that the last evening out of counts may need.
+/// The elections per group that leader balancing may still cause after [`SETTLED_AT`].
 const LATE_ELECTIONS_MAX: u64 = 2;
 
 /// A deliberate bug in the handling of lasting faults.
@@ -217,7 +217,7 @@ impl Cluster {
         (hangs && (FAULT_AT..HEALED_AT).contains(&self.now)).then_some(HEALED_AT)
     }
 
-    /// Judges the last round of probes and the leaders, and starts the next round.
+    /// Checks the last round of probes and the leaders, and starts the next round.
     pub(crate) fn probe_round(&mut self) {
         let Some(Degraded { fault: Some(fault), unserved, .. }) = &mut self.degraded else {
             return;

@@ -19,22 +19,22 @@ use crate::damage::Damage;
 use crate::rng::Rng;
 use crate::snapshots::Newest;
 
-/// What a disk writes whole or not at all.
+/// The unit in which writes are torn or lost.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
-/// The files of a node.
+/// The WAL segment files of a shard.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) files: BTreeMap<SegmentId, Vec<u8>>,
-    /// Where it is not what was written, oldest first.
+    /// The corrupted ranges, oldest first.
     pub(crate) damage: Vec<Damage>,
-    /// So many of the next reads come back wrong.
+    /// The number of upcoming reads that return wrong bytes.
     pub(crate) misreads: u64,
     /// It replaces a quarantined one, so the configured groups are not created on it.
     pub(crate) is_quarantined: bool,
 }
 
-/// A write on its way to the medium.
+/// A write that is not yet known to be durable.
 #[derive(Clone, Debug)]
 pub(crate) struct Flying {
     pub(crate) op: WriteOp,
@@ -42,14 +42,14 @@ pub(crate) struct Flying {
     pub(crate) stage: Stage,
 }
 
-/// How far a write has come.
+/// The progress of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// On its way to the disk.
+    /// Submitted, but not completed.
     Begun,
-    /// In the cache of the disk, and lost with its power.
+    /// In the disk's volatile cache.
     Cached,
-    /// As that, but a flush that was issued behind it is under way.
+    /// In the cache, and covered by a flush in flight.
     Flushing,
 }
 
@@ -68,13 +68,13 @@ impl Medium for Disk {
 }
 
 impl Disk {
-    /// Takes a file away, with what is damaged in it.
+    /// Removes a segment and its records of corruption. Returns its contents.
     pub(crate) fn remove(&mut self, segment: SegmentId) -> Option<Vec<u8>> {
         self.damage.retain(|damage| damage.segment != segment);
         self.files.remove(&segment)
     }
 
-    /// The write is on the medium.
+    /// Makes a write durable.
     pub(crate) fn write(&mut self, flying: &Flying) {
         self.written_over(flying.op.segment, flying.op.offset as usize, flying.bytes.len());
         if let Some(file) = self.files.get_mut(&flying.op.segment) {
@@ -82,12 +82,12 @@ impl Disk {
         }
     }
 
-    /// What was in the cache when the flush was issued is on the medium.
+    /// Makes the writes durable that were in the cache when the flush was issued.
     pub(crate) fn flush(&mut self, flying: &[Flying]) {
         flying.iter().filter(|write| write.stage == Stage::Flushing).for_each(|w| self.write(w));
     }
 
-    /// The power fails: every sector of a write on its way is new, old or garbage.
+    /// Tears a write, as a power failure does: each of its sectors ends up new, old or garbage.
     pub(crate) fn tear(&mut self, flying: &Flying, rng: &mut Rng) {
         self.written_over(flying.op.segment, flying.op.offset as usize, flying.bytes.len());
         let Some(file) = self.files.get_mut(&flying.op.segment) else { return };
@@ -103,22 +103,22 @@ impl Disk {
     }
 }
 
-/// A log and the disk below it, shared by the host and the groups that read it.
+/// A shard's WAL and its disk, shared by the host and the replicas.
 pub(crate) struct NodeLog {
     pub(crate) log: RefCell<Log>,
     pub(crate) disk: Rc<RefCell<Disk>>,
-    /// A planted fault: what is read is believed.
+    /// For a planted bug: entries are read without verifying their checksums.
     pub(crate) believes: bool,
 }
 
 impl NodeLog {
-    /// Takes a write out of the list of those on their way.
+    /// Removes a write from those in flight, and returns it.
     pub(crate) fn land(flying: &mut Vec<Flying>, op: OpId) -> Option<Flying> {
         let place = flying.iter().position(|f| f.op.id == op)?;
         Some(flying.remove(place))
     }
 
-    /// The node learns that an operation has ended.
+    /// Reports the completion of a write or a flush to the WAL.
     pub(crate) fn done(&self, flying: &mut Vec<Flying>, op: OpId, failed: bool) {
         let mut log = self.log.borrow_mut();
         let by_flush = log.writer().setup().sync == SyncMethod::Flush;
@@ -152,7 +152,7 @@ impl NodeLog {
         let mut misread = disk.misreads > 0;
         disk.misreads -= u64::from(misread);
         if misread && index.0 % 2 == 0 {
-            // It gives back what lies elsewhere, whole and sound.
+            // A misdirected read returns the intact previous entry.
             place = entries.place(index.prev()).unwrap_or(place);
             misread = false;
         }
@@ -181,7 +181,7 @@ impl NodeLog {
         Ok(Entry { id, kind, data: Bytes::copy_from_slice(data) })
     }
 
-    /// The term of a durable entry, also of the one that the log goes on from.
+    /// Returns the term of a durable entry, or of the last compacted one.
     pub(crate) fn term(&self, group: GroupId, index: Index) -> Option<Term> {
         let log = self.log.borrow();
         let entries = log.index().group(group)?;
@@ -189,13 +189,13 @@ impl NodeLog {
         base.or_else(|| entries.term(index))
     }
 
-    /// The terms of the entries of a group, and of the one that its log goes on from.
+    /// Returns the terms of a group's durable entries, and of the last compacted one.
     pub(crate) fn terms(&self, group: GroupId) -> BTreeMap<Index, Term> {
         let known = (self.first(group).prev().0..=self.last(group).0).map(Index);
         known.filter_map(|index| Some((index, self.term(group, index)?))).collect()
     }
 
-    /// What is durable of a group: hard state, first and last entry.
+    /// Returns a group's durable hard state, first index and last entry.
     pub(crate) fn summary(&self, group: GroupId) -> Option<(HardState, Index, LogId)> {
         let log = self.log.borrow();
         let found = log.index().group(group)?;
@@ -204,7 +204,7 @@ impl NodeLog {
         Some((found.hard_state(), found.first(), LogId::new(term, last)))
     }
 
-    /// The last of the entries up to here that the disk says are committed.
+    /// Returns the entry at the durable commit index, or at `up_to` if that is lower.
     pub(crate) fn committed(&self, group: GroupId, up_to: Index) -> Option<LogId> {
         let commit = self.log.borrow().index().group(group)?.hard_state().commit.min(up_to);
         Some(LogId::new(self.term(group, commit)?, commit))
@@ -221,7 +221,7 @@ impl NodeLog {
     }
 }
 
-/// A planted fault: an entry as it is on the disk, whatever its checksums say.
+/// For a planted bug: decodes an entry without verifying its checksums.
 fn believed(record: &[u8], (id, len): (LogId, Option<u32>)) -> Option<Entry> {
     let head = RecordHeader::read(record)?;
     let len = len.unwrap_or(head.data_len) as usize;
@@ -230,7 +230,7 @@ fn believed(record: &[u8], (id, len): (LogId, Option<u32>)) -> Option<Entry> {
     Some(Entry { id, kind, data: Bytes::copy_from_slice(data) })
 }
 
-/// What a group reads of the log of its node.
+/// The Raft storage of one replica, backed by the WAL of its shard.
 pub(crate) struct GroupStorage {
     pub(crate) log: Rc<NodeLog>,
     pub(crate) group: GroupId,

@@ -26,7 +26,7 @@ pub(crate) struct Advance {
 }
 
 impl Cluster {
-    /// A client's request comes in.
+    /// Gives a client's request its timestamp, and submits it to the shard.
     pub(crate) fn ask(
         &mut self,
         place: usize,
@@ -85,7 +85,7 @@ impl Cluster {
         });
     }
 
-    /// A request that the door itself makes for a client: to go on with a read.
+    /// Submits the next step of a client's read: the advance of the clock, or the retry.
     pub(crate) fn go_on(
         &mut self,
         place: usize,
@@ -99,7 +99,8 @@ impl Cluster {
         self.submit_request(place, host, group, op, ticket, effect);
     }
 
-    /// What the shard says to a request: it goes to the client, unless the door has to go on.
+    /// Routes an outcome to the sender of its request. If a read found the group clock behind, this
+    /// continues the read instead.
     pub(crate) fn outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
         if is_messaging(ticket) {
             return self.messaging_outcome(ticket, outcome);
@@ -118,7 +119,7 @@ impl Cluster {
         if let Some(Advance { group, query }) = host.advancing.remove(&ticket) {
             return match outcome {
                 Ok(_) => self.give(place, Input::GoOn { ticket, group, op: Op::Read(query) }),
-                // The client only reads: whether the clock was advanced makes no difference to it.
+                // The client's request is a read, so it is safe to retry in either case.
                 Err(RequestError::Uncertain { .. }) => {
                     self.answer(ticket, Err(RequestError::NoLeader));
                 }
@@ -133,7 +134,7 @@ impl Cluster {
         let stamp_ms = Query::decode(&query).map_or(0, |(stamp, _)| stamp).max(wall_ms);
         let client = &self.clients[(ticket % self.plan.clients as u64) as usize];
         if client.ticket != ticket {
-            // Nobody waits for it any more.
+            // The client has given up on this request.
             return;
         }
         let group = client.group;

@@ -21,10 +21,10 @@ use crate::oracle::{Note, digest_of, note_of};
 use crate::plant::Plant;
 use crate::snapshots::{Newest, Shelf, pieces_of};
 
-/// While no segment is ready more than this is not taken.
+/// While no segment is ready, appends are deferred once this many bytes are pending.
 const STARVED_BYTES_MAX: usize = 2 << 10;
 
-/// Where the effects of a shard's turn go.
+/// The simulated I/O of a shard.
 pub(crate) struct Effects<'a> {
     pub(crate) own: NodeId,
     pub(crate) log: &'a NodeLog,
@@ -38,7 +38,7 @@ pub(crate) struct Effects<'a> {
     pub(crate) replies: &'a mut Vec<(u64, Outcome)>,
     pub(crate) notes: &'a mut Vec<Note>,
     pub(crate) plant: Option<Plant>,
-    /// Requests that a planted fault answers once more.
+    /// The requests to which a planted bug has sent a second reply.
     pub(crate) twice: BTreeSet<u64>,
 }
 
@@ -48,7 +48,7 @@ impl Surroundings for Effects<'_> {
         self.notes.extend(note_of(self.own, to, group, message, durable));
         if let Message::InstallSnapshot(install) = message {
             let index = install.snapshot.last.index;
-            // One that was replaced meanwhile is as good as lost; the core asks again.
+            // A snapshot that is no longer readable counts as lost in transit, and Raft retries.
             let shelf = self.shelf.borrow();
             self.sending.insert((to, group), Nanos::MAX);
             if let Some(kept) = shelf.find(group, index) {
@@ -95,7 +95,7 @@ impl Surroundings for Effects<'_> {
         };
         let mark = match appended {
             Ok(mark) => mark,
-            // It stopped in this very turn, and the shard does not know yet.
+            // The WAL failed in this turn, and the shard has not been told yet.
             Err(AppendError::Poisoned(_)) => return Persisted::Failed,
             Err(error) => {
                 self.notes.push(Note::Wrong(format!("Log Continuity: WAL append failed: {error}")));
@@ -103,7 +103,7 @@ impl Surroundings for Effects<'_> {
             }
         };
         if group == CATALOGUE {
-            // Records of this node alone: no other has the same.
+            // The catalogue is not replicated, so Raft's invariants do not apply to it.
             return Persisted::At(mark.0);
         }
         if let Some(last) = restart {
@@ -127,7 +127,7 @@ impl Surroundings for Effects<'_> {
 
     fn snapshot(&mut self, job: SnapshotJob) {
         if let SnapshotJob::Forget { group } = &job {
-            // Said when the tombstone is durable.
+            // The shard issues this job once the tombstone is durable.
             self.notes.push(Note::Buried { group: *group });
         }
         self.jobs.push(job);
@@ -141,7 +141,7 @@ impl Surroundings for Effects<'_> {
         let far = Index(through.0 + 1_000_000);
         let through = if self.plant == Some(Plant::CutTooFar) { far } else { through };
         match self.log.log.borrow_mut().purge(group, through) {
-            // A log that has stopped frees nothing any more.
+            // A failed WAL is expected to refuse purges.
             Ok(_) | Err(AppendError::Poisoned(_)) => {}
             Err(error) => {
                 self.notes.push(Note::Wrong(format!("Log Continuity: WAL purge failed: {error}")));
@@ -181,7 +181,7 @@ impl Surroundings for Effects<'_> {
             return;
         }
         match self.asked.remove(&ticket) {
-            // A planted fault has answered already.
+            // A planted bug has already replied.
             Some(true) => return,
             Some(false) => {}
             None => self
@@ -195,7 +195,7 @@ impl Surroundings for Effects<'_> {
     }
 }
 
-/// An answer that a planted fault makes up.
+/// The `OK` reply that a planted bug sends before the write commits.
 pub(crate) fn done() -> Bytes {
     Bytes::from_static(b"+OK")
 }

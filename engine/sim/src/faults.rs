@@ -98,13 +98,13 @@ pub const FAULTS: [Fault; 26] = [
 ];
 
 impl Fault {
-    /// Whether it comes at any time and again: the others have a time of their own.
+    /// Whether it can be a part of the random fault mix. The others are scheduled separately.
     fn is_common(self) -> bool {
         !matches!(self, Self::NewDisk | Self::SetBack | Self::Emptied)
     }
 }
 
-/// What ends by itself after a while.
+/// A temporary fault, with the data needed to undo it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending {
     Way { from: usize, to: usize },
@@ -113,23 +113,23 @@ pub(crate) enum Ending {
     Clock { node: usize, skew_ms: u64 },
 }
 
-/// How long a run is looked at in which a node dies at one operation of its log.
+/// The length of the fault phase in `sim deaths`.
 const SWEPT: Nanos = 300 * NANOS_PER_MS;
 
-/// A step of a turn at which a node can die.
+/// A point at which a node can crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Before anything of the turn is submitted.
+    /// The turn has not submitted any I/O.
     BeforeSubmit,
-    /// The log's writes are under way, nothing was sent.
+    /// The WAL writes are submitted, but no message is sent.
     BeforeSend,
-    /// Everything of the turn is under way.
+    /// The WAL writes are submitted and the messages are sent.
     AfterSend,
-    /// The disk has ended a write, the node does not know.
+    /// A write has completed, but the shard has not been told.
     WriteDone,
-    /// A segment file was made, the node does not know.
+    /// A segment file was created, but the shard has not been told.
     SegmentMade,
-    /// A snapshot is durable, the shard does not know.
+    /// A snapshot is durable, but the shard has not been told.
     SnapshotMade,
 }
 
@@ -142,7 +142,7 @@ pub(crate) const STEPS: [Step; 6] = [
     Step::SnapshotMade,
 ];
 
-/// The sizes and the mix of one run.
+/// The cluster size, settings and fault mix of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) nodes: usize,
@@ -151,9 +151,9 @@ pub(crate) struct Plan {
     /// The current shard count of each node, at most `shards`. Empty if all have `shards`.
     pub(crate) shard_counts: Vec<usize>,
     pub(crate) groups: u64,
-    /// Replicas of each group at first.
+    /// The initial number of replicas of each group.
     pub(crate) replicas: usize,
-    /// How often other members are wanted, if ever: the mean pause.
+    /// The mean interval between membership changes, if the run has any.
     pub(crate) wish_ms: Option<u64>,
     pub(crate) clients: usize,
     pub(crate) objects: Vec<Kind>,
@@ -161,7 +161,7 @@ pub(crate) struct Plan {
     pub(crate) faults: Vec<Fault>,
     pub(crate) pause_ms: u64,
     pub(crate) faults_for: Nanos,
-    /// How long everything may take after the faults have ended, until the clients are served.
+    /// The time after healing within which every group must serve requests again.
     pub(crate) recovery_ms: u64,
     pub(crate) segment_bytes: u64,
     pub(crate) batch_bytes_max: usize,
@@ -169,7 +169,7 @@ pub(crate) struct Plan {
     pub(crate) sync: SyncMethod,
     pub(crate) snapshot_log_bytes: u64,
     pub(crate) value_bytes_max: u64,
-    /// Leaders answer reads on leases.
+    /// Leaders serve reads from their leases.
     pub(crate) leases: bool,
     pub(crate) write_nanos: Nanos,
     /// A disk is replaced.
@@ -190,12 +190,12 @@ impl Plan {
         (0..self.shards_of(node)).map(move |shard| shard * nodes + node % nodes)
     }
 
-    /// Where a node has its replica of a group.
+    /// Returns the place of the shard to which a node assigns a group.
     pub(crate) fn place_of(&self, node: usize, group: GroupId) -> usize {
         shard_of(group, self.shards_of(node)) * self.nodes + node
     }
 
-    /// The node and the shard at a place, for people.
+    /// Returns the name of the shard at `place`, for traces and messages.
     pub(crate) fn name(&self, place: usize) -> String {
         let (node, shard) = (place % self.nodes + 1, place / self.nodes);
         if self.shards == 1 { node.to_string() } else { format!("{node} shard {shard}") }
@@ -235,29 +235,29 @@ impl Plan {
             messaging: None,
             reshard: None,
         };
-        // No number of its own: what else a seed draws stays the same.
+        // Derived from an earlier draw, because another draw would change the run of every seed.
         if plan.write_nanos / 1000 % 2 == 1 {
             plan.sync = SyncMethod::Flush;
         }
-        // What can make a lease last too long is a leader that stands still: half of all faults.
+        // A paused leader is the main threat to leases, so half of all faults are pauses.
         if plan.leases {
             plan.faults.resize(2 * plan.faults.len(), Fault::Pause);
         }
-        // Whoever loses a majority of the disks has lost who the members were.
+        // The loss of a majority of the disks would also lose membership changes.
         if rng.one_in(2) && !options.beyond || options.members {
             plan.replicas = nodes.min(3);
             plan.nodes = (nodes + rng.place(3)).clamp(2, 5);
             plan.wish_ms = Some([300, 1000, 3000][rng.place(3)]);
         }
         if options.dies_at.is_some() {
-            // The shorter the run, the more often it can be had.
+            // Keep the run short, because it is repeated for every WAL operation.
             (plan.faults_for, plan.recovery_ms) = (SWEPT, 3000);
             plan.faults.clear();
             plan.wish_ms = None;
         }
-        // Whoever moves replicas off a node needs no disk of it. Where leaders stand still for long
-        // one would wake up after a disk was replaced, and still count on what the lost one said.
-        // And no number of its own again.
+        // No disk is replaced in runs that move replicas. Nor is one with leases: a leader could
+        // resume from a long pause and still count the acknowledgements of the lost disk. The
+        // choice is again derived from an earlier draw.
         let lone =
             plan.wish_ms.is_none() && !plan.leases && !options.beyond && options.dies_at.is_none();
         plan.new_disk = lone && plan.nodes > 2 && plan.write_nanos / 1000 % 3 == 1;

@@ -8,9 +8,9 @@ use crate::model::{Operation, untouched};
 use crate::workload::Deed;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// How far the search goes for one object.
+/// The search limit for one object.
 const PLACES_MAX: usize = 100_000;
-/// How many operations of a broken history are told.
+/// The maximum number of operations that are printed for a violation.
 const TOLD_MAX: usize = 24;
 
 impl Cluster {
@@ -53,7 +53,8 @@ impl Cluster {
         self.end();
     }
 
-    /// Groups whose replicas are not equal, or that nobody leads.
+    /// Checks that all nodes run, and that each group has one leader and equal replicas. Returns
+    /// the violations.
     pub(crate) fn disagreements(&mut self) -> Vec<String> {
         let mut broken = Vec::new();
         for group in self.groups() {
@@ -92,7 +93,8 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Groups whose members are not those that were wanted last.
+    /// Checks that destroyed groups have no replicas, and that the others have the members that
+    /// were last requested. Returns the violations.
     pub(crate) fn unwanted(&self) -> Vec<String> {
         let mut broken = Vec::new();
         for node in &self.nodes {
@@ -125,7 +127,7 @@ impl Cluster {
     }
 }
 
-/// The part of a history up to the first answer that cannot be explained.
+/// Returns the shortest prefix of a history that is not linearizable.
 fn until_broken(history: &[Operation]) -> Vec<Operation> {
     let mut ends: Vec<Nanos> = history.iter().filter_map(|o| Some(o.answer.as_ref()?.0)).collect();
     ends.sort_unstable();
@@ -147,7 +149,7 @@ fn until_broken(history: &[Operation]) -> Vec<Operation> {
     part
 }
 
-/// A history that no single copy could have had, for people.
+/// Formats the message for a history that is not linearizable.
 fn told(object: &str, history: &[Operation]) -> String {
     let mut text = format!("Linearizability: no valid order for the history of {object}:");
     let history = until_broken(history);

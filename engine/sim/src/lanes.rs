@@ -17,10 +17,10 @@ use crate::{NANOS_PER_MS, Nanos};
 
 const DIAL_WAIT: Nanos = 1000 * NANOS_PER_MS;
 const SILENCE_MAX: Nanos = 4000 * NANOS_PER_MS;
-/// Less than on a real socket, so that it is reached.
+/// The send buffer. It is smaller than a real one, so that runs exercise backpressure.
 const UNSENT_BYTES_MAX: usize = 64 << 10;
 
-/// The network at a moment of true time.
+/// Access to the network at the global virtual time `now`.
 pub(crate) struct Wire<'a> {
     pub(crate) now: Nanos,
     pub(crate) network: &'a mut Network,
@@ -64,7 +64,7 @@ struct Lane {
     grace: Nanos,
 }
 
-/// The lanes of one node. Times are of the node's own clock.
+/// The peer connections of one shard. Times are on the clock of its node.
 pub(crate) struct Lanes {
     own: Hello,
     peers: Peers,
@@ -75,9 +75,9 @@ pub(crate) struct Lanes {
     replaced: Vec<PeerShard>,
     /// The nodes whose hello has arrived.
     met: Vec<NodeId>,
-    /// A planted fault: only the first hello of a node sets its shard count.
+    /// For a planted bug: only the first hello of a node sets its shard count.
     keeps_counts: bool,
-    /// A planted fault: who is down stays down.
+    /// For a planted bug: a closed connection is never dialed again.
     pub(crate) never_again: bool,
 }
 
@@ -238,7 +238,7 @@ impl Lanes {
         }
     }
 
-    /// Puts what is said for all groups on its lane.
+    /// Queues a coalesced heartbeat or its reply, replacing an unsent one.
     pub(crate) fn push_to_node(&mut self, to: PeerShard, message: NodeMessage) {
         let Some(lane) = self.lane_up(to) else { return };
         match message {
@@ -250,7 +250,7 @@ impl Lanes {
         }
     }
 
-    /// What a node said for all groups, behind its messages.
+    /// Returns the next coalesced heartbeat or reply. Call it after taking the Raft messages.
     pub(crate) fn next_node_message(&mut self, from: PeerShard) -> Option<NodeMessage> {
         let lane = self.lanes.iter_mut().find(|l| l.peer == from)?;
         let message = lane.inbox.take_node_message()?;
@@ -269,14 +269,14 @@ impl Lanes {
         })
     }
 
-    /// Puts a snapshot or a control message on the lanes that `is_for` selects.
+    /// Queues a snapshot chunk or a control message on the connections that `is_for` selects.
     pub(crate) fn push_bulk(&mut self, is_for: impl Fn(PeerShard) -> bool, bulk: &Bulk) {
         for lane in self.lanes.iter_mut().filter(|lane| lane.is_up() && is_for(lane.peer)) {
             bulk.seal_into(&mut lane.bulk);
         }
     }
 
-    /// The next snapshot that came in on a lane.
+    /// Returns the next snapshot chunk or control message received from a peer.
     pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
         self.lanes.iter_mut().find(|l| l.peer == from)?.inbox.take_bulk()
     }
@@ -284,7 +284,7 @@ impl Lanes {
     pub(crate) fn flush(&mut self, now: Nanos, wire: &mut Wire<'_>) {
         for lane in &mut self.lanes {
             let State::Up { conn, side } = lane.state else { continue };
-            // What the connection does not take waits here, as before a full socket.
+            // The send buffer is full, so the messages stay queued.
             if wire.network.unsent(conn, side) > UNSENT_BYTES_MAX {
                 continue;
             }
@@ -304,7 +304,8 @@ impl Lanes {
         }
     }
 
-    /// Dials what is due, and gives up on who does not answer. The peers whose lane went down.
+    /// Starts the dials that are due, and closes the connections that have timed out. Returns the
+    /// peers whose established connections were closed.
     pub(crate) fn advance_to(&mut self, now: Nanos, wire: &mut Wire<'_>) -> Vec<PeerShard> {
         let (own, mut down) = (self.own.node, Vec::new());
         let (never_again, shard, mut is_first_up) = (self.never_again, self.own.shard, false);
@@ -369,7 +370,7 @@ impl Lanes {
         deadlines.min()
     }
 
-    /// A dialled connection stands: say hello.
+    /// Starts the handshake of a dialed connection.
     pub(crate) fn connected(&mut self, conn: u64, now: Nanos, wire: &mut Wire<'_>) {
         let dialing =
             |l: &&mut Lane| matches!(l.state, State::Dialing { conn: c, .. } if c == conn);
@@ -384,7 +385,8 @@ impl Lanes {
         lane.state = State::Greeting { conn, session, input: BytesMut::new(), until };
     }
 
-    /// Bytes came in. The peer whose messages can be taken, and whether its lane just came up.
+    /// Processes received bytes. If the connection is established, returns its peer and whether
+    /// these bytes completed the handshake.
     pub(crate) fn received(
         &mut self,
         conn: u64,
@@ -401,7 +403,7 @@ impl Lanes {
         let mut input = BytesMut::from(bytes);
         let mut came_up = false;
         if let State::Greeting { session, input: before, .. } = &mut lane.state {
-            // A hello may come in pieces.
+            // A hello may span several packets.
             before.extend_from_slice(&input);
             input = std::mem::take(before);
             let mut out = Vec::new();
@@ -429,7 +431,7 @@ impl Lanes {
         Some((lane.peer, came_up))
     }
 
-    /// The next message that came in on a lane.
+    /// Returns the next Raft message received from a peer.
     pub(crate) fn next_message(
         &mut self,
         from: PeerShard,
@@ -440,7 +442,7 @@ impl Lanes {
         }
     }
 
-    /// A connection has ended. The peer, if its lane was up.
+    /// Handles a closed connection. Returns its peer if it was established.
     pub(crate) fn closed(&mut self, conn: u64, now: Nanos) -> Option<PeerShard> {
         self.inbound.retain(|inbound| inbound.conn != conn);
         let own = self.own.node;

@@ -9,22 +9,22 @@ use engine::{AdminOp, GroupId, Index, NodeId};
 use crate::cluster::Cluster;
 use crate::operator::Asked;
 
-/// A group that is being made.
+/// A group that is being created.
 #[derive(Clone, Debug)]
 pub(crate) struct Coming {
     voters: BTreeSet<NodeId>,
-    /// In which life each node would make it.
+    /// The generation that each node has proposed for it.
     pub(crate) lives: BTreeMap<NodeId, GroupId>,
-    /// Who has its replica.
+    /// The nodes that have created their replica.
     pub(crate) made: BTreeSet<NodeId>,
 }
 
-/// What becomes of the groups, by number.
+/// The groups that exist, are being destroyed or are being created.
 #[derive(Debug, Default)]
 pub(crate) struct Lives {
-    /// Those that clients use.
+    /// The groups that clients use, by number.
     pub(crate) living: BTreeMap<u64, GroupId>,
-    /// Those that are being destroyed, and the nodes that have not said so.
+    /// The groups being destroyed, each with the nodes that have not confirmed that yet.
     pub(crate) ending: BTreeMap<GroupId, BTreeSet<NodeId>>,
     pub(crate) coming: BTreeMap<u64, Coming>,
     pub(crate) destroyed: u64,
@@ -42,7 +42,7 @@ impl Lives {
 }
 
 impl Cluster {
-    /// Somebody wants a group to be destroyed, or one of this number to be made if there is none.
+    /// Starts to destroy the group with this number, or to create one if there is none.
     pub(crate) fn turn_over(&mut self, number: u64, voters: BTreeSet<NodeId>) {
         if self.lives.coming.contains_key(&number) {
             return;
@@ -60,7 +60,7 @@ impl Cluster {
         self.abandon(group);
     }
 
-    /// After the faults every number has its group.
+    /// Starts to create a group for each unused number. Called when the faults end.
     pub(crate) fn make_all(&mut self) {
         for number in (1..=self.plan.groups).filter(|n| !self.lives.living.contains_key(n)) {
             let voters = self.all_nodes();
@@ -69,7 +69,7 @@ impl Cluster {
         }
     }
 
-    /// Asks again for what is not done.
+    /// Sends or resends the outstanding requests to destroy and create groups.
     pub(crate) fn go_on_with_lives(&mut self) {
         for (group, nodes) in self.lives.ending.clone() {
             for node in nodes {
@@ -88,7 +88,7 @@ impl Cluster {
 
     fn go_on_making(&mut self, number: u64, coming: &Coming) {
         let Coming { voters, lives, made } = coming;
-        // A number lives on in the tombstones of every node: each must answer.
+        // Any node may hold a tombstone of the latest generation, so all must reply.
         let silent: Vec<NodeId> =
             self.all_nodes().into_iter().filter(|node| !lives.contains_key(node)).collect();
         for node in &silent {

@@ -25,7 +25,7 @@ pub(crate) struct AppliedEntry {
     pub(crate) changes: Vec<Change>,
 }
 
-/// What the replicas of a node have applied since somebody looked.
+/// The entries that a shard's replicas have applied since the last check.
 pub(crate) type AppliedList = Rc<RefCell<Vec<AppliedEntry>>>;
 
 /// Creates empty state machines.
@@ -40,7 +40,7 @@ pub(crate) struct Machine {
     pub(crate) applied: AppliedList,
     pub(crate) clock_ms: Rc<Cell<u64>>,
     pub(crate) plant: Option<Plant>,
-    /// A planted fault: the answers to writes of sessions, by session and number, kept here alone.
+    /// For a planted bug: cached replies by session and sequence number, which snapshots omit.
     pub(crate) answers: BTreeMap<(u64, u64), Vec<u8>>,
 }
 
@@ -80,7 +80,7 @@ impl Machine {
     }
 }
 
-/// The place of a write in its session, and the write by itself, if it is to take effect once.
+/// Splits a [`Write::Once`] into its session and sequence number, and the inner write.
 fn unwrapped(data: &Bytes) -> Option<((u64, u64), Bytes)> {
     match Write::decode(data)? {
         (_, Write::Once { session, write, entry, .. }) => {
@@ -90,7 +90,7 @@ fn unwrapped(data: &Bytes) -> Option<((u64, u64), Bytes)> {
     }
 }
 
-/// The transaction, if it is one, without what it depends on.
+/// Removes the watched keys from a transaction. Other commands are unchanged.
 fn careless(data: &Bytes) -> Bytes {
     match Write::decode(data) {
         Some((stamp, Write::Transaction { steps, .. })) => {
@@ -100,7 +100,7 @@ fn careless(data: &Bytes) -> Bytes {
     }
 }
 
-/// The command without the second half of its keys.
+/// Removes the second half of the keys from an MSET. Other commands are unchanged.
 fn half(data: &Bytes) -> Bytes {
     match Write::decode(data) {
         Some((stamp, Write::SetMany { pairs, only_if_none })) => {

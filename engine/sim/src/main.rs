@@ -110,7 +110,7 @@ struct One {
     /// Shorthand for --repair --autopilot --cores --transactions --scripts.
     #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "collections"])]
     combined: bool,
-    /// Run short turns between inputs, as crowded shards do; no effect with leases.
+    /// Run short loop iterations between inputs, as busy shards do; no effect with leases.
     #[arg(long)]
     short_turns: bool,
     /// Also stall single shards, and end time slices after a few entries or reads.
@@ -214,7 +214,7 @@ struct Many {
     /// Shorthand for --repair --autopilot --cores --transactions --scripts.
     #[arg(long, conflicts_with_all = ["messaging", "collections"])]
     combined: bool,
-    /// Run short turns between inputs, as crowded shards do; no effect with leases.
+    /// Run short loop iterations between inputs, as busy shards do; no effect with leases.
     #[arg(long)]
     short_turns: bool,
     /// Also stall single shards, and end time slices after a few entries or reads.

@@ -16,9 +16,9 @@ use crate::queue::Event;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// How long the clients go on after that.
+/// How long the clients continue after the recovery time.
 const SERVE_MS: u64 = 2000;
-/// How long the replicas may take after the last client to become equal.
+/// How long the replicas may take to converge after the clients stop.
 pub(crate) const SETTLE_MS: u64 = 5000;
 
 impl Node {
@@ -49,7 +49,7 @@ impl Node {
 }
 
 impl Cluster {
-    /// The next fault, and when the one after it comes.
+    /// Injects a random fault, and schedules the next one.
     pub(crate) fn go_wrong(&mut self) {
         if self.healed.is_some() {
             return;
@@ -62,7 +62,7 @@ impl Cluster {
         self.burst_around(self.now + pause);
     }
 
-    /// Counts, traces and inflicts a fault.
+    /// Counts, traces and applies a fault.
     pub(crate) fn inject(&mut self, fault: Fault, node: usize) {
         *self.faults.entry(fault).or_default() += 1;
         self.trace.note(self.now, &[5, fault as u64, node as u64], || {
@@ -71,7 +71,7 @@ impl Cluster {
         self.inflict(fault, node);
     }
 
-    /// Leaders are hit more often than their number would have it.
+    /// Chooses the node for a fault, with a bias towards leaders.
     fn victim(&mut self) -> usize {
         let number = 1 + self.rng.below(self.plan.groups);
         let group = self.lives.living.get(&number);
@@ -86,17 +86,17 @@ impl Cluster {
         }
     }
 
-    /// A shard of a node.
+    /// Returns the place of a random shard of a node.
     pub(crate) fn any_place(&mut self, node: usize) -> usize {
         node + self.plan.nodes * self.rng.place(self.plan.shards_of(node))
     }
 
-    /// Lets something happen to all shards of a node.
+    /// Calls `act` on each shard of a node.
     fn each_shard(&mut self, node: usize, act: impl Fn(&mut Node)) {
         self.plan.places(node).for_each(|place| act(&mut self.nodes[place]));
     }
 
-    /// Lets a fault befall a node, and in some cases another one with it.
+    /// Applies a fault to a node. Some faults also involve a second, random node.
     fn inflict(&mut self, fault: Fault, node: usize) {
         let lasts = self.rng.between(10, 3000) * NANOS_PER_MS;
         let nodes = self.plan.nodes;
@@ -135,12 +135,12 @@ impl Cluster {
                     self.mend_later(lasts / 8, Ending::Clock { node, skew_ms });
                 }
             }
-            // These have a time of their own: see `replace_disk` and `go_beyond`.
+            // These are scheduled separately: see `replace_disk` and `go_beyond`.
             Fault::NewDisk | Fault::SetBack | Fault::Emptied => {}
         }
     }
 
-    /// A node stands still; if it is suspended its clock does so too.
+    /// Pauses a node. A suspension also stops its monotonic clock.
     fn pause_node(&mut self, fault: Fault, mut node: usize, mut lasts: Nanos) {
         let (now, plant) = (self.now, self.plant);
         let tests_reads =
@@ -153,11 +153,11 @@ impl Cluster {
             node = others.find(|node| self.leads(*node)).unwrap_or(node);
             lasts = lasts.max(2500 * NANOS_PER_MS);
             self.disturb_ways(Fault::Isolate, node, node, lasts + 500 * NANOS_PER_MS);
-            // Every other client goes on reading there.
+            // Half of the clients keep reading from that node.
             self.clients.iter_mut().step_by(2).for_each(|client| client.home = Some(node));
         }
         self.each_shard(node, |shard| {
-            // Whoever sleeps already does not fall asleep a second time.
+            // Overlapping suspensions stop the clock only once.
             if fault == Fault::Suspend && shard.sleeps_until <= now {
                 shard.suspended += lasts;
                 shard.sleeps_until = now + lasts;
@@ -173,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a node believes to lead a group.
+    /// Whether a node has a replica in the leader role, possibly of an old term.
     fn leads(&self, node: usize) -> bool {
         self.groups().into_iter().any(|group| {
             let host = self.nodes[self.plan.place_of(node, group)].host.as_ref();
@@ -182,14 +182,14 @@ impl Cluster {
         })
     }
 
-    /// A transfer or a campaign in each group where the node can.
+    /// Makes the node transfer the groups that it leads, or campaign in those that it does not.
     fn push_around(&mut self, fault: Fault, node: usize, other: usize) {
         for group in self.groups() {
             let place = self.plan.place_of(node, group);
             let Some(host) = &mut self.nodes[place].host else { return };
             let raft = host.shard.raft_mut();
             let leads = raft.replica(group).is_some_and(|r| r.role() == Role::Leader);
-            // A refusal is an answer like any other.
+            // Raft may refuse either request, which is not an error here.
             if fault == Fault::Transfer && leads && other != node {
                 let _ = raft.transfer_leader(group, NodeId(other as u64 + 1));
             } else if fault == Fault::Campaign && !leads {
@@ -199,7 +199,7 @@ impl Cluster {
         }
     }
 
-    /// What goes wrong now ends after a while.
+    /// Schedules the end of a temporary fault.
     fn mend_later(&mut self, lasts: Nanos, ending: Ending) {
         self.queue.push(self.now + lasts, Event::Mend(ending));
     }
@@ -219,7 +219,7 @@ impl Cluster {
         }
     }
 
-    /// The faults end: everything works, everybody is up.
+    /// Ends all faults, restarts crashed nodes, and schedules the final checks.
     pub(crate) fn heal(&mut self) {
         self.healed = Some(self.now);
         self.trace.note(self.now, &[7], || "everything heals".to_owned());

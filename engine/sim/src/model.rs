@@ -9,15 +9,15 @@ use bytes::Bytes;
 use crate::Nanos;
 use crate::workload::{Action, Deed, Said};
 
-/// What a key holds.
+/// The contents of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Cell {
     value: Bytes,
-    /// The group's clock beyond which it is dead: it lies between these, if it is to die.
+    /// The lower and upper bound of its expiry time on the group clock, if it has a TTL.
     dies_ms: Option<(u64, u64)>,
 }
 
-/// What an object holds, key by key.
+/// The contents of each key of an object.
 pub(crate) type State = Vec<Option<Cell>>;
 
 /// One operation of one client.
@@ -26,15 +26,15 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) action: Action,
     pub(crate) started: Nanos,
-    /// When it was answered and how; nothing if that is not known.
+    /// The reply and its time, or `None` if the outcome is unknown.
     pub(crate) answer: Option<(Nanos, Said)>,
-    /// The group's clock was at least here when it took effect.
+    /// A lower bound of the group clock when it took effect.
     pub(crate) floor_ms: u64,
-    /// And at most here.
+    /// The corresponding upper bound.
     pub(crate) ceiling_ms: u64,
 }
 
-/// The state of an object that nobody has touched.
+/// Returns the initial state of an object, in which all keys are absent.
 pub(crate) fn untouched(history: &[Operation]) -> State {
     vec![None; history.first().map_or(1, |operation| operation.action.keys)]
 }
@@ -57,7 +57,7 @@ impl linearizability::Operation for Operation {
                 next.push(state);
             }
         };
-        // Objects with keys that die have one key.
+        // Only objects with a single key get a TTL.
         match state[0].as_ref().and_then(|cell| cell.dies_ms) {
             None => consider(state.clone()),
             Some((earliest, latest)) => {
@@ -105,7 +105,7 @@ impl Operation {
         Some((after(self.floor_ms), after(self.ceiling_ms)))
     }
 
-    /// Does it to one copy, all of whose keys are alive; what that says.
+    /// Applies the operation to a state in which no key is expired, and returns the reply.
     fn apply(&self, state: &mut State) -> Said {
         let cell = &mut state[self.action.key];
         match &self.action.deed {

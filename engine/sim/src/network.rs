@@ -13,28 +13,28 @@ use crate::queue::{Event, Queue};
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// What a packet that had to be sent again waits for.
+/// The delay of a lost packet until its retransmission.
 const RESEND: Nanos = 200 * NANOS_PER_MS;
 
-/// How far ahead of time bytes are put on a way.
+/// Packets are scheduled at most this long before their link becomes free.
 const AHEAD: Nanos = NANOS_PER_MS / 2;
-/// What goes in one piece at most.
+/// The maximum size of a packet.
 const PIECE_BYTES_MAX: usize = 16 << 10;
 
-/// How often the kernel of a dialer asks whether the other end exists, and how often in vain.
+/// The dialer's TCP keepalive: its interval, and the unanswered probes that close a connection.
 const PROBE: Nanos = DIALED_KEEPALIVE.as_nanos() as Nanos;
 const UNANSWERED_MAX: u128 = DIALED_SILENCE_MAX.as_nanos() / DIALED_KEEPALIVE.as_nanos();
 
 /// One end of a connection: 0 dialled, 1 accepted.
 pub(crate) type Side = usize;
 
-/// How the way from one node to another is at the moment.
+/// The current properties of the link from one node to another.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link {
     pub(crate) cut: bool,
     pub(crate) delay: Nanos,
     pub(crate) jitter: Nanos,
-    /// Packets in a thousand that have to be sent again.
+    /// Lost packets per thousand.
     pub(crate) loss: u64,
     /// Bytes per millisecond.
     pub(crate) bandwidth: u64,
@@ -49,12 +49,12 @@ impl Default for Link {
 
 #[derive(Debug, Default)]
 struct Way {
-    /// What has not left yet: the way is cut, or busy.
+    /// The bytes that are unsent because the link is cut or busy.
     waiting: BytesMut,
-    /// Whether it is due to go on.
+    /// Whether an [`Event::Carry`] is scheduled.
     queues: bool,
     last_arrival: Nanos,
-    /// The pieces that were sent, and those that had to be sent again.
+    /// The number of packets sent, of which `lost` were retransmitted.
     sent: u32,
     lost: u32,
 }
@@ -68,18 +68,18 @@ pub(crate) struct Conn {
     /// The node that relays it.
     pub(crate) via: Option<usize>,
     ways: [Way; 2],
-    /// Probes of the dialer that nobody answered.
+    /// Consecutive keepalive probes without a reply.
     unanswered: u128,
 }
 
-/// All connections and the ways below them.
+/// All connections, and the links that carry them.
 #[derive(Debug)]
 pub(crate) struct Network {
     nodes: usize,
     /// The shard count of each node.
     shards: Vec<usize>,
     links: Vec<Link>,
-    /// When each way has carried what was put on it.
+    /// When each link finishes transmitting its scheduled packets.
     free_at: Vec<Nanos>,
     pub(crate) conns: BTreeMap<u64, Conn>,
     next: u64,
@@ -113,7 +113,7 @@ impl Network {
         &mut self.links[way]
     }
 
-    /// The number of the way between the nodes at two places: their shards share it.
+    /// Returns the index of the link between two places. The shards of a node share its links.
     fn way(&self, from: usize, to: usize) -> usize {
         from % self.nodes * self.nodes + to % self.nodes
     }
@@ -131,7 +131,7 @@ impl Network {
         self.conns.get(&conn).map(|c| Segments::new(c.ways[side].sent, c.ways[side].lost))
     }
 
-    /// The link that carries what one side sends. That of a relayed connection combines two.
+    /// Returns the link on which one side sends. For a relayed connection, it combines both hops.
     fn path(&self, conn: u64, side: Side) -> Link {
         let Conn { nodes, via, .. } = self.conns[&conn];
         let (from, to) = (nodes[side], nodes[1 - side]);
@@ -146,7 +146,7 @@ impl Network {
         }
     }
 
-    /// The first of two places dials the second.
+    /// Opens a connection from the first place to the second, and returns its ID.
     pub(crate) fn dial(
         &mut self,
         now: Nanos,
@@ -165,7 +165,7 @@ impl Network {
         conn
     }
 
-    /// The other side has taken the connection.
+    /// Completes the TCP handshake, and starts the dialer's keepalive.
     pub(crate) fn accepted(&mut self, now: Nanos, conn: u64, queue: &mut Queue) {
         if !self.conns.contains_key(&conn) {
             return;
@@ -179,8 +179,8 @@ impl Network {
         queue.push(back + PROBE, Event::Probe { conn });
     }
 
-    /// Asks whether the other end of a connection exists. A machine that runs says so; `runs` is
-    /// whether that one does. If it came back meanwhile it knows nothing of the connection.
+    /// Sends a keepalive probe. `runs` tells whether the accepting node is up. A node that has
+    /// restarted no longer knows the connection, and resets it.
     pub(crate) fn probe(&mut self, now: Nanos, conn: u64, runs: bool, queue: &mut Queue) {
         if !self.is_open(conn, 0) {
             return;
@@ -200,7 +200,7 @@ impl Network {
         link.delay + self.rng.below(link.jitter + 1)
     }
 
-    /// Sends bytes from one side; they arrive in pieces, no faster than the way carries them.
+    /// Sends bytes from one side. They arrive in packets, at the bandwidth of the link.
     pub(crate) fn send(
         &mut self,
         now: Nanos,
@@ -215,12 +215,12 @@ impl Network {
         self.carry(now, conn, side, queue);
     }
 
-    /// How many bytes of one side have not left yet.
+    /// Returns the number of bytes in the send buffer of one side.
     pub(crate) fn unsent(&self, conn: u64, side: Side) -> usize {
         self.conns.get(&conn).map_or(0, |c| c.ways[side].waiting.len())
     }
 
-    /// Puts on the way what it can carry now.
+    /// Transmits buffered bytes until none are left or the link is busy.
     pub(crate) fn carry(&mut self, now: Nanos, conn: u64, side: Side, queue: &mut Queue) {
         let Some(nodes) = self.conns.get(&conn).filter(|c| c.open[side]).map(|c| c.nodes) else {
             return;
@@ -260,7 +260,7 @@ impl Network {
         }
     }
 
-    /// The way has become free, or works again, for the bytes that queue before it.
+    /// Resumes transmission after the link has become free or has healed.
     pub(crate) fn resume(&mut self, now: Nanos, conn: u64, side: Side, queue: &mut Queue) {
         if let Some(c) = self.conns.get_mut(&conn) {
             c.ways[side].queues = false;
@@ -268,7 +268,7 @@ impl Network {
         }
     }
 
-    /// A way works again, as well as ever: what was held back is sent again.
+    /// Heals a link, and schedules the transmission of the bytes that it held back.
     pub(crate) fn mend(&mut self, now: Nanos, from: usize, to: usize, queue: &mut Queue) {
         *self.link(from, to) = Link::default();
         let number = self.way(from, to);
@@ -286,7 +286,7 @@ impl Network {
         }
     }
 
-    /// One side ends the connection; the other hears of it, unless it cannot.
+    /// Closes one side. The other side is notified, unless `silent` is set or the link is cut.
     pub(crate) fn close(
         &mut self,
         now: Nanos,
@@ -305,7 +305,7 @@ impl Network {
         }
     }
 
-    /// The connection breaks in the middle, for both sides at times of their own.
+    /// Resets a connection. Each side notices after its own delay.
     pub(crate) fn reset(&mut self, now: Nanos, conn: u64, queue: &mut Queue) {
         if !self.conns.contains_key(&conn) {
             return;
@@ -317,7 +317,7 @@ impl Network {
         }
     }
 
-    /// Whether this side still listens.
+    /// Whether this side of the connection is open.
     pub(crate) fn is_open(&self, conn: u64, side: Side) -> bool {
         self.conns.get(&conn).is_some_and(|c| c.open[side])
     }

@@ -17,25 +17,25 @@ use crate::queue::Event;
 use crate::snapshots::Shelf;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// How long nobody speaks to those who lag.
+/// How long the lagging nodes are partitioned away before the disk fails.
 const LAGS_MS: u64 = 1500;
-/// How long it takes to replace a disk: longer than a leader without a quorum, or a candidate that
-/// counts on a vote of before, holds out.
+/// How long the replacement takes. By then a leader without a quorum has stepped down, and a
+/// candidate with a vote from the old disk has timed out.
 const REPLACED_MS: u64 = 2500;
-/// How long those who lag and the node with the new disk are alone with each other then.
+/// How long the lagging nodes and the restarted node then stay partitioned from the rest.
 const ALONE_MS: u64 = 3000;
 
 /// A node whose disk was replaced.
 pub(crate) struct NewDisk {
     node: usize,
-    /// When it starts again.
+    /// When it restarts.
     at: Nanos,
-    /// What the old one held, by the place of the shard.
+    /// The contents of the old disk, by the place of each shard.
     lost: BTreeMap<usize, (Option<Rc<NodeLog>>, Shelf)>,
 }
 
 impl NewDisk {
-    /// Whether a shard has lost this entry with its disk. That is no fault of anybody.
+    /// Whether this entry was on the shard's old disk. It then still counts towards the quorum.
     pub(crate) fn has_lost(&self, place: usize, group: GroupId, id: LogId) -> bool {
         self.lost.get(&place).is_some_and(|(log, shelf)| {
             log.as_ref().is_some_and(|log| log.term(group, id.index) == Some(id.term))
@@ -45,14 +45,14 @@ impl NewDisk {
 }
 
 impl Cluster {
-    /// Plans the loss of a disk, in some worlds.
+    /// Schedules the scenario, if the plan includes it.
     pub(crate) fn plan_new_disk(&mut self) {
         if self.plan.new_disk {
             self.queue.push(self.rng.between(1000, 1500) * NANOS_PER_MS, Event::Lag);
         }
     }
 
-    /// Some nodes lag from now on.
+    /// Partitions some nodes away so that they lag, and schedules the disk failure.
     pub(crate) fn fall_behind(&mut self) {
         let (node, nodes) = (self.rng.place(self.plan.nodes), self.plan.nodes);
         self.keep_apart(node, false, LAGS_MS);
@@ -63,8 +63,8 @@ impl Cluster {
         self.queue.push(at, Event::NewDisk { node });
     }
 
-    /// Cuts the nodes that lag off from the others. They are the half behind this node in the order
-    /// of nodes; that one is on their side or not.
+    /// Partitions the lagging nodes from the rest. They are the `nodes / 2` nodes that follow
+    /// `node` in cyclic order. `with_them` puts `node` on their side.
     pub(crate) fn keep_apart(&mut self, node: usize, with_them: bool, lasts_ms: u64) {
         let nodes = self.plan.nodes;
         let lags = |far: usize| far <= nodes / 2 && (far > 0 || with_them);
@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// The disk of a node fails.
+    /// Crashes a node, empties its disk, and schedules its restart.
     pub(crate) fn replace_disk(&mut self, node: usize) {
         *self.faults.entry(Fault::NewDisk).or_default() += 1;
         self.trace.note(self.now, &[16, node as u64], || {
@@ -102,8 +102,7 @@ impl Cluster {
         self.new_disk.as_ref().is_some_and(|new| new.node == node && self.now < new.at)
     }
 
-    /// Whether the disk of a node was replaced: until it has everything it counts as down, and
-    /// nobody else's may be damaged that would be one too many.
+    /// Whether the node's disk was replaced. It then counts towards the limit on corrupt disks.
     pub(crate) fn has_new_disk(&self, node: usize) -> bool {
         self.new_disk.as_ref().is_some_and(|new| new.node == node)
     }

@@ -29,12 +29,12 @@ use crate::{NANOS_PER_MS, Nanos};
 pub(crate) const STORE: u128 = 0xF1A2E;
 /// A tick of a node, in nanoseconds of its own clock.
 pub(crate) const TICK: Nanos = 10 * NANOS_PER_MS;
-/// How long a snapshot may be on its way.
+/// The timeout of a snapshot transfer.
 const SENDING_MAX: Nanos = 3000 * NANOS_PER_MS;
 /// The wall clock at the start of a run, in milliseconds since 1970.
 pub(crate) const WALL_START_MS: u64 = 1_700_000_000_000;
 
-/// What waits for a node's next turn.
+/// An input for a shard's next turn.
 #[derive(Debug)]
 pub(crate) enum Input {
     Done {
@@ -72,13 +72,13 @@ pub(crate) enum Input {
         group: GroupId,
         action: Action,
     },
-    /// An operator wants something done.
+    /// An admin request of the operator.
     Order {
         ticket: u64,
         group: GroupId,
         order: AdminOp,
     },
-    /// The door goes on with a client's read.
+    /// The next step of a read that found the group clock behind.
     GoOn {
         ticket: u64,
         group: GroupId,
@@ -86,40 +86,39 @@ pub(crate) enum Input {
     },
 }
 
-/// A shard of a node, alive or not. All shards of a node live and die together.
+/// One shard of a node, running or not. All shards of a node start and crash together.
 pub(crate) struct Node {
     pub(crate) node: usize,
     pub(crate) shard: usize,
     pub(crate) disk: Rc<RefCell<Disk>>,
     pub(crate) shelf: Rc<RefCell<Shelf>>,
-    /// What is durable: of a node that lives, or as recovery finds it.
+    /// The WAL. While the node is down, this is the state that recovery would find.
     pub(crate) log: Option<Rc<NodeLog>>,
     pub(crate) host: Option<Host>,
-    /// Events of earlier lives come to nothing.
+    /// Counts the starts. I/O events that carry an earlier value are ignored.
     pub(crate) life: u64,
-    /// The number of the run, as the disk has it.
+    /// The incarnation stored on the disk.
     pub(crate) incarnation: u64,
-    /// How fast its clock runs, in millionths.
+    /// The rate of its clock, in millionths of the true rate.
     pub(crate) rate: u64,
     pub(crate) wall_skew_ms: u64,
     pub(crate) paused_until: Nanos,
-    /// How long its clock has stood still at the end of this sleep, all sleeps together.
+    /// The total length of its suspensions, including all of the current one.
     pub(crate) suspended: Nanos,
-    /// The end of the sleep.
+    /// The end of the current suspension.
     pub(crate) sleeps_until: Nanos,
     pub(crate) turn_at: Option<Nanos>,
-    /// Where it will die, after passing there so many times.
+    /// A pending crash: its step, and how many times the shard passes that step first.
     pub(crate) dies: Option<(Step, u64)>,
     pub(crate) disk_slowness: u64,
     pub(crate) disk_full: bool,
     pub(crate) was_full: bool,
     pub(crate) write_fails: bool,
-    /// Its disk was damaged: until it is restored the node may refuse to start, and replicas may
-    /// stop.
+    /// Its disk is corrupt. Until that is undone, the node may refuse to start or stop replicas.
     pub(crate) suspect: bool,
 }
 
-/// What runs while a node lives.
+/// The volatile state of a running shard.
 pub(crate) struct Host {
     pub(crate) shard: BareShard<GroupStorage>,
     pub(crate) log: Rc<NodeLog>,
@@ -135,21 +134,21 @@ pub(crate) struct Host {
     /// Set if the state machines are on disk.
     pub(crate) runners: Option<Runners>,
     pub(crate) jobs: Vec<SnapshotJob>,
-    /// Snapshots on their way, as far as this node knows, and until when it believes so.
+    /// The deadline of each snapshot transfer in flight. `Nanos::MAX` marks a new transfer.
     pub(crate) sending: BTreeMap<(NodeId, GroupId), Nanos>,
     pub(crate) applied: AppliedList,
     pub(crate) clock_ms: Rc<Cell<u64>>,
     pub(crate) flying: Vec<Flying>,
     pub(crate) ordered: usize,
     pub(crate) next_segment: u64,
-    /// Files of segments that were freed, to serve again.
+    /// Freed segment files, to be recycled.
     pub(crate) freed: VecDeque<SegmentId>,
     pub(crate) beacon_at: Option<Nanos>,
     pub(crate) ticked: Nanos,
-    /// How long its clock had stood still by then.
+    /// The value of [`Node::suspended`] in the last turn.
     pub(crate) slept: Nanos,
     pub(crate) inputs: Vec<Input>,
-    /// Requests that are not answered yet.
+    /// The requests that await an outcome, and whether a planted bug has replied early.
     pub(crate) asked: BTreeMap<u64, bool>,
     /// Reads that wait for the clock of their group.
     pub(crate) advancing: BTreeMap<u64, Advance>,
@@ -158,7 +157,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Gives up on snapshots of which nothing was heard for too long: they may have been refused.
+    /// Sets the deadlines of new snapshot transfers, and fails those that have timed out.
     pub(crate) fn look_after_sending(&mut self, clock: Nanos) {
         for until in self.sending.values_mut().filter(|until| **until == Nanos::MAX) {
             *until = clock + SENDING_MAX;
@@ -166,20 +165,20 @@ impl Host {
         self.give_up_sending(|_, _, until| until <= clock);
     }
 
-    /// Tells the cores that sent these snapshots that they are lost.
+    /// Reports the transfers that `is_lost` selects to Raft as failed.
     fn give_up_sending(&mut self, is_lost: impl Fn(NodeId, GroupId, Nanos) -> bool) {
         let raft = self.shard.raft_mut();
         self.sending.retain(|(to, group), until| {
             let lost = is_lost(*to, *group, *until);
             if lost {
-                // A group that is not here any more needs no word.
+                // The replica may have been removed since.
                 let _ = raft.snapshot_status(*group, *to, SnapshotStatus::Failed);
             }
             !lost
         });
     }
 
-    /// The lane to a node is up no more.
+    /// Handles the loss of an established peer connection.
     pub(crate) fn lane_down(&mut self, peer: PeerShard) {
         self.note_connected(peer, false);
         self.shard.peer_shard_down(peer);
@@ -193,10 +192,10 @@ impl Host {
         }
     }
 
-    /// What was on its way over a lane is lost; the cores that sent snapshots are told so.
+    /// Tells Raft that the snapshots and messages in flight to a peer are lost.
     pub(crate) fn lane_lost(&mut self, peer: PeerShard) {
         self.give_up_sending(|to, group, _| peer.serves(to, group));
-        // Here groups are few: the real host looks only at those that were sent entries lately.
+        // Runs have few groups, so tell all. The real host tells those that sent entries recently.
         let groups: Vec<GroupId> = self.shard.raft().groups().filter(|g| peer.holds(*g)).collect();
         for group in groups {
             let _ = self.shard.raft_mut().unreachable(group, peer.node());
@@ -209,19 +208,19 @@ impl Node {
         NodeId(self.node as u64 + 1)
     }
 
-    /// The node goes on at once, if it stood still.
+    /// Ends a pause or suspension now.
     pub(crate) fn go_on(&mut self, now: Nanos) {
         self.suspended -= self.sleeps_until.saturating_sub(now);
         (self.paused_until, self.sleeps_until) = (0, 0);
     }
 
-    /// The node's own clock.
+    /// Converts the global time to the node's monotonic clock.
     pub(crate) fn clock(&self, now: Nanos) -> Nanos {
         let awake = now.saturating_sub(self.suspended);
         (u128::from(awake) * u128::from(self.rate) / 1_000_000) as Nanos
     }
 
-    /// When the node's own clock will show this.
+    /// Converts a time on the node's monotonic clock to the global time.
     pub(crate) fn when(&self, clock: Nanos) -> Nanos {
         let awake = (u128::from(clock) * 1_000_000).div_ceil(u128::from(self.rate)) as Nanos;
         awake + self.suspended
@@ -232,7 +231,7 @@ impl Node {
         WALL_START_MS + self.wall_skew_ms + run as Nanos / NANOS_PER_MS
     }
 
-    /// What recovery finds on the disk as it is.
+    /// Runs WAL recovery on the disk, including its corruption.
     pub(crate) fn survey(&self) -> Result<Survey, String> {
         self.survey_of(&mut self.disk.borrow_mut())
     }
@@ -242,21 +241,22 @@ impl Node {
         found.map_err(|error| self.cannot_start(&error))
     }
 
-    /// What is broken if this keeps a node with a sound disk from starting.
+    /// Formats a start-up error. It is a violation unless the node's disk is corrupt.
     pub(crate) fn cannot_start(&self, error: &dyn std::fmt::Display) -> String {
         format!("Sound Nodes Start: node {} does not: {error}", self.node + 1)
     }
 
-    /// Looks at the disk of a dead node.
+    /// Recovers the WAL of a crashed shard, so that the checks can read its durable state.
     pub(crate) fn inspect(&mut self, plan: &Plan) -> Result<(), String> {
-        // What is damaged can be restored, so it counts as what it was.
+        // Corruption is undone later, so the affected data still counts as durable.
         let survey = self.survey_of(&mut self.disk.borrow().sound())?;
         let log = RefCell::new(Log::new(setup(plan, self.shard, 0), survey));
         self.log = Some(Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), believes: false }));
         Ok(())
     }
 
-    /// Whether recovery found what there was, if it found anything: a damaged disk is no excuse.
+    /// Checks that a successful recovery found all of the state in `before`, even on a corrupt
+    /// disk.
     pub(crate) fn forgets_nothing(&self, before: Option<&NodeLog>) -> Result<(), String> {
         let (Some(before), Some(now)) = (before, self.log.as_deref()) else { return Ok(()) };
         for group in before.groups() {

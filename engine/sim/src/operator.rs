@@ -15,38 +15,38 @@ use crate::cluster::Cluster;
 use crate::plant::Plant;
 use crate::queue::Event;
 
-/// Tickets of the operator have this bit, those of clients do not.
+/// Set in the tickets of the operator.
 const TICKET: u64 = 1 << 63;
-/// How far a mistyped life is from the real one: further than any group comes.
+/// The offset of a mistyped generation from the real one. No group is recreated that often.
 const LIVES_OFF: u64 = 1 << 20;
-/// The sizes of groups that are asked for.
+/// The voter counts from which membership changes draw.
 const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
 
-/// What a request of the operator was for.
+/// The purpose of an admin request, which determines how its reply is used.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Asked {
-    /// How the replicas of the shard at this place are.
+    /// Lists the replicas of the shard at this place.
     Look(usize),
-    /// An empty replica.
+    /// Creates an empty replica that joins a group.
     Join(GroupId, NodeId),
-    /// The end of a group.
+    /// Destroys a node's replica of a group.
     End(GroupId, NodeId),
-    /// The life that a number has come to.
+    /// Asks a node for the next generation of a group number.
     Life(u64, NodeId),
-    /// The replica of a new group.
+    /// Creates a node's replica of a new group.
     Make(u64, NodeId),
-    /// Something of which the next look shows what it came to.
+    /// The reply is ignored, because the next poll shows the result.
     Step,
 }
 
-/// What an operator knows and wants.
+/// The operator's goals and its view of the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    /// What was asked for last, of each group.
+    /// The members that were last requested for each group.
     pub(crate) goals: Goals,
     conductor: Conductor,
     asked: BTreeMap<u64, Asked>,
-    /// What the shards said since the last look.
+    /// The replies to the latest poll, by place.
     heard: BTreeMap<usize, String>,
     tickets: u64,
 }
@@ -64,7 +64,8 @@ pub(crate) fn is_order(ticket: u64) -> bool {
 }
 
 impl Cluster {
-    /// Somebody wants other members in a group, whatever the last one wanted has come to.
+    /// Requests random members for a group, or destroys or creates it. Does not wait for earlier
+    /// changes to finish.
     pub(crate) fn wish(&mut self) {
         let Some(pause_ms) = self.plan.wish_ms.filter(|_| self.healed.is_none()) else { return };
         let pause = self.rng.between(1, 2 * pause_ms) * NANOS_PER_MS;
@@ -84,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Somebody gives a step with the number of a life that never was.
+    /// Sends a request for a generation that never existed, as a typing error would.
     fn mistype(&mut self, number: u64) {
         let Some(group) = self.lives.living.get(&number).copied() else { return };
         let node = NodeId(1 + self.rng.below(self.plan.nodes as u64));
@@ -99,7 +100,7 @@ impl Cluster {
         (1..=self.plan.nodes as u64).map(NodeId).collect()
     }
 
-    /// These nodes are to hold a group, and no others.
+    /// Sets the goal that exactly these nodes are the voters of a group.
     pub(crate) fn want(&mut self, group: GroupId, with: BTreeSet<NodeId>) {
         self.trace.note(self.now, &[11, group.0, with.len() as u64], || {
             format!("WISH group {group} on {with:?}")
@@ -109,7 +110,7 @@ impl Cluster {
         self.operator.conductor = Conductor::new(self.operator.goals.clone());
     }
 
-    /// Acts on what was heard, and looks again.
+    /// Submits the steps that follow from the last poll, and starts the next poll.
     pub(crate) fn operate(&mut self) {
         if self.quiet {
             return;
@@ -117,7 +118,7 @@ impl Cluster {
         let seen = self.seen();
         let operator = &mut self.operator;
         if operator.conductor.left() == 0 {
-            // All is as wanted; whether it stays so the next looks show.
+            // All goals are reached. Restart the planner, so that it notices a later deviation.
             operator.conductor = Conductor::new(operator.goals.clone());
         }
         for (group, step) in operator.conductor.round(&seen).steps {
@@ -134,7 +135,7 @@ impl Cluster {
         self.queue.push(self.now + pause, Event::Operate);
     }
 
-    /// All groups as those nodes describe them of which every shard has answered.
+    /// Takes the poll's reports, by group. A node counts only if all its shards have replied.
     fn seen(&mut self) -> BTreeMap<GroupId, Seen> {
         let heard = std::mem::take(&mut self.operator.heard);
         let nodes = 0..self.plan.nodes;
@@ -153,7 +154,7 @@ impl Cluster {
         all
     }
 
-    /// Asks for a step, as `flaredb admin` does.
+    /// Submits a step of the planner, as `flaredb admin` does.
     fn take(&mut self, group: GroupId, step: Step) {
         if let (Step::Change(_, _, steps), Some(Plant::DropTooEarly)) = (&step, self.plant) {
             for step in steps.iter().filter(|step| matches!(step, ConfStep::Remove(_))) {
@@ -195,7 +196,7 @@ impl Cluster {
         }
     }
 
-    /// A shard has answered the operator.
+    /// Handles the reply to an admin request.
     pub(crate) fn told(&mut self, ticket: u64, outcome: Outcome) {
         let Some(asked) = self.operator.asked.remove(&ticket) else { return };
         let said = outcome.ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());

@@ -47,44 +47,44 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Determinism: A rerun with other heap addresses and hash seeds has the same trace hash.",
 ];
 
-/// Something a node did that laws speak about.
+/// An action of a node that is checked against the invariants.
 #[derive(Clone, Debug)]
 pub(crate) enum Note {
     /// Entries were appended after one of term `prev`. `replace` is set if they overwrite others
     /// and end in the node's current term.
     Appended { group: GroupId, prev: Term, entries: Vec<(LogId, u64)>, replace: bool },
-    /// A vote left the node.
+    /// The node granted a vote, or requested votes for itself.
     Voted { group: GroupId, term: Term, candidate: NodeId },
-    /// The node said that its log is durable and equal up to here; this is how far it is durable.
+    /// The node acknowledged entries up to `matched`, while its log was durable up to `durable`.
     Promised { group: GroupId, matched: Index, durable: Index },
-    /// A snapshot took the place of the log and the state up to here.
+    /// A snapshot replaced the log and the state up to `last`.
     Installed { group: GroupId, last: LogId },
-    /// The log of a replica that ended is deleted.
+    /// The log of a removed replica was deleted.
     Ended { group: GroupId },
     /// The tombstone of a replica is durable.
     Buried { group: GroupId },
-    /// Something that is wrong by itself.
+    /// A violation that the host has detected itself.
     Wrong(String),
 }
 
-/// A law that was broken, and how.
+/// The result of a check. A violation has the form `Invariant Name: details`.
 pub(crate) type Broken = Result<(), String>;
 
-/// What is known of the whole cluster.
+/// The history of the whole cluster, as far as the invariants need it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Oracle {
     leaders: BTreeMap<(GroupId, Term), usize>,
     votes: BTreeMap<(usize, GroupId, Term), NodeId>,
-    /// Those of disks that are gone.
+    /// The votes that were stored on lost disks.
     forgotten: BTreeMap<(usize, GroupId, Term), NodeId>,
     entries: BTreeMap<(GroupId, Index, Term), (u64, Term)>,
     chosen: BTreeMap<(GroupId, Index), Term>,
     top: BTreeMap<GroupId, LogId>,
     digests: BTreeMap<(GroupId, Index), u64>,
     applied: BTreeMap<(GroupId, usize), Index>,
-    /// The newest entry that each replica knew as committed.
+    /// The newest entry that each replica has known to be committed.
     finals: BTreeMap<(GroupId, usize), LogId>,
-    /// The configurations under which the newest entry of each group was committed: one of these.
+    /// For each group, the configurations under which its newest entry may have been committed.
     in_force: BTreeMap<GroupId, Vec<ConfState>>,
     /// The newest configuration of each group.
     newest: BTreeMap<GroupId, ConfState>,
@@ -97,7 +97,7 @@ pub(crate) struct Oracle {
     pub(crate) checked: u64,
 }
 
-/// What a message says that laws speak about, when it leaves a node.
+/// Returns the vote or acknowledgement in an outgoing message, if it has one.
 pub(crate) fn note_of(
     own: NodeId,
     to: NodeId,
@@ -120,7 +120,7 @@ pub(crate) fn note_of(
     }
 }
 
-/// The identity and the checksum of each entry.
+/// Returns the ID and the checksum of each entry.
 pub(crate) fn digest_of(entries: &[Entry]) -> Vec<(LogId, u64)> {
     entries.iter().map(|e| (e.id, crate::hash(&e.data) << 2 | e.kind as u64)).collect()
 }
@@ -200,17 +200,18 @@ impl Oracle {
                 }
             }
             Note::Ended { group } => {
-                // Whoever comes after it begins with nothing.
+                // A later replica on this node starts with an empty state.
                 self.forget_applied(node, group);
                 Ok(())
             }
-            // See `buries`.
+            // The caller passes the tombstone to `buries`.
             Note::Buried { .. } => Ok(()),
             Note::Wrong(what) => Err(what),
         }
     }
 
-    /// A node leads.
+    /// Checks that a leader is the only one of its term, was elected by a quorum, and has the
+    /// committed entries.
     pub(crate) fn leads(
         &mut self,
         node: usize,
@@ -242,7 +243,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node knows everything up to this index as committed. True if that was news.
+    /// Checks a replica's commit index against those of the others. Returns whether it is the first
+    /// to commit that far.
     pub(crate) fn commits(
         &mut self,
         node: usize,
@@ -277,7 +279,7 @@ impl Oracle {
         Ok(commit > top.index)
     }
 
-    /// A node knows everything up to this index as committed: it still has what it knew before.
+    /// Checks that a replica whose commit index advances still has its last committed entry.
     pub(crate) fn stays(
         &mut self,
         node: usize,
@@ -300,7 +302,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node died: of what it knew as committed it knows again what its disk says.
+    /// After a crash, lowers the known commit index of each replica to the durable one.
     pub(crate) fn died(
         &mut self,
         node: usize,
@@ -314,8 +316,8 @@ impl Oracle {
         }
     }
 
-    /// A node comes back with another disk. Its votes may still elect somebody, but it does not
-    /// remember them.
+    /// Records the loss of a node's disks. Its earlier votes still count in elections, but it may
+    /// vote again in those terms.
     pub(crate) fn forgot(&mut self, node: usize) {
         self.finals.retain(|(_, n), _| *n != node);
         let votes = std::mem::take(&mut self.votes).into_iter();
@@ -339,7 +341,7 @@ impl Oracle {
         self.applied.remove(&(group, node));
     }
 
-    /// A replica applied an entry.
+    /// Checks an applied entry: its order, its data, and the digest of the resulting state.
     pub(crate) fn applies(&mut self, node: usize, entry: AppliedEntry) -> Broken {
         self.checked += 1;
         let AppliedEntry { group, id, data, digest, .. } = entry;
@@ -371,7 +373,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A node starts again: its state machines are what its snapshots hold.
+    /// Resets the applied index of each restarting replica to that of its snapshot.
     pub(crate) fn restarted(&mut self, node: usize, ours: impl Fn(GroupId) -> bool, shelf: &Shelf) {
         let ours = |((group, n), _): &(&(GroupId, usize), &mut Index)| *n == node && ours(*group);
         for ((group, _), applied) in self.applied.iter_mut().filter(ours) {

@@ -15,28 +15,28 @@ use crate::stalls::StallEvent;
 use crate::strangers::StrangerEvent;
 use crate::workload::Action;
 
-/// Something that happens.
+/// An event of the simulation.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// A node may have something to do.
+    /// A shard runs one loop iteration, called a *turn*.
     Turn { node: usize },
-    /// A connection is asked for.
+    /// A connection request reaches its target.
     Knock { conn: u64 },
-    /// A dialled connection stands.
+    /// The dialer learns that its connection was accepted.
     Connected { conn: u64 },
-    /// Bytes come in on one side of a connection.
+    /// A packet reaches one side of a connection.
     Arrive { conn: u64, to: Side, bytes: Vec<u8> },
-    /// What one side of a connection has sent can go on.
+    /// One side of a connection resumes transmitting its buffered bytes.
     Carry { conn: u64, side: Side },
-    /// The kernel of the dialer asks whether the other end of a connection still exists.
+    /// The dialer sends a TCP keepalive probe.
     Probe { conn: u64 },
-    /// One side of a connection learns that it has ended.
+    /// One side of a connection learns that it is closed.
     Closed { conn: u64, side: Side },
-    /// The disk has ended a write of a life of a node.
+    /// A WAL write or flush completes.
     DiskDone { node: usize, life: u64, op: OpId },
-    /// A new segment file is ready, if there is room.
+    /// A segment file is created, unless the disk is full.
     Segment { node: usize, life: u64 },
-    /// A node has done the first of its work on snapshots.
+    /// The oldest queued snapshot job of a shard completes.
     Work { node: usize, life: u64 },
     /// A second of the state machine faults has passed.
     MachineFaults,
@@ -44,11 +44,11 @@ pub(crate) enum Event {
     DiskTask { node: usize, life: u64, group: GroupId },
     /// A client's request reaches a node.
     Request { node: usize, client: usize, ticket: u64, group: GroupId, action: Action },
-    /// An answer reaches a client; none if its connection broke.
+    /// A reply reaches a client. `outcome` is `None` if the connection was closed.
     Reply { client: usize, ticket: u64, outcome: Option<Outcome> },
-    /// A client has waited long enough.
+    /// A client's request times out.
     GiveUp { client: usize, ticket: u64 },
-    /// A client does the next thing.
+    /// A client's think time ends, and it starts its next operation.
     Think { client: usize },
     /// A pipelining client sends its next requests. With `repeat`, it schedules the next burst.
     Burst { client: usize, repeat: bool },
@@ -58,19 +58,19 @@ pub(crate) enum Event {
     CloseChannels,
     /// An event of the resharding workload.
     Reshard(ReshardEvent),
-    /// Somebody wants other members in a group.
+    /// The operator chooses a membership change.
     Wish,
-    /// The operator looks at the nodes, and goes on.
+    /// The operator submits its next steps, and polls the nodes.
     Operate,
-    /// What the operator asks for reaches a shard.
+    /// An admin request reaches a shard.
     Order { node: usize, ticket: u64, group: GroupId, order: AdminOp },
-    /// The operator learns what a shard said.
+    /// The reply to an admin request reaches the operator.
     Told { ticket: u64, outcome: Outcome },
-    /// Something goes wrong.
+    /// A random fault is injected.
     Fault,
-    /// What the disks hold is kept, for some to be set back to.
+    /// The disks are copied for a later rollback.
     Image,
-    /// More goes wrong than Raft survives.
+    /// A majority of the disks is corrupted, rolled back or wiped.
     Beyond,
     /// Some nodes fall behind, and then another one loses its disk.
     Lag,
@@ -86,19 +86,19 @@ pub(crate) enum Event {
     LastingFault,
     /// Each node writes to each group during that fault.
     ProbeRound,
-    /// What went wrong ends.
+    /// A temporary fault ends.
     Mend(Ending),
     /// A node starts.
     Start { node: usize },
     /// The faults end.
     Heal,
-    /// The clients end.
+    /// The clients and the operator stop.
     Quiet,
-    /// Everything must have come to rest.
+    /// The final checks run.
     Judge,
 }
 
-/// The events to come.
+/// The scheduled events.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     events: BTreeMap<(Nanos, u64), Event>,

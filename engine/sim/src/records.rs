@@ -8,11 +8,11 @@ use crate::disk::NodeLog;
 use crate::node::Node;
 use crate::plant::Plant;
 
-/// How the record of a tombstone begins.
+/// The first byte of a tombstone record.
 const TOMBSTONE: u8 = 4;
 
 impl Node {
-    /// What the records say. A first start takes over what the configuration says.
+    /// Reads the catalogue. At the first start, fills it with the configured groups.
     pub(crate) fn remember(
         &self,
         log: &NodeLog,
@@ -40,8 +40,8 @@ impl Node {
         Ok(catalogue)
     }
 
-    /// Deletes what a crash has left of replicas that had ended. Everything else in the log belongs
-    /// to a replica on record.
+    /// Deletes the logs and snapshots of removed replicas that a crash has left behind. Fails if
+    /// another group has a log but no catalogue record.
     pub(crate) fn bury_leftovers(
         &self,
         log: &NodeLog,
@@ -64,8 +64,7 @@ impl Node {
     }
 }
 
-/// The members that a replica began with; first the one that the configuration names first, which
-/// campaigns first.
+/// Returns the initial voters of a replica, starting with the configured preferred leader.
 pub(crate) fn begun_with(origin: &Origin, config: &EngineConfig) -> Vec<NodeId> {
     let mut members = origin.conf.voters.clone();
     let named = config.groups.iter().find(|spec| spec.id == origin.group);
@@ -76,7 +75,7 @@ pub(crate) fn begun_with(origin: &Origin, config: &EngineConfig) -> Vec<NodeId> 
 }
 
 impl NodeLog {
-    /// The groups that have something in the log.
+    /// Returns the groups in the WAL.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.log.borrow().index().groups().map(|(group, _)| group).collect()
     }

@@ -30,7 +30,7 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Repaired: Every group that has kept a quorum ends with a leader and all its replicas.",
 ];
 
-/// What happened in the repair scenario.
+/// The statistics of the repair scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RepairCounts {
@@ -86,7 +86,7 @@ pub(crate) struct Repair {
     tainted: BTreeSet<(usize, GroupId)>,
     /// The replicas that were lost and do not run again yet.
     missing: BTreeSet<(usize, GroupId)>,
-    /// What the lost disks held, by place.
+    /// The contents of the lost disks, by place.
     lost: Vec<(usize, Option<Rc<NodeLog>>, Shelf)>,
     pub(crate) counts: RepairCounts,
 }
@@ -112,7 +112,7 @@ impl Repair {
             plan.nodes = plan.nodes.max(3);
             plan.wish_ms = plan.wish_ms.filter(|_| scenario.options.members || rng.one_in(2));
             plan.replicas = if plan.wish_ms.is_some() { 3 } else { plan.nodes };
-            // The time goes into losses, not into a large load.
+            // Allow time for several losses, and keep the load light.
             plan.faults_for = 25_000 * NANOS_PER_MS;
             plan.think_ms = 100;
         }

@@ -7,21 +7,21 @@ use flaredb::kv::{Answer, Query, Write, query};
 
 use crate::workload::{Action, Deed, Once, Said, Watched};
 
-/// How long a value of these tests may get, in bytes.
+/// The maximum length of a value.
 const VALUE_BYTES_MAX: u64 = 1 << 20;
 
 impl Action {
-    /// The name of a key; what stands in braces decides the slot.
+    /// Returns the name of a key. The object's name is its hash tag.
     fn name(&self, key: usize) -> Bytes {
         format!("{{{}}}{key}", self.object).into()
     }
 
-    /// The request, stamped with the clock of the node it came to.
+    /// Encodes the request. `stamp_ms` is the wall clock of the node that received it.
     pub(crate) fn op(&self, stamp_ms: u64) -> Op {
         let op = if self.hash { self.op_on_hash(stamp_ms) } else { self.op_on_keys(stamp_ms) };
         match (op, self.once) {
             (Op::Write(entry), Some(Once { session, write })) => {
-                // One thing after the other: the client has the answers to all before.
+                // The client is sequential, so it needs no reply to an earlier write.
                 let once = Write::Once { session, write, first: write, entry: &entry };
                 Op::Write(once.encode(stamp_ms))
             }
@@ -54,7 +54,7 @@ impl Action {
         }
     }
 
-    /// A transaction that ends with a look at all values.
+    /// Encodes a `Watch` or an `Exec` as a transaction whose last step reads all keys.
     fn transaction(&self, stamp_ms: u64, names: &[Bytes]) -> Bytes {
         let all = names.iter().map(|name| &name[..]);
         let look = Step::Read(&query::many(stamp_ms, all.clone())).encode();
@@ -114,7 +114,7 @@ fn set_many(stamp_ms: u64, names: &[Bytes], pairs: &[(usize, Bytes)], only_if_no
     entry::set_many(stamp_ms, flat(names, pairs), only_if_none)
 }
 
-/// Names and values by turns.
+/// Returns alternating names and values.
 fn flat<'a>(
     names: &'a [Bytes],
     pairs: &'a [(usize, Bytes)],
@@ -122,7 +122,7 @@ fn flat<'a>(
     pairs.iter().flat_map(|(key, value)| [&names[*key][..], &value[..]])
 }
 
-/// What the bytes of an answer say.
+/// Decodes a reply of the state machine.
 pub(crate) fn said(bytes: &[u8]) -> Said {
     match Answer::decode(bytes) {
         Some(Answer::Status(_)) => Said::Done,
@@ -132,13 +132,13 @@ pub(crate) fn said(bytes: &[u8]) -> Said {
             Said::Texts(items.iter().map(|item| item.map(Bytes::copy_from_slice)).collect())
         }
         Some(Answer::Nil | Answer::Changed) => Said::Nil,
-        // Of a transaction the last step says it all.
+        // The model compares only the last step of a transaction, which reads all keys.
         Some(Answer::Answers(items)) => items.iter().last().flatten().map_or(Said::Wrong, said),
         _ => Said::Wrong,
     }
 }
 
-/// What the answer to [`Deed::Watch`] says of the object.
+/// Decodes the values and versions in the reply to a [`Deed::Watch`].
 pub(crate) fn watched(bytes: &[u8]) -> Option<Watched> {
     let Some(Answer::Answers(items)) = Answer::decode(bytes) else { return None };
     let Said::Texts(versions) = said(items.iter().next()??) else { return None };

@@ -1,6 +1,6 @@
 //! The only source of randomness: SplitMix64 (Steele, Lea and Flood, 2014).
 
-/// A stream of numbers that follows from its seed alone.
+/// A deterministic pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
 
@@ -17,12 +17,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number from 0 to `n - 1`; zero if `n` is.
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub(crate) fn below(&mut self, n: u64) -> u64 {
         if n == 0 { 0 } else { self.next() % n }
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }
@@ -35,7 +35,7 @@ impl Rng {
         self.below(n) == 0
     }
 
-    /// True so many times in a thousand.
+    /// Returns true with a probability of `n / 1000`.
     pub(crate) fn per_mille(&mut self, n: u64) -> bool {
         self.below(1000) < n
     }

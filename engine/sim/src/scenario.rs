@@ -52,7 +52,7 @@ pub struct Scenario {
     pub collections: bool,
     /// The bug to plant in collections or blocking, if any. Implies `collections`.
     pub collection_plant: Option<crate::CollectionPlant>,
-    /// Run short turns between messages and between durable batches, as crowded shards do. Has no
+    /// Run short turns between messages and between durable batches, as busy shards do. Has no
     /// effect with leases.
     pub short_turns: bool,
     /// Also stall single shards, and end time slices after a few entries or reads.

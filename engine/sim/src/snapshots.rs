@@ -17,17 +17,17 @@ use crate::on_disk::DurableState;
 use crate::plant::Plant;
 use crate::rng::Rng;
 
-/// What goes over a lane in one frame.
+/// The maximum number of snapshot bytes in one frame.
 const PART_BYTES: usize = 50_000;
 
-/// A snapshot, as pieces of a state machine.
+/// A stored snapshot, in the chunks that the state machine produced.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     pub(crate) meta: SnapshotMeta,
     pub(crate) pieces: Vec<Vec<u8>>,
-    /// Of its pieces when they were written.
+    /// The checksum of the chunks as they were written.
     sum: u64,
-    /// What was damaged: the piece, where, and the byte that was there.
+    /// The chunk index, offset and original value of a corrupted byte.
     damage: Option<(usize, usize, u8)>,
 }
 
@@ -36,7 +36,7 @@ impl Kept {
         Self { meta, sum: crate::hash(&pieces.concat()), pieces, damage: None }
     }
 
-    /// Turns a bit over, unless one was before.
+    /// Flips one bit, unless the snapshot is already corrupt. Returns whether it did.
     fn spoil(&mut self, rng: &mut Rng) -> bool {
         let piece = rng.place(self.pieces.len());
         let (at, bit) = (rng.next() as usize, rng.below(8));
@@ -48,51 +48,51 @@ impl Kept {
         true
     }
 
-    /// Whether it can be read.
+    /// Whether its checksum matches.
     fn is_sound(&self) -> bool {
         self.damage.is_none() || crate::hash(&self.pieces.concat()) == self.sum
     }
 }
 
-/// The durable snapshots of a node, the newest of each group last.
+/// The durable snapshots of a shard, the newest of each group last.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shelf {
     kept: BTreeMap<GroupId, Vec<Kept>>,
     /// The directories of on-disk state machines.
     pub(crate) states: BTreeMap<GroupId, DurableState>,
-    /// A planted fault: if the newest cannot be read no other is tried.
+    /// For a planted bug: recovery does not fall back to an older snapshot.
     pub(crate) newest_only: bool,
 }
 
-/// The newest snapshot that each core is told of.
+/// The snapshot that the storage of each replica reports to Raft.
 pub(crate) type Newest = Rc<RefCell<BTreeMap<GroupId, SnapshotMeta>>>;
 
 impl Shelf {
-    /// The newest snapshot of a group that can be read.
+    /// Returns the newest readable snapshot of a group.
     pub(crate) fn newest(&self, group: GroupId) -> Option<&Kept> {
         let tried = if self.newest_only { 1 } else { usize::MAX };
         self.kept.get(&group)?.iter().rev().take(tried).find(|kept| kept.is_sound())
     }
 
-    /// The last index that snapshots of a group include which can be read.
+    /// Returns the last entry of the newest readable snapshot.
     pub(crate) fn last(&self, group: GroupId) -> LogId {
         self.newest(group).map(|kept| kept.meta.last).unwrap_or_default()
     }
 
-    /// The last index that snapshots of a group include, damaged or not.
+    /// Returns the last entry of the newest snapshot, even if that is corrupt.
     pub(crate) fn last_of_all(&self, group: GroupId) -> LogId {
         let newest = self.kept.get(&group).and_then(|all| all.last());
         newest.map(|kept| kept.meta.last).unwrap_or_default()
     }
 
-    /// The snapshot of a group that includes everything up to here, if it can be read.
+    /// Returns the snapshot that ends at `index`, if it is readable.
     pub(crate) fn find(&self, group: GroupId, index: Index) -> Option<&Kept> {
         let wanted = |kept: &&Kept| kept.meta.last.index == index && kept.is_sound();
         self.kept.get(&group)?.iter().find(wanted)
     }
 
-    /// Damages the newest snapshot of every group. Whether it did, and whether a group cannot start
-    /// without it: no older one reaches up to where its log begins.
+    /// Corrupts the newest snapshot of every group. Returns whether any changed, and whether a
+    /// group now cannot start because no readable snapshot reaches the start of its log.
     pub(crate) fn damage(
         &mut self,
         rng: &mut Rng,
@@ -108,7 +108,7 @@ impl Shelf {
         (damaged, damaged && !self.kept.iter().all(starts))
     }
 
-    /// Every snapshot is again as it was written.
+    /// Undoes all corruption.
     pub(crate) fn restore(&mut self) {
         for kept in self.kept.values_mut().flatten() {
             if let Some((piece, at, good)) = kept.damage.take() {
@@ -163,11 +163,11 @@ impl Shelf {
     }
 }
 
-/// What a living node works on; a death forgets it.
+/// The state of a shard's snapshot thread, which is lost in a crash.
 #[derive(Debug, Default)]
 pub(crate) struct Desk {
     pub(crate) queued: VecDeque<SnapshotJob>,
-    /// When the last of these is done.
+    /// When the last queued job completes.
     pub(crate) free_at: Nanos,
     taking: Option<(GroupId, SnapshotMeta, Vec<Vec<u8>>)>,
     coming: BTreeMap<(GroupId, NodeId, LogId), Vec<u8>>,
@@ -175,7 +175,7 @@ pub(crate) struct Desk {
 }
 
 impl Desk {
-    /// Does a job, in the order in which they were given.
+    /// Runs a job, and returns the events for the shard. Jobs must run in submission order.
     pub(crate) fn work(
         &mut self,
         job: SnapshotJob,
@@ -220,9 +220,9 @@ impl Desk {
                 shelf.reject(group, index);
                 Vec::new()
             }
-            // The shelf keeps two at any time.
+            // The store has already deleted older snapshots.
             SnapshotJob::Installed { .. } => Vec::new(),
-            // Nothing is read in parts: see `pieces_of`.
+            // `pieces_of` sends a whole snapshot at once, without read jobs.
             SnapshotJob::Read { .. } => Vec::new(),
             SnapshotJob::Forget { group } => {
                 shelf.forget(group);
@@ -237,7 +237,7 @@ impl Desk {
         if offset == 0 {
             self.coming.insert(key, Vec::new());
         }
-        // Of a file whose beginning was lost the rest is of no use.
+        // Ignore the rest of a file after a lost chunk.
         let Some(file) = self.coming.get_mut(&key).filter(|f| f.len() as u64 == offset) else {
             return Vec::new();
         };
@@ -251,7 +251,7 @@ impl Desk {
     }
 }
 
-/// A whole snapshot as the pieces that go over a lane, one behind the other.
+/// Encodes a snapshot as a file of length-prefixed chunks, and splits that into frames.
 pub(crate) fn pieces_of(group: GroupId, term: Term, kept: &Kept) -> Vec<Bulk> {
     let mut file = Vec::new();
     for piece in &kept.pieces {
@@ -267,7 +267,7 @@ pub(crate) fn pieces_of(group: GroupId, term: Term, kept: &Kept) -> Vec<Bulk> {
     parts.map(piece).collect()
 }
 
-/// The state machine's pieces in a file that came over a lane.
+/// Splits a received file into the state machine's chunks.
 fn unpack(mut file: &[u8]) -> Vec<Vec<u8>> {
     let mut pieces = Vec::new();
     while let Some((length, rest)) = file.split_first_chunk::<4>() {

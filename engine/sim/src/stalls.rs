@@ -47,7 +47,7 @@ pub enum StallPlant {
     StallTakesNoTime,
     /// The watchdog sends no busy notices.
     NoBusyNotices,
-    /// While shard 0 cannot receive notices, the other shards do not excuse their peers.
+    /// While shard 0 cannot receive busy notices, the other shards do not extend their timeouts.
     UnreadNoticesIgnored,
     /// A hung shard counts as busy for ever.
     UnboundedGrace,

@@ -46,7 +46,7 @@ impl StrangerPlant {
     pub const SEEDS: u64 = 50;
 }
 
-/// What happened in the stranger scenario.
+/// The statistics of the stranger scenario.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StrangerCounts {

@@ -12,7 +12,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Keeps the lines from one time to another.
+    /// Creates a trace that keeps the text of the events in `from..=until`.
     pub(crate) fn new(from: Nanos, until: Nanos) -> Self {
         Self { hash: 0xCBF2_9CE4_8422_2325, from, until, lines: Vec::new() }
     }
@@ -29,7 +29,8 @@ impl Trace {
         self.hash = (self.hash ^ word).wrapping_mul(0x0000_0100_0000_01B3).rotate_left(23);
     }
 
-    /// Notes an event with what makes it up; the text is made only if it is kept.
+    /// Records an event. Only `now` and `words` are hashed, so the text can change freely. `text`
+    /// is called only if the line is kept.
     pub(crate) fn note(&mut self, now: Nanos, words: &[u64], text: impl FnOnce() -> String) {
         self.mix(now);
         words.iter().for_each(|word| self.mix(*word));

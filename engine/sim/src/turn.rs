@@ -27,12 +27,12 @@ use crate::queue::Event;
 use crate::stalls::StallPlant;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// How long a lease lasts, where there are any: a third of an election timeout.
+/// The length of a leader lease: a third of an election timeout.
 const LEASE_TICKS: u64 = 26;
-/// After a turn this long, half an election timeout, a shard excuses its peers.
+/// After a turn this long, half an election timeout, a shard extends the timeouts of its peers.
 const STALL_TICKS: u64 = 40;
 
-/// What a turn left behind.
+/// The replies and observations that a turn has produced.
 #[derive(Default)]
 pub(crate) struct Effect {
     pub(crate) replies: Vec<(u64, engine::Outcome)>,
@@ -40,7 +40,7 @@ pub(crate) struct Effect {
 }
 
 impl Cluster {
-    /// One turn of a node that lives and is not paused.
+    /// Runs one turn of a shard that is not paused. Does nothing if its node is down.
     pub(crate) fn turn(&mut self, place: usize) {
         let Some(mut host) = self.nodes[place].host.take() else { return };
         let clock = self.nodes[place].clock(self.now);
@@ -101,7 +101,7 @@ impl Cluster {
         Wire { now: self.now, network: &mut self.network, queue: &mut self.queue }
     }
 
-    /// Everything that waited for the turn. True if the log has failed.
+    /// Processes the queued inputs. Returns whether the WAL has failed.
     fn take_in(
         &mut self,
         place: usize,
@@ -250,7 +250,7 @@ impl Cluster {
         }
         while let Some(bulk) = host.lanes.next_bulk(peer) {
             match bulk {
-                // Of a group without a replica here nothing is taken.
+                // Drop the chunks of a group that has no replica here.
                 Bulk::Piece(piece) if host.shard.machine(piece.group).is_none() => {}
                 Bulk::Piece(piece) => {
                     host.jobs.push(SnapshotJob::Keep { from: peer.node(), piece })
@@ -337,8 +337,8 @@ impl Cluster {
         }
     }
 
-    /// Starts the writes that may start, and orders segments ahead of need. Whether a write or a
-    /// flush was begun.
+    /// Submits WAL writes and snapshot jobs, and requests spare segments. Returns whether it
+    /// submitted a write or a flush.
     fn submit(&mut self, place: usize, clock: Nanos) -> bool {
         let node = &mut self.nodes[place];
         let (life, slowness) = (node.life, node.disk_slowness);
@@ -380,7 +380,7 @@ impl Cluster {
         }
         let (now, rng) = (self.now, &mut self.rng);
         for job in host.jobs.drain(..) {
-            // In order: work on files is done by one thread.
+            // One thread runs the snapshot jobs, so they complete in order.
             let at = host.desk.free_at.max(now) + rng.between(20, 5_000) * 1000 * slowness;
             host.desk.free_at = at;
             host.desk.queued.push_back(job);
@@ -411,9 +411,9 @@ impl Cluster {
         began
     }
 
-    /// Raft's time follows the node's clock, but after a stall only in steps.
+    /// Advances Raft's time with the node's clock, by a limited number of ticks after a stall.
     fn move_time(&self, host: &mut Host, clock: Nanos, slept: Nanos) {
-        // No lease may outlast skipped time, nor a sleep in which the clock stood still.
+        // A suspension stops the clock, so treat it as a long stall, which expires all leases.
         let woke = std::mem::replace(&mut host.slept, slept) < slept && self.plan.leases;
         let passed = if woke { u64::MAX } else { clock.saturating_sub(host.ticked) / TICK };
         let step = passed.min(ticks_per_turn(self.lease_ticks()));
@@ -431,7 +431,7 @@ impl Cluster {
         if self.plan.leases { LEASE_TICKS } else { 0 }
     }
 
-    /// When the node turns next, if nothing comes in.
+    /// Schedules the shard's next turn for its earliest deadline, or at once if it has work left.
     fn sleep(&mut self, place: usize, busy: bool) {
         let asleep = ticks_asleep(self.lease_ticks());
         let node = &mut self.nodes[place];
@@ -455,7 +455,7 @@ impl Cluster {
     }
 }
 
-/// Lets `act` work with the shard and its surroundings.
+/// Calls `act` with the shard and its simulated I/O.
 pub(crate) fn with_shard<R>(
     host: &mut Host,
     own: NodeId,

@@ -127,7 +127,7 @@ impl Cluster {
         if self.network.is_open(conn, side) {
             self.give(place, input);
         } else if self.listens(place) {
-            // A machine that came back knows nothing of this connection and says so.
+            // A restarted node does not know this connection, and resets it.
             self.network.close(self.now, conn, side, false, &mut self.queue);
         }
     }
@@ -143,7 +143,7 @@ impl Cluster {
             let mut disk = node.disk.borrow_mut();
             let of_flush = |write: &&Flying| write.stage == Stage::Flushing;
             match host.flying.iter().find(|f| f.op.id == op) {
-                // Of a write that failed nobody knows what the disk has.
+                // After a failed write, the contents of its sectors are undefined.
                 Some(write) if failed => disk.tear(write, &mut self.rng),
                 None if failed => {
                     let flushed = host.flying.iter().filter(of_flush);
@@ -178,7 +178,7 @@ impl Cluster {
         let file = old.and_then(|old| disk.remove(old));
         let recycled = file.is_some();
         let mut file = file.unwrap_or_else(|| vec![0; self.plan.segment_bytes as usize]);
-        // Of a segment that was freed everything is still there but its header.
+        // A recycled segment keeps its old contents, except for the header.
         file[..BLOCK_BYTES].fill(0);
         disk.files.insert(id, file);
         drop(disk);
@@ -187,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// Work on snapshots is done, or lost with the life it was for.
+    /// Completes the oldest snapshot job, unless the node has crashed since it was queued.
     fn work(&mut self, place: usize, life: u64) {
         let node = &mut self.nodes[place];
         let Some(host) = node.host.as_mut().filter(|_| node.life == life) else { return };
@@ -200,7 +200,7 @@ impl Cluster {
         news.into_iter().for_each(|news| self.give(place, Input::News(news)));
     }
 
-    /// A node starts, all its shards or none.
+    /// Starts all shards of a node. If one fails, the whole node stays down.
     fn start(&mut self, node: usize) {
         if self.listens(node) || self.waits_for_disk(node) {
             return;

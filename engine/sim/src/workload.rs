@@ -6,10 +6,10 @@ use engine::GroupId;
 use crate::Nanos;
 use crate::rng::Rng;
 
-/// How many keys a family has, and how many fields a hash.
+/// The number of keys in a multi-key object, and of fields in a hash.
 pub(crate) const FAMILY: usize = 3;
 
-/// What an object is for; each kind has deeds of its own.
+/// The type of an object, which determines the commands that clients send to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Register,
@@ -19,75 +19,75 @@ pub(crate) enum Kind {
     Lock,
     /// Several keys of one slot.
     Family,
-    /// One key with several fields, which are to the model what keys are.
+    /// One key with several fields. The model treats each field as a key.
     Hash,
-    /// A key that dies by itself.
+    /// A key with a TTL.
     Mortal,
 }
 
 pub(crate) const KINDS: [Kind; 7] =
     [Kind::Register, Kind::Counter, Kind::List, Kind::Lock, Kind::Family, Kind::Mortal, Kind::Hash];
 
-/// A thing done to an object.
+/// A command on an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Deed {
     Get,
     Set(Bytes),
-    /// Sets if the key is absent; answers 1 or 0.
+    /// Sets the key if it is absent. Returns 1 if it was set, otherwise 0.
     SetAbsent(Bytes),
-    /// Sets if the key is present; answers the old value.
+    /// Sets the key if it is present. Returns the old value.
     Swap(Bytes),
-    /// Removes the key; answers its value.
+    /// Deletes the key, and returns its value.
     Take,
     Append(Bytes),
     Add(i64),
-    /// Sets with a life of so many milliseconds.
+    /// Sets the key with a TTL in milliseconds.
     SetFor(Bytes, i64),
-    /// Gives the key a life of so many milliseconds; answers whether it is there.
+    /// Sets a TTL in milliseconds. Returns whether the key exists.
     Expire(i64),
-    /// Lets the key live for ever; answers whether it was to die.
+    /// Removes the TTL. Returns whether the key had one.
     Persist,
-    /// Answers all values.
+    /// Returns all values.
     GetMany,
-    /// Answers how many of the keys are there.
+    /// Returns the number of keys that exist.
     Count,
-    /// Sets these keys, at once.
+    /// Sets these keys atomically.
     SetMany(Vec<(usize, Bytes)>),
-    /// Sets these keys if none of them is there; answers 1 or 0.
+    /// Sets these keys if none of them exists. Returns 1 if they were set, otherwise 0.
     SetManyAbsent(Vec<(usize, Bytes)>),
-    /// Removes these keys; answers how many there were.
+    /// Deletes these keys, and returns the number deleted.
     Delete(Vec<usize>),
-    /// Removes a hash with all its fields; answers 1 or 0.
+    /// Deletes a whole hash. Returns whether it existed.
     DeleteAll,
-    /// Answers all values, and what a transaction needs to know that they are still there.
+    /// Returns all values and their versions, for a later `Exec`.
     Watch,
-    /// Sets keys if what was watched is still there; answers all values, or nothing if it is not.
+    /// Sets keys and returns all values, or returns nil if a watched key has changed.
     Exec(Box<Exec>),
 }
 
-/// A transaction: what it depends on, and what it does.
+/// The condition and the writes of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Exec {
     pub(crate) watched: Watched,
     pub(crate) pairs: Vec<(usize, Bytes)>,
 }
 
-/// What a client saw of an object that it watches.
+/// The state of an object when a client watched it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Watched {
     pub(crate) values: Vec<Option<Bytes>>,
-    /// What the state machine calls these values.
+    /// The state machine's version of each key.
     pub(crate) versions: Vec<Bytes>,
 }
 
-/// What makes a write take effect once, however often it is sent.
+/// The session and sequence number that make a retried write take effect once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Once {
     pub(crate) session: u64,
     pub(crate) write: u64,
 }
 
-/// A deed, the object and the key of it that it is done to.
+/// A command, with the object and the key that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Action {
     pub(crate) object: String,
@@ -105,7 +105,7 @@ impl Action {
     }
 }
 
-/// What an object answers.
+/// A decoded reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Said {
     Done,
@@ -121,7 +121,7 @@ impl Kind {
         if matches!(self, Self::Family | Self::Hash) { FAMILY } else { 1 }
     }
 
-    /// A deed of this kind with a value of its own.
+    /// Draws a command for this kind of object. `value` is unique to the operation.
     pub(crate) fn deed(self, value: Bytes, rng: &mut Rng) -> Deed {
         let roll = rng.below(10);
         match (self, roll) {
@@ -155,7 +155,7 @@ impl Kind {
     }
 }
 
-/// Some keys of a family, at least one, each once.
+/// Draws a non-empty subset of an object's keys.
 fn some(rng: &mut Rng) -> Vec<usize> {
     let which = 1 + rng.below((1 << FAMILY) - 1);
     (0..FAMILY).filter(|key| which >> key & 1 == 1).collect()
@@ -165,37 +165,37 @@ pub(crate) fn some_with(value: &Bytes, rng: &mut Rng) -> Vec<(usize, Bytes)> {
     some(rng).into_iter().map(|key| (key, value.clone())).collect()
 }
 
-/// A client under way.
+/// The state of a sequential client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Client {
-    /// The request that is waited for; zero if none.
+    /// The ticket of the request in flight, or 0.
     pub(crate) ticket: u64,
     pub(crate) current: Option<Current>,
     pub(crate) group: GroupId,
     pub(crate) tries: u32,
-    /// Where the leader of each group was last.
+    /// The last known leader of each group, by group number.
     pub(crate) hints: Vec<usize>,
-    /// It asks this node first whatever it reads, as one that does not know the leader would.
+    /// The node that gets the first attempt of every read, whether or not it leads.
     pub(crate) home: Option<usize>,
-    /// An action whose fate is unknown, to be done once more as a new one.
+    /// A write with an unknown outcome, to be repeated as a new operation.
     pub(crate) again: Option<(Action, GroupId)>,
-    /// What it watches since its last answer, and where.
+    /// The `Watch` that has just completed, with its group and result.
     pub(crate) watched: Option<(Action, GroupId, Watched)>,
-    /// The number of its session, if its writes are to take effect once.
+    /// Its session ID, if its writes must take effect once.
     pub(crate) session: Option<u64>,
-    /// How many writes it has made in it.
+    /// The latest sequence number in that session.
     pub(crate) writes: u64,
 }
 
-/// What a client is about.
+/// A client's operation in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Current {
     pub(crate) action: Action,
     pub(crate) started: Nanos,
-    /// The group's clock had come so far before, for certain.
+    /// A lower bound of the group clock when it started.
     pub(crate) floor_ms: u64,
-    /// The stamp of the request that is under way, once it has one.
+    /// The timestamp of the latest attempt that reached a node.
     pub(crate) stamp_ms: u64,
-    /// It was sent before, and nobody knows what came of that.
+    /// An earlier attempt had an unknown outcome.
     pub(crate) in_doubt: bool,
 }

@@ -50,7 +50,7 @@ pub enum Verdict {
     Undecided,
 }
 
-/// Which operations have taken effect, and the number of the state they left behind.
+/// A point of the search: the set of linearized operations, and the number of the resulting state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Place {
     done: Box<[u64]>,
@@ -69,7 +69,7 @@ impl Place {
     }
 }
 
-/// Every state seen so far under a number.
+/// Interns the states seen so far, so that a search point stores only a number.
 struct States<S> {
     numbers: HashMap<S, usize>,
     states: Vec<S>,
@@ -124,7 +124,8 @@ pub fn check_from<O: Operation>(
     (Verdict::Violation, states.states)
 }
 
-/// Where one more operation leads, the most promising last; nothing if every answer is explained.
+/// Returns the points that linearizing one more operation reaches, the most promising last. Returns
+/// `None` if every operation with a reply is already linearized.
 fn successors<O: Operation>(
     history: &[&O],
     place: &Place,
@@ -143,14 +144,15 @@ fn successors<O: Operation>(
         match operation.ended() {
             Some(ended) => {
                 let after: Vec<usize> = after.collect();
-                // It fits here and changes nothing anywhere: whatever is possible later is possible
-                // after it.
+                // A read-only operation that is valid now can be linearized at once, because that
+                // rules out no later choice.
                 if after == [place.state] && operation.changes_nothing() {
                     return Some(vec![place.with(n, place.state)]);
                 }
                 next.extend(after.iter().map(|&state| (ended, place.with(n, state))));
             }
-            // Without an effect it need not have happened; of twins the elder can stand for both.
+            // An operation with an unknown outcome matters only if it changes the state. Among
+            // identical ones, it is enough to try the earliest.
             None => {
                 let after: Vec<usize> = after.filter(|&state| state != place.state).collect();
                 let twin = forgotten.iter().any(|other| other.does_the_same(operation));

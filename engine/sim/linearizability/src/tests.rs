@@ -8,7 +8,7 @@ enum Deed {
     Set(u32),
     Add(Option<u32>),
     SetAbsent(bool),
-    /// May die of itself from now on.
+    /// Sets a value that may expire at any later time.
     Lend(u32),
 }
 

@@ -68,7 +68,8 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     sound
 }
 
-/// What a seed finds with a fault planted. One that fails anyway finds nothing.
+/// Returns the violation that a planted bug causes with this seed. A seed that also fails without
+/// the bug does not count.
 fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     let sound = scenario(plant);
     let faulty = planted(sound, Some(plant));
@@ -84,7 +85,7 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
     failure.filter(|_| sound.run(seed).report.failure.is_none())
 }
 
-/// A line about the first seed that finds the fault, within its number of seeds.
+/// Searches the seed budget for the bug. Returns a line of output, and whether it was detected.
 fn first(plant: Bug) -> (String, bool) {
     let found = (0..plant.seeds()).find_map(|seed| Some((seed, finds(plant, seed)?)));
     let line = |what| format!("{:<26} {what} (budget: {} seeds)", name(plant), plant.seeds());
@@ -94,7 +95,7 @@ fn first(plant: Bug) -> (String, bool) {
     }
 }
 
-/// A line about how many of these seeds find the fault.
+/// Counts the seeds that detect the bug. Returns a line of output, and whether any did.
 fn count(plant: Bug, seeds: &Range<u64>) -> (String, bool) {
     let found: Vec<String> =
         seeds.clone().filter_map(|seed| finds(plant, seed)).map(|f| f.law()).collect();

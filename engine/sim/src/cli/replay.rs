@@ -7,10 +7,10 @@ use sim::{NANOS_PER_MS, Nanos, Report, Scenario};
 use super::name;
 use crate::Again;
 
-/// How much of the trace is shown before a broken law.
+/// How much of the trace is printed before a violation.
 const TRACE_BEFORE: Nanos = 300 * NANOS_PER_MS;
 const TRACE_LINES: usize = 80;
-/// How much is shown before two runs differ.
+/// The trace lines that are printed before the first difference between two runs.
 const LINES_BEFORE_DIFFERENCE: usize = 20;
 
 pub(crate) fn replay(again: &Again) -> ExitCode {
@@ -28,7 +28,7 @@ pub(crate) fn replay(again: &Again) -> ExitCode {
     }
 }
 
-/// What broke, the command that shows it again, and the trace before it.
+/// Prints the violation, the command that reproduces it, and the trace that precedes it.
 pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode {
     let Some(failure) = &report.failure else { return ExitCode::SUCCESS };
     let ms = failure.at as f64 / NANOS_PER_MS as f64;
@@ -77,7 +77,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
     how
 }
 
-/// Where two runs of a seed begin to differ.
+/// Prints the first difference between the traces of two runs of a seed.
 pub(super) fn tell_difference(seed: u64, mut scenario: Scenario) -> ExitCode {
     println!("\nBROKEN by seed {seed}: Determinism: two runs of the seed differ");
     scenario.options.trace_from = 0;

@@ -14,7 +14,7 @@ use super::total::Total;
 use super::{Bug, planted};
 use crate::{Many, One, Sweep};
 
-/// How many of the seeds that failed are listed.
+/// The maximum number of failed seeds that are listed.
 const LISTED_MAX: usize = 10;
 
 pub(crate) fn one(one: &One) -> ExitCode {
@@ -62,23 +62,23 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
     all(&wanted, many.jobs, many.once)
 }
 
-/// Each seed once for every operation of the logs: a node dies right there.
+/// Runs each seed once per WAL operation, with a crash at that operation.
 pub(crate) fn deaths(sweep: &Sweep) -> ExitCode {
     let dies = |dies_at| {
         Scenario::from(Options { dies_at: Some(dies_at), ..Options::default() })
             .with_messaging(sweep.messaging)
     };
-    // The run in which nobody dies counts them.
+    // A run without a crash counts the operations.
     let at_each =
         |seed| (1..=dies(0).run(seed).report.log_operations).map(move |n| (seed, dies(n)));
     let wanted: Vec<Wanted> = sweep.seeds.clone().flat_map(at_each).collect();
     all(&wanted, sweep.jobs, true)
 }
 
-/// A run that is wanted.
+/// The seed and scenario of one run.
 type Wanted = (u64, Scenario);
 
-/// A run, and whether it gave the same once more; nothing if it was not tried.
+/// The report of a run and, if it was repeated, whether the traces were equal.
 type Ran = (ScenarioReport, Option<bool>);
 
 fn run_once_or_twice((seed, given): Wanted, once: bool) -> Ran {
@@ -145,7 +145,7 @@ fn conclude(mut failed: Vec<(Report, Scenario)>, mut unequal: Vec<Wanted>) -> Ex
     }
 }
 
-/// How many runs broke each law.
+/// Counts the failed runs by invariant.
 fn laws(failed: &[(Report, Scenario)]) -> BTreeMap<String, u64> {
     let mut laws = BTreeMap::new();
     for failure in failed.iter().filter_map(|(report, _)| report.failure.as_ref()) {
@@ -154,13 +154,13 @@ fn laws(failed: &[(Report, Scenario)]) -> BTreeMap<String, u64> {
     laws
 }
 
-/// One line that is written over on a terminal, and a line for each tenth elsewhere.
+/// Prints the progress: in place on a terminal, and otherwise after each tenth of the runs.
 fn progress(total: &Total, failed: usize, all: u64) {
     let hours = total.simulated as f64 / 3.6e12;
     let line = format!("{} of {all} runs, {hours:.2} h simulated, {failed} failed", total.runs);
     if std::io::stderr().is_terminal() {
         eprint!("\r{line} ");
-        // A progress line that cannot be shown is not missed.
+        // Progress output is best effort.
         let _ = std::io::stderr().flush();
     } else if total.runs % all.div_ceil(10) == 0 {
         eprintln!("{line}");

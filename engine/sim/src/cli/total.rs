@@ -7,13 +7,13 @@ use sim::{
     FAULTS, Fault, MessagingCounts, RepairCounts, ReshardCounts, ScenarioReport, TransactionCounts,
 };
 
-/// What runs came to, all together.
+/// The summed statistics of many runs.
 #[derive(Default)]
 pub(super) struct Total {
     pub(super) runs: u64,
-    /// The hashes of all traces, in any order.
+    /// The wrapping sum of the trace hashes, which does not depend on the order of the runs.
     traces: u64,
-    /// Of these so many were run twice, with equal traces.
+    /// The runs that were repeated with an equal trace.
     pub(super) repeated: u64,
     pub(super) simulated: u128,
     events: u64,

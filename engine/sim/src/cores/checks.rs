@@ -15,7 +15,7 @@ use crate::snapshots::Shelf;
 /// The catalogue record that every shard has.
 pub(super) const BEGUN: &[u8] = &[1];
 
-/// What a node stores of one group.
+/// The data that a node stores for one group.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Group {
     summary: Option<(HardState, Index, LogId)>,

@@ -50,7 +50,7 @@ fn wal_failure(error: impl fmt::Display) -> Failure {
     Failure::Wal(error.to_string())
 }
 
-/// What survives a crash.
+/// The files that survive a crash.
 #[derive(Clone)]
 struct Durable {
     layout: Layout,

@@ -11,7 +11,8 @@ use crate::plant::Plant;
 use crate::queue::Event;
 
 impl Cluster {
-    /// The node with this place dies, all its shards. Connections end, unless nobody is told.
+    /// Crashes the node of the shard at `place`, and schedules its restart. With `silent`, as in a
+    /// power failure, peers and clients are not told that their connections have closed.
     pub(crate) fn kill(&mut self, place: usize, silent: bool) {
         let node = place % self.plan.nodes;
         if self.nodes[node].host.is_none() {
@@ -41,7 +42,7 @@ impl Cluster {
         self.queue.push(self.now + down * NANOS_PER_MS, Event::Start { node });
     }
 
-    /// A shard dies. Writes under way may be torn.
+    /// Crashes one shard. Its writes in flight may be torn.
     fn kill_shard(&mut self, place: usize) {
         let shards = self.plan.shards_of(place);
         let shard = &mut self.nodes[place];

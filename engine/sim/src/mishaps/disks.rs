@@ -25,7 +25,7 @@ impl Cluster {
                 self.nodes[place].write_fails = true;
             }
             _ => {
-                // What is damaged is mostly read by a node that starts.
+                // Force a restart, because a running node rarely reads its disk.
                 if self.damage(fault, node) && self.rng.one_in(2) {
                     self.kill(node, true);
                 }
@@ -34,12 +34,12 @@ impl Cluster {
         }
     }
 
-    /// Whether something on the disk of a node is damaged.
+    /// Whether a disk of the node has corruption that may keep it from serving.
     pub(crate) fn is_suspect(&self, node: usize) -> bool {
         self.plan.places(node).any(|place| self.nodes[place].suspect)
     }
 
-    /// Damages the disk of a node, if the disks of enough others are sound. Whether it did.
+    /// Corrupts a node's disk, if a majority stays intact. Returns whether it did.
     fn damage(&mut self, fault: Fault, node: usize) -> bool {
         let others = (0..self.plan.nodes).filter(|other| *other != node);
         let is_bad = |other: &usize| self.is_suspect(*other) || self.has_new_disk(*other);
@@ -70,7 +70,7 @@ impl Cluster {
         damaged
     }
 
-    /// The disk of a node is restored, and the node started again.
+    /// Undoes the corruption of a node's disks, and restarts the node if it may be affected.
     pub(super) fn repair(&mut self, node: usize) {
         let suspect = self.is_suspect(node);
         for place in self.plan.places(node) {

@@ -6,19 +6,19 @@ use raft_core::{GroupId, Message, NodeId};
 use crate::Nanos;
 use crate::rng::Rng;
 
-/// A message and who sent it.
+/// A Raft message with its sender and group.
 pub(crate) type Letter = (NodeId, GroupId, Message);
 
-/// What a node has taken from its lanes and keeps from its replicas for a while.
+/// Holds back received messages before they reach the replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Shuffle {
-    /// Until when messages are mixed up.
+    /// The end of the fault.
     pub(crate) until: Nanos,
     late: Vec<Letter>,
 }
 
 impl Shuffle {
-    /// What the replicas get, now that this has come.
+    /// Takes a received message, and returns the messages to deliver now.
     pub(crate) fn pass(&mut self, now: Nanos, letter: Letter, rng: &mut Rng) -> Vec<Letter> {
         if now >= self.until {
             let mut all = vec![letter];

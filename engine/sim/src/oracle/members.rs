@@ -8,7 +8,7 @@ use raft_core::{ConfState, GroupId, NodeId, Term};
 
 use super::{Broken, Oracle};
 
-/// Whether these nodes are a quorum; of a joint configuration they must be one in either half.
+/// Whether these nodes are a quorum. A joint configuration needs a majority of both halves.
 fn decide(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
     let most = |voters: &Vec<NodeId>| {
         let inside = voters.iter().filter(|id| nodes.contains(id)).count();
@@ -18,8 +18,8 @@ fn decide(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
 }
 
 impl Oracle {
-    /// The newest entry of a group was committed under one of these configurations, the newest one
-    /// first, while these nodes had it on their disks.
+    /// Records a newly committed entry, and checks that `holders`, on which it is durable, are a
+    /// quorum of one of `confs`. The newest configuration is first.
     pub(crate) fn settles(
         &mut self,
         group: GroupId,
@@ -35,7 +35,7 @@ impl Oracle {
         self.held(group, holders)
     }
 
-    /// The nodes that have the newest committed entry on their disks are a quorum.
+    /// Checks that the nodes on which the newest committed entry is durable are a quorum.
     pub(crate) fn held(&self, group: GroupId, holders: &BTreeSet<NodeId>) -> Broken {
         let Some(confs) = self.in_force.get(&group) else { return Ok(()) };
         if confs.iter().any(|conf| decide(conf, holders)) {
@@ -48,7 +48,7 @@ impl Oracle {
         ))
     }
 
-    /// A new leader has the votes of a quorum of its configuration.
+    /// Checks that a new leader has the votes of a quorum of its configuration.
     pub(super) fn elected(
         &self,
         node: usize,
@@ -73,13 +73,13 @@ impl Oracle {
         ))
     }
 
-    /// The end of a replica is durable on a node.
+    /// Records a durable tombstone.
     pub(crate) fn buries(&mut self, node: usize, tombstone: Tombstone) {
         self.buried += 1;
         self.graves.insert((node, tombstone.group.number()), tombstone);
     }
 
-    /// A node has a replica, in this term: it is none that had ended.
+    /// Checks that no tombstone of the node covers its replica in this term.
     pub(crate) fn lives(&self, node: usize, group: GroupId, term: Term) -> Broken {
         let Some(grave) = self.graves.get(&(node, group.number())) else { return Ok(()) };
         let again = grave.group == group && (grave.gone || term <= grave.term);

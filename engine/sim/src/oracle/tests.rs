@@ -140,7 +140,7 @@ fn committed_is_final() {
     oracle.stays(2, GROUP, Index(3), |index| Some(Term(index.0 / 3 + 1))).unwrap();
     let replaced = oracle.stays(2, GROUP, Index(4), |_| Some(Term(4)));
     assert_breaks("Committed Is Final", replaced);
-    // A disk that did not say that entry 3 was committed leaves nothing to hold the node to.
+    // The commit of entry 3 was not durable, so this check forgets it in a crash.
     oracle.died(2, |_| true, |_, _| Some(id(1, 2)));
     oracle.stays(2, GROUP, Index(3), |index| Some(Term(index.0 / 3 * 3 + 1))).unwrap();
 }

@@ -17,7 +17,7 @@ pub enum RepairPlant {
     QuarantineRestartsEmpty,
     /// A peer's incarnation is remembered only in memory.
     PeerIncarnationNotStored,
-    /// A restored node that restarts again passes for current.
+    /// A rollback goes undetected if the restored node restarts again.
     IncarnationsComparedByOrder,
     /// A rebuilt replica is not listed in the node's view, so its group's slots are skipped.
     RebuildNotPublished,

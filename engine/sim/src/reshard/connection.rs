@@ -31,7 +31,7 @@ pub(crate) enum Peer {
     Collections(usize),
     Keyspace,
     Operator,
-    /// None: the protocol is the sequencer of a shard.
+    /// No client: the connection drives the sequencer of a shard.
     Sequencer,
 }
 

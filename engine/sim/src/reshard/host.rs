@@ -36,7 +36,7 @@ pub(super) fn client_addr(node: NodeId) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, node.0 as u16))
 }
 
-/// What the shards of a running node share.
+/// The state that the shards of a running node share.
 pub(crate) struct NodeContext {
     /// Identifies this run of the node.
     pub(super) process: u64,

@@ -32,7 +32,7 @@ pub(super) struct Transition {
     pub(super) detail: String,
 }
 
-/// What the checker has found since it was last asked.
+/// The checker's results since they were last taken.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) transitions: Vec<Transition>,

@@ -4,7 +4,7 @@ use sim::{
     MessagingCounts, NANOS_PER_MS, Options, Scenario, TransactionCounts, run, run_elsewhere,
 };
 
-/// Seeds of the smoke: each draws sizes and faults of its own. These take little time.
+/// Seeds with short runs. Each has its own cluster size and fault mix.
 const SEEDS: [u64; 5] = [1, 4, 5, 10, 13];
 
 #[test]

@@ -58,7 +58,7 @@ fn careless_clients_and_commands_are_found() {
 fn what_depends_on_addresses_is_found() {
     let planted = Options { plant: Some(Plant::HashOrder), ..Options::default() };
     let differs = |seed| run(seed, planted).hash != run_elsewhere(seed, planted).hash;
-    // Connections that die together are not in every seed.
+    // Not every seed has a crash that closes several connections.
     assert!([10, 5, 3].into_iter().any(differs));
 }
 

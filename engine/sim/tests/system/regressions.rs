@@ -2,9 +2,9 @@
 
 use sim::{Options, Report, Scenario, run};
 
-/// Long runs found a fault by these once: a group was left to voters who lacked its entries (108),
-/// a snapshot was promised before the log went on from it (386), and an operator's step was taken
-/// for members that had changed meanwhile (1488).
+/// A group was left with voters that lacked its entries (108). A snapshot was acknowledged before
+/// the log was reset to it (386). An operator's step ran on a membership that had changed since it
+/// was planned (1488).
 const MENDED: [u64; 3] = [108, 386, 1488];
 
 #[test]
@@ -15,9 +15,9 @@ fn what_long_runs_found_stays_mended() {
     }
 }
 
-/// Seeds of members that found a fault once: a node said again that a replica was dropped (26) or
-/// made (30), and died before the record of that was durable. 73 and 122 ended with replicas that
-/// no leader heard.
+/// With `--members`, a node acknowledged a repeated request to drop (26) or create (30) a replica,
+/// and crashed before the record was durable. 73 and 122 ended with replicas that no leader heard
+/// from.
 const FOUND: [u64; 4] = [26, 30, 73, 122];
 
 #[test]

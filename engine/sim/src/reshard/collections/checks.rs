@@ -1,4 +1,4 @@
-//! Judges the history of an object. Every element is unique, so its path can be reconstructed.
+//! Checks the history of an object. Every element is unique, so its path can be reconstructed.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use super::requests::{Kind, Object, Operation, Placed, Verb};
 use crate::oracle::Broken;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// Without faults, a client that waits this long beside an element has missed its wake-up. A poll
-/// would rescue it only after a second.
+/// Without faults, a client that stays blocked this long while an element is available has missed
+/// its wake-up. Its next poll would find the element only after a second.
 const WAKE_UP_MAX: Nanos = 500 * NANOS_PER_MS;
 /// A client may take this long to find the new owner of its slot.
 const HANDOFF_DELAY: Nanos = 1500 * NANOS_PER_MS;

@@ -13,7 +13,7 @@ use crate::reshard::Reshard;
 /// The odds against a fault at one step. Steps are far more frequent than those of a handoff.
 const FAULT_ODDS: u64 = 150;
 
-/// What the checker has found since it was last asked.
+/// The checker's results since they were last taken.
 #[derive(Default)]
 struct Findings {
     /// Each step that a group applied, and the count of crashes at it.
