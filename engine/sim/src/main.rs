@@ -60,127 +60,15 @@ enum Command {
     Invariants,
 }
 
-#[derive(Clone, Debug, Args)]
-struct One {
-    /// Random seed; the same seed reproduces the same run.
-    #[arg(long)]
-    seed: u64,
+// The flags that `run`, `replay`, `swarm` and `beyond` share.
+#[derive(Debug, Args)]
+struct ScenarioArgs {
     /// Bug to plant [default: none].
     #[arg(long, value_enum)]
     plant: Option<Bug>,
     /// Force membership changes; otherwise about half of the seeds have them.
     #[arg(long)]
     members: bool,
-    /// Lose more disks than Raft tolerates, as in `sim beyond`.
-    #[arg(long)]
-    beyond: bool,
-    /// Serve reads from leader leases.
-    #[arg(long)]
-    leases: bool,
-    /// Also run request forwarding, pipelines and mail between groups.
-    #[arg(long)]
-    messaging: bool,
-    /// Split, merge and move slots while Redis clients run.
-    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
-    reshard: bool,
-    /// With --reshard, also take consistent cuts.
-    #[arg(long, requires = "reshard")]
-    cuts: bool,
-    /// Run transactions across groups while slots move and cuts are taken.
-    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
-    transactions: bool,
-    /// With --transactions, send most requests as Lua scripts.
-    #[arg(long, requires = "transactions")]
-    scripts: bool,
-    /// Give the nodes different core counts, and change them at restarts.
-    #[arg(long, conflicts_with_all = ["beyond"])]
-    cores: bool,
-    /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
-    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
-    repair: bool,
-    /// Let nodes of another cluster take over addresses, also during a first start or an upgrade.
-    #[arg(long)]
-    strangers: bool,
-    /// Run the autopilot under Redis clients, with one node down for a long time.
-    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at"])]
-    autopilot: bool,
-    /// With --reshard, run queues with moves across slots and blocked consumers.
-    #[arg(long, requires = "reshard", conflicts_with_all = ["cuts", "transactions", "autopilot"])]
-    collections: bool,
-    /// Shorthand for --repair --autopilot --cores --transactions --scripts.
-    #[arg(long, conflicts_with_all = ["messaging", "beyond", "dies_at", "collections"])]
-    combined: bool,
-    /// Run short loop iterations between inputs, as busy shards do; no effect with leases.
-    #[arg(long)]
-    short_turns: bool,
-    /// Also stall single shards, and end time slices after a few entries or reads.
-    #[arg(long)]
-    stalls: bool,
-    /// Run health checks and relays; without another workload, inject one lasting fault.
-    #[arg(long)]
-    degraded: bool,
-    /// With --messaging, send the reads of forwarded clients to followers.
-    #[arg(long)]
-    follower_reads: bool,
-    /// Keep the state machines on disk; no effect on the resharding workload.
-    #[arg(long)]
-    on_disk: bool,
-    /// Delay, fail and roll back on-disk state machines, in place of the usual faults.
-    #[arg(long)]
-    machine_faults: bool,
-    /// With --reshard or --transactions, make log entries so small that most writes are staged.
-    #[arg(long)]
-    staging: bool,
-    /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
-    #[arg(long)]
-    dies_at: Option<u64>,
-}
-
-impl One {
-    fn scenario(&self) -> Scenario {
-        let Self { plant, members, beyond, leases, messaging, reshard, dies_at, .. } = *self;
-        let options = Options { members, beyond, leases, dies_at, ..Options::default() };
-        let mut scenario = Scenario::from(options);
-        scenario.collections = self.collections;
-        scenario.autopilot = self.autopilot;
-        scenario.scripts = self.scripts;
-        scenario.short_turns = self.short_turns;
-        scenario.strangers = self.strangers;
-        scenario.stalls = self.stalls;
-        scenario.degraded = self.degraded;
-        scenario.on_disk = self.on_disk;
-        scenario.machine_faults = self.machine_faults;
-        scenario.staging = self.staging;
-        scenario.follower_reads = self.follower_reads;
-        let scenario = scenario
-            .with_repair(self.repair)
-            .with_messaging(messaging)
-            .with_reshard(reshard)
-            .with_cores(self.cores)
-            .with_cuts(self.cuts)
-            .with_transactions(self.transactions);
-        cli::planted(if self.combined { scenario.combined() } else { scenario }, plant)
-    }
-}
-
-#[derive(Debug, Args)]
-struct Many {
-    /// Seed range FIRST..END, excluding END.
-    #[arg(long, value_parser = seeds, default_value = "0..100")]
-    seeds: Range<u64>,
-    /// Give the nodes different core counts, and change them at restarts.
-    #[arg(long)]
-    cores: bool,
-    /// Number of worker threads.
-    #[arg(long, default_value_t = 2)]
-    jobs: usize,
-    /// Skip the determinism check, which reruns each seed with different heap addresses and hash
-    /// seeds.
-    #[arg(long)]
-    once: bool,
-    /// Force membership changes; otherwise about half of the seeds have them.
-    #[arg(long)]
-    members: bool,
     /// Serve reads from leader leases.
     #[arg(long)]
     leases: bool,
@@ -199,6 +87,9 @@ struct Many {
     /// With --transactions, send most requests as Lua scripts.
     #[arg(long, requires = "transactions")]
     scripts: bool,
+    /// Give the nodes different core counts, and change them at restarts.
+    #[arg(long)]
+    cores: bool,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     #[arg(long, conflicts_with_all = ["messaging"])]
     repair: bool,
@@ -235,9 +126,75 @@ struct Many {
     /// With --reshard or --transactions, make log entries so small that most writes are staged.
     #[arg(long)]
     staging: bool,
-    /// Bug to plant [default: none].
-    #[arg(long, value_enum)]
-    plant: Option<Bug>,
+}
+
+impl ScenarioArgs {
+    fn scenario(&self) -> Scenario {
+        let Self { plant, members, leases, messaging, reshard, .. } = *self;
+        let mut scenario = Scenario::from(Options { members, leases, ..Options::default() });
+        scenario.collections = self.collections;
+        scenario.autopilot = self.autopilot;
+        scenario.scripts = self.scripts;
+        scenario.short_turns = self.short_turns;
+        scenario.strangers = self.strangers;
+        scenario.stalls = self.stalls;
+        scenario.degraded = self.degraded;
+        scenario.on_disk = self.on_disk;
+        scenario.machine_faults = self.machine_faults;
+        scenario.staging = self.staging;
+        scenario.follower_reads = self.follower_reads;
+        let scenario = scenario
+            .with_repair(self.repair)
+            .with_messaging(messaging)
+            .with_reshard(reshard)
+            .with_cores(self.cores)
+            .with_cuts(self.cuts)
+            .with_transactions(self.transactions);
+        cli::planted(if self.combined { scenario.combined() } else { scenario }, plant)
+    }
+}
+
+/// The flags whose scenarios inject faults of their own.
+const OWN_FAULTS: [&str; 5] = ["reshard", "transactions", "repair", "autopilot", "combined"];
+
+#[derive(Debug, Args)]
+struct One {
+    /// Random seed; the same seed reproduces the same run.
+    #[arg(long)]
+    seed: u64,
+    #[command(flatten)]
+    flags: ScenarioArgs,
+    /// Lose more disks than Raft tolerates, as in `sim beyond`.
+    #[arg(long, conflicts_with_all = OWN_FAULTS, conflicts_with = "cores")]
+    beyond: bool,
+    /// Inject no fault except a crash at this WAL operation, counted from 1, as in `sim deaths`.
+    #[arg(long, conflicts_with_all = OWN_FAULTS)]
+    dies_at: Option<u64>,
+}
+
+impl One {
+    fn scenario(&self) -> Scenario {
+        let mut scenario = self.flags.scenario();
+        scenario.options.beyond = self.beyond;
+        scenario.options.dies_at = self.dies_at;
+        scenario
+    }
+}
+
+#[derive(Debug, Args)]
+struct Many {
+    /// Seed range FIRST..END, excluding END.
+    #[arg(long, value_parser = seeds, default_value = "0..100")]
+    seeds: Range<u64>,
+    /// Number of worker threads.
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
+    /// Skip the determinism check, which reruns each seed with different heap addresses and hash
+    /// seeds.
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    flags: ScenarioArgs,
 }
 
 #[derive(Debug, Args)]

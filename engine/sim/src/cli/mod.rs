@@ -10,28 +10,58 @@ use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use sim::{
-    AutopilotPlant, CutPlant, DegradedPlant, DiskPlant, MessagingPlant, Plant, RepairPlant,
-    ReshardPlant, Scenario, StallPlant, TransactionPlant,
-};
+use sim::{DegradedPlant, DiskPlant, RepairPlant, ReshardPlant, Scenario, StallPlant};
 
-/// A value of `--plant`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Bug {
-    Base(Plant),
-    Cores(sim::CoresPlant),
-    Collection(sim::CollectionPlant),
-    Messaging(MessagingPlant),
-    Repair(RepairPlant),
-    Reshard(ReshardPlant),
-    Cut(CutPlant),
-    Transaction(TransactionPlant),
-    Script(sim::ScriptPlant),
-    Autopilot(AutopilotPlant),
-    Stall(StallPlant),
-    Disk(DiskPlant),
-    Degraded(DegradedPlant),
-    Stranger(sim::StrangerPlant),
+/// Defines [`Bug`] from each family of planted bugs and its field in a [`Scenario`].
+macro_rules! bug_families {
+    ($($family:ident($plant:ty) => $($field:ident).+,)*) => {
+        /// A value of `--plant`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Bug {
+            $($family($plant),)*
+        }
+
+        impl Bug {
+            fn all() -> Vec<Self> {
+                let mut all = Vec::new();
+                $(all.extend(<$plant>::value_variants().iter().copied().map(Self::$family));)*
+                all
+            }
+
+            fn name_and_help(self) -> Option<PossibleValue> {
+                match self {
+                    $(Self::$family(plant) => plant.to_possible_value(),)*
+                }
+            }
+
+            fn plant_in(self, scenario: &mut Scenario) {
+                match self {
+                    $(Self::$family(plant) => scenario.$($field).+ = Some(plant),)*
+                }
+            }
+
+            fn of_scenario(scenario: Scenario) -> Option<Self> {
+                None$(.or(scenario.$($field).+.map(Self::$family)))*
+            }
+        }
+    };
+}
+
+bug_families! {
+    Base(sim::Plant) => options.plant,
+    Cores(sim::CoresPlant) => cores_plant,
+    Repair(sim::RepairPlant) => repair_plant,
+    Messaging(sim::MessagingPlant) => messaging_plant,
+    Reshard(sim::ReshardPlant) => reshard_plant,
+    Cut(sim::CutPlant) => cut_plant,
+    Transaction(sim::TransactionPlant) => transaction_plant,
+    Script(sim::ScriptPlant) => script_plant,
+    Autopilot(sim::AutopilotPlant) => autopilot_plant,
+    Collection(sim::CollectionPlant) => collection_plant,
+    Stall(sim::StallPlant) => stall_plant,
+    Disk(sim::DiskPlant) => disk_plant,
+    Degraded(sim::DegradedPlant) => degraded_plant,
+    Stranger(sim::StrangerPlant) => stranger_plant,
 }
 
 impl Bug {
@@ -64,64 +94,19 @@ impl Bug {
             // The bugs in transactions follow the other bugs in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) | Self::Script(_) => true,
-            Self::Base(_)
-            | Self::Cores(_)
-            | Self::Messaging(_)
-            | Self::Repair(_)
-            | Self::Collection(_)
-            | Self::Cut(_)
-            | Self::Stall(_)
-            | Self::Disk(_)
-            | Self::Degraded(_)
-            | Self::Stranger(_)
-            | Self::Autopilot(_) => false,
+            _ => false,
         }
     }
 }
 
 impl ValueEnum for Bug {
     fn value_variants<'a>() -> &'a [Self] {
-        static ALL: LazyLock<Vec<Bug>> = LazyLock::new(|| {
-            let messaging = MessagingPlant::value_variants().iter().copied().map(Bug::Messaging);
-            let reshard = ReshardPlant::value_variants().iter().copied().map(Bug::Reshard);
-            let base = Plant::value_variants().iter().copied().map(Bug::Base);
-            let base =
-                base.chain(sim::CoresPlant::value_variants().iter().copied().map(Bug::Cores));
-            let base = base.chain(RepairPlant::value_variants().iter().copied().map(Bug::Repair));
-            let cuts = CutPlant::value_variants().iter().copied().map(Bug::Cut);
-            let stamps = TransactionPlant::value_variants().iter().copied().map(Bug::Transaction);
-            let stamps =
-                stamps.chain(sim::ScriptPlant::value_variants().iter().copied().map(Bug::Script));
-            let autopilot = AutopilotPlant::value_variants().iter().copied().map(Bug::Autopilot);
-            let all = base.chain(messaging).chain(reshard).chain(cuts).chain(stamps);
-            let collections = sim::CollectionPlant::value_variants().iter().copied();
-            let stalls = StallPlant::value_variants().iter().copied().map(Bug::Stall);
-            let disks = DiskPlant::value_variants().iter().copied().map(Bug::Disk);
-            let all = all.chain(autopilot).chain(collections.map(Bug::Collection));
-            let degraded = DegradedPlant::value_variants().iter().copied().map(Bug::Degraded);
-            let strangers = sim::StrangerPlant::value_variants().iter().copied().map(Bug::Stranger);
-            all.chain(stalls).chain(disks).chain(degraded).chain(strangers).collect()
-        });
+        static ALL: LazyLock<Vec<Bug>> = LazyLock::new(Bug::all);
         &ALL
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        let value = match self {
-            Self::Base(plant) => plant.to_possible_value(),
-            Self::Cores(plant) => plant.to_possible_value(),
-            Self::Collection(plant) => plant.to_possible_value(),
-            Self::Messaging(plant) => plant.to_possible_value(),
-            Self::Repair(plant) => plant.to_possible_value(),
-            Self::Autopilot(plant) => plant.to_possible_value(),
-            Self::Stall(plant) => plant.to_possible_value(),
-            Self::Disk(plant) => plant.to_possible_value(),
-            Self::Degraded(plant) => plant.to_possible_value(),
-            Self::Stranger(plant) => plant.to_possible_value(),
-            Self::Cut(plant) => plant.to_possible_value(),
-            Self::Transaction(plant) => plant.to_possible_value(),
-            Self::Script(plant) => plant.to_possible_value(),
-            Self::Reshard(plant) => plant.to_possible_value(),
-        }?;
+        let value = self.name_and_help()?;
         let flags = replay::flags(planted(plants::scenario(*self), Some(*self)));
         let with = if flags.is_empty() { "" } else { " with" };
         let description = value.get_help().map(ToString::to_string).unwrap_or_default();
@@ -137,34 +122,18 @@ pub(crate) fn list_invariants() -> ExitCode {
 }
 
 /// The name of a planted bug on the command line.
-fn name(plant: impl ValueEnum) -> String {
-    plant.to_possible_value().map(|v| v.get_name().to_owned()).unwrap_or_default()
+fn name(plant: Bug) -> String {
+    plant.name_and_help().map(|v| v.get_name().to_owned()).unwrap_or_default()
 }
 
 pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
-    match bug {
-        Some(Bug::Base(plant)) => scenario.options.plant = Some(plant),
-        Some(Bug::Cores(plant)) => scenario.cores_plant = Some(plant),
-        Some(Bug::Collection(plant)) => scenario.collection_plant = Some(plant),
-        Some(Bug::Messaging(plant)) => scenario.messaging_plant = Some(plant),
-        Some(Bug::Repair(plant)) => scenario.repair_plant = Some(plant),
-        Some(Bug::Reshard(plant)) => scenario.reshard_plant = Some(plant),
-        Some(Bug::Stall(plant)) => {
-            (scenario.stall_plant, scenario.options.leases) = (Some(plant), true);
-            scenario.messaging |= plant == StallPlant::LaggingReplicaAccepts;
-        }
-        Some(Bug::Disk(plant)) => scenario.disk_plant = Some(plant),
-        Some(Bug::Degraded(plant)) => scenario.degraded_plant = Some(plant),
-        Some(Bug::Stranger(plant)) => scenario.stranger_plant = Some(plant),
-        Some(Bug::Cut(plant)) => scenario.cut_plant = Some(plant),
-        Some(Bug::Transaction(plant)) => scenario.transaction_plant = Some(plant),
-        Some(Bug::Script(plant)) => scenario.script_plant = Some(plant),
-        Some(Bug::Autopilot(plant)) => scenario.autopilot_plant = Some(plant),
-        None => {}
-    }
+    let Some(bug) = bug else { return scenario };
+    bug.plant_in(&mut scenario);
+    scenario.options.leases |= matches!(bug, Bug::Stall(_));
+    scenario.messaging |= bug == Bug::Stall(StallPlant::LaggingReplicaAccepts);
+    scenario.staging |= bug.needs_staging();
     // Without scripts, few batches have several members.
-    scenario.staging |= bug.is_some_and(Bug::needs_staging);
     scenario.scripts |= scenario.reshard_plant == Some(ReshardPlant::BatchRepliesSwapped);
-    scenario.transactions |= bug.is_some_and(Bug::needs_transactions);
+    scenario.transactions |= bug.needs_transactions();
     scenario
 }

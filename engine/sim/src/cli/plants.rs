@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
@@ -19,7 +18,6 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
     };
     let next = AtomicUsize::new(0);
     let missed = AtomicUsize::new(0);
-    let out = Mutex::new(());
     thread::scope(|scope| {
         for _ in 0..hunt.jobs.max(1) {
             scope.spawn(|| {
@@ -29,8 +27,6 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
                         None => first(*plant),
                     };
                     missed.fetch_add(usize::from(!found), Ordering::Relaxed);
-                    // One line at a time; a thread that panicked has written none.
-                    let _one = out.lock();
                     println!("{line}");
                 }
             });

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use sim::{NANOS_PER_MS, Nanos, Report, Scenario};
 
-use super::name;
+use super::{Bug, name};
 use crate::Again;
 
 /// How much of the trace is printed before a violation.
@@ -33,14 +33,7 @@ pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode 
     let Some(failure) = &report.failure else { return ExitCode::SUCCESS };
     let ms = failure.at as f64 / NANOS_PER_MS as f64;
     println!("\nBROKEN by seed {} at {ms:.3} ms: {}", report.seed, failure.what);
-    let plant = scenario.options.plant.map(name).or(scenario.messaging_plant.map(name));
-    let plant = plant.or(scenario.reshard_plant.map(name)).or(scenario.cut_plant.map(name));
-    let plant = plant.or(scenario.autopilot_plant.map(name));
-    let plant = plant.or(scenario.collection_plant.map(name));
-    let plant = plant.or(scenario.transaction_plant.map(name)).or(scenario.repair_plant.map(name));
-    let plant = plant.or(scenario.stranger_plant.map(name));
-    let plant = plant.or(scenario.script_plant.map(name)).or(scenario.disk_plant.map(name));
-    let plant = plant.or(scenario.stall_plant.map(name)).or(scenario.cores_plant.map(name));
+    let plant = Bug::of_scenario(scenario).map(name);
     let how = plant.map(|name| format!(" --plant {name}")).unwrap_or_default() + &flags(scenario);
     let until = failure.at / NANOS_PER_MS + 1;
     println!("  sim replay --seed {}{how} --until {until}ms --verbose", report.seed);

@@ -9,9 +9,9 @@ use std::thread;
 
 use sim::{Options, Report, Scenario, ScenarioReport};
 
+use super::Bug;
 use super::replay::{tell_difference, tell_failure};
 use super::total::Total;
-use super::{Bug, planted};
 use crate::{Many, One, Sweep};
 
 /// The maximum number of failed seeds that are listed.
@@ -28,36 +28,21 @@ pub(crate) fn one(one: &One) -> ExitCode {
 }
 
 pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
-    let repairs = many.repair || many.combined || many.strangers;
-    if beyond && (repairs || matches!(many.plant, Some(Bug::Repair(_)))) {
+    let flags = &many.flags;
+    let repairs = flags.repair || flags.combined || flags.strangers;
+    if beyond && (repairs || matches!(flags.plant, Some(Bug::Repair(_)))) {
         eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
         return ExitCode::from(2);
     }
     let implies_reshard =
-        many.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
-    if beyond && (many.reshard || many.transactions || many.autopilot || implies_reshard) {
+        flags.plant.is_some_and(|bug| !matches!(bug, Bug::Base(_) | Bug::Messaging(_)));
+    if beyond && (flags.reshard || flags.transactions || flags.autopilot || implies_reshard) {
         eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
         return ExitCode::from(2);
     }
-    let Many { members, leases, .. } = *many;
-    let options = Options { beyond, members, leases, ..Options::default() };
-    let scenario =
-        Scenario::from(options).with_messaging(many.messaging).with_transactions(many.transactions);
-    let scenario = scenario.with_cores(many.cores && !beyond);
-    let mut scenario = scenario.with_repair(many.repair);
-    scenario.collections = many.collections;
-    scenario.autopilot = many.autopilot;
-    scenario.scripts = many.scripts;
-    scenario.short_turns = many.short_turns;
-    scenario.strangers = many.strangers;
-    scenario.stalls = many.stalls;
-    scenario.degraded = many.degraded;
-    scenario.on_disk = many.on_disk;
-    scenario.machine_faults = many.machine_faults;
-    scenario.staging = many.staging;
-    scenario.follower_reads = many.follower_reads;
-    let scenario = if many.combined { scenario.combined() } else { scenario };
-    let given = planted(scenario.with_reshard(many.reshard).with_cuts(many.cuts), many.plant);
+    let mut given = flags.scenario();
+    given.options.beyond = beyond;
+    given.cores &= !beyond;
     let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
     all(&wanted, many.jobs, many.once)
 }

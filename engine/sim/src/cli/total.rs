@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use sim::{
-    FAULTS, Fault, MessagingCounts, RepairCounts, ReshardCounts, ScenarioReport, TransactionCounts,
-};
+use sim::{MessagingCounts, RepairCounts, ReshardCounts, ScenarioReport, TransactionCounts};
 
 /// The summed statistics of many runs.
 #[derive(Default)]
@@ -16,20 +14,10 @@ pub(super) struct Total {
     /// The runs that were repeated with an equal trace.
     pub(super) repeated: u64,
     pub(super) simulated: u128,
-    events: u64,
-    operations: u64,
-    answered: u64,
-    elections: u64,
-    installs: u64,
-    wishes: u64,
-    configurations: u64,
-    buried: u64,
-    destroyed: u64,
-    refusals: u64,
+    /// The sums of the counters that every run has.
+    sum: sim::Report,
+    /// The runs in which a majority lost data.
     lost: u64,
-    committed: u64,
-    checked: u64,
-    undecided: u64,
     messaging: MessagingCounts,
     reshard: ReshardCounts,
     transactions: TransactionCounts,
@@ -41,12 +29,11 @@ pub(super) struct Total {
     /// For each feature, how often it took effect, and in how many runs.
     features: BTreeMap<&'static str, (u64, u64)>,
     runs_with_all_features: u64,
-    faults: BTreeMap<Fault, u64>,
 }
 
 impl Total {
     pub(super) fn add(&mut self, ran: &ScenarioReport) {
-        let report = &ran.report;
+        let (report, sum) = (&ran.report, &mut self.sum);
         self.messaging.merge(&ran.messaging);
         self.reshard.merge(&ran.reshard);
         self.transactions.merge(&ran.transactions);
@@ -66,42 +53,43 @@ impl Total {
         self.runs += 1;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
-        self.events += report.events;
-        self.operations += report.operations;
-        self.answered += report.answered;
-        self.elections += report.elections;
-        self.installs += report.installs;
-        self.wishes += report.wishes;
-        self.configurations += report.configurations;
-        self.buried += report.buried;
-        self.destroyed += report.destroyed;
-        self.refusals += report.refusals;
+        sum.events += report.events;
+        sum.operations += report.operations;
+        sum.answered += report.answered;
+        sum.elections += report.elections;
+        sum.installs += report.installs;
+        sum.wishes += report.wishes;
+        sum.configurations += report.configurations;
+        sum.buried += report.buried;
+        sum.destroyed += report.destroyed;
+        sum.refusals += report.refusals;
         self.lost += u64::from(report.lost);
-        self.committed += report.committed;
-        self.checked += report.checked;
-        self.undecided += report.undecided;
+        sum.committed += report.committed;
+        sum.checked += report.checked;
+        sum.undecided += report.undecided;
         for (fault, times) in &report.faults {
-            *self.faults.entry(*fault).or_default() += times;
+            *sum.faults.entry(*fault).or_default() += times;
         }
     }
 }
 
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sum = &self.sum;
         writeln!(f, "runs        {}", self.runs)?;
         writeln!(f, "traces      {:016x}", self.traces)?;
         if self.repeated > 0 {
             writeln!(f, "repeated    {} with equal traces", self.repeated)?;
         }
         writeln!(f, "simulated   {:.1} s", self.simulated as f64 / 1e9)?;
-        writeln!(f, "events      {}", self.events)?;
-        writeln!(f, "operations  {} started, {} completed", self.operations, self.answered)?;
-        writeln!(f, "elections   {}", self.elections)?;
-        writeln!(f, "snapshots   {} installed", self.installs)?;
-        let Self { wishes, configurations, buried, destroyed, .. } = self;
+        writeln!(f, "events      {}", sum.events)?;
+        writeln!(f, "operations  {} started, {} completed", sum.operations, sum.answered)?;
+        writeln!(f, "elections   {}", sum.elections)?;
+        writeln!(f, "snapshots   {} installed", sum.installs)?;
+        let sim::Report { wishes, configurations, buried, destroyed, .. } = sum;
         write!(f, "members     {wishes} changes requested, {configurations} configurations, ")?;
         writeln!(f, "{buried} replicas removed, {destroyed} groups destroyed")?;
-        writeln!(f, "disk damage {} starts refused or replicas stopped", self.refusals)?;
+        writeln!(f, "disk damage {} starts refused or replicas stopped", sum.refusals)?;
         if self.lost > 0 {
             writeln!(f, "data loss   {} runs may have lost acknowledged writes", self.lost)?;
         }
@@ -133,13 +121,12 @@ impl fmt::Display for Total {
         if self.runs_with_all_features > 0 {
             writeln!(f, "combined    all of these in {} runs", self.runs_with_all_features)?;
         }
-        writeln!(f, "committed   {} entries", self.committed)?;
-        writeln!(f, "invariants  {} checks", self.checked)?;
-        writeln!(f, "undecided   {} histories", self.undecided)?;
-        write!(f, "faults      {}", self.faults.values().sum::<u64>())?;
+        writeln!(f, "committed   {} entries", sum.committed)?;
+        writeln!(f, "invariants  {} checks", sum.checked)?;
+        writeln!(f, "undecided   {} histories", sum.undecided)?;
+        write!(f, "faults      {}", sum.faults.values().sum::<u64>())?;
         let mut separator = ":";
-        for fault in FAULTS.iter().filter(|fault| self.faults.contains_key(fault)) {
-            let times = self.faults.get(fault).copied().unwrap_or_default();
+        for (fault, times) in &sum.faults {
             write!(f, "{separator} {fault:?} {times}")?;
             separator = ",";
         }
