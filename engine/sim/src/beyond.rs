@@ -67,7 +67,7 @@ impl Cluster {
             nodes.insert(self.rng.place(all));
         }
         let fault = [Fault::Rot, Fault::SetBack, Fault::Emptied][self.rng.place(3)];
-        *self.faults.entry(fault).or_default() += 1;
+        *self.stats.faults.entry(fault).or_default() += 1;
         self.trace.note(self.now, &[10, fault as u64, many as u64], || {
             let nodes: Vec<usize> = nodes.iter().map(|node| node + 1).collect();
             format!("BEYOND {fault:?} at nodes {nodes:?}")
@@ -79,7 +79,7 @@ impl Cluster {
                 self.rot(node);
                 continue;
             }
-            self.oracle.forgot(node);
+            self.oracle.forgot(node, |_| true);
             for place in self.plan.places(node) {
                 self.forget_disk(place, fault == Fault::SetBack);
             }

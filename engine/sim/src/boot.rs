@@ -140,6 +140,8 @@ impl Node {
             ticked: clock,
             slept: self.suspended,
             inputs: Vec::new(),
+            output: Default::default(),
+            plant,
             asked: BTreeMap::new(),
             advancing: BTreeMap::new(),
             terms,

@@ -176,7 +176,7 @@ impl Cluster {
         let group = self.clients[client].group;
         let (mut floor_ms, mut ceiling_ms) = (floor_ms, u64::MAX);
         if answer.is_some() {
-            self.answered += 1;
+            self.stats.answered += 1;
             self.count_completed(client);
             self.served.insert(group, started);
             if let Some(faults) = &mut self.machine_faults {
@@ -216,7 +216,7 @@ impl Cluster {
         let Some((mut action, group)) = again.or_else(|| self.choose()) else {
             return self.pause(client);
         };
-        self.operations += 1;
+        self.stats.operations += 1;
         let (started, floor_ms) = (self.now, self.clocks.floor(group));
         let c = &mut self.clients[client];
         c.writes += 1;
@@ -238,7 +238,7 @@ impl Cluster {
     /// Returns the transaction that follows the client's `Watch`, if it has one pending.
     fn exec(&mut self, client: usize) -> Option<(Action, GroupId)> {
         let (action, group, watched) = self.clients[client].watched.take()?;
-        let value = format!("{:x}", self.operations).into();
+        let value = format!("{:x}", self.stats.operations).into();
         let pairs = some_with(&value, &mut self.rng);
         let deed = Deed::Exec(Box::new(Exec { watched, pairs }));
         Some((Action { deed, ..action }, group))
@@ -250,7 +250,7 @@ impl Cluster {
         let group = *self.lives.living.get(&(1 + number % self.plan.groups))?;
         let kind = self.plan.objects[number as usize];
         let epoch = self.now / OBJECT_LIFE;
-        let mut value = format!("{:x}", self.operations).into_bytes();
+        let mut value = format!("{:x}", self.stats.operations).into_bytes();
         if self.rng.one_in(20) {
             value.resize(self.plan.value_bytes_max.max(8) as usize, b'.');
         }

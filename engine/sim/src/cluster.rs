@@ -10,13 +10,15 @@ use crate::beyond::Beyond;
 use crate::clients::Clocks;
 use crate::cores::Cores;
 use crate::degraded::Degraded;
-use crate::faults::{Fault, Plan, Step};
+use crate::disk::{GroupStorage, NodeLog};
+use crate::effects::TurnOutput;
+use crate::faults::{Plan, Step};
 use crate::lives::Lives;
 use crate::machine_faults::MachineFaults;
 use crate::messaging::Messaging;
 use crate::model::Operation;
 use crate::network::Network;
-use crate::new_disk::NewDisk;
+use crate::new_disk::{LostDisk, NewDisk};
 use crate::node::{Input, Node, WALL_START_MS};
 use crate::operator::Operator;
 use crate::oracle::{Broken, Note, Oracle};
@@ -25,10 +27,10 @@ use crate::queue::{Event, Queue};
 use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
+use crate::snapshots::Shelf;
 use crate::stalls::Stalls;
 use crate::strangers::Strangers;
 use crate::trace::Trace;
-use crate::turn::Effect;
 use crate::workload::Client;
 use crate::{Failure, NANOS_PER_MS, Nanos, Report, Scenario};
 
@@ -60,23 +62,17 @@ pub(crate) struct Cluster {
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
     pub(crate) reshard: Reshard,
-    pub(crate) wishes: u64,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
-    pub(crate) faults: BTreeMap<Fault, u64>,
     pub(crate) next_ticket: u64,
-    pub(crate) operations: u64,
-    pub(crate) answered: u64,
-    pub(crate) undecided: u64,
-    /// Starts refused and replicas stopped because of a corrupt disk.
-    pub(crate) refusals: u64,
-    pub(crate) events: u64,
-    /// The WAL operation at which a node crashes, as counted by `log_operations`.
+    /// The counters of the report. [`Self::report`] fills in its other fields.
+    pub(crate) stats: Report,
+    /// The WAL operation at which a node crashes, as counted by [`Report::log_operations`].
     dies_at: Option<u64>,
-    log_operations: u64,
     /// Set if the run exceeds Raft's fault model.
     pub(crate) beyond: Option<Beyond>,
     pub(crate) new_disk: Option<NewDisk>,
+    pub(crate) lost_disks: Vec<LostDisk>,
     pub(crate) repair: Repair,
     pub(crate) strangers: Option<Strangers>,
     pub(crate) stalls: Option<Stalls>,
@@ -164,20 +160,14 @@ impl Cluster {
             operator: Operator::default(),
             messaging: Messaging::default(),
             reshard: Reshard::default(),
-            wishes: 0,
             oracle: Oracle::default(),
             trace: Trace::new(options.trace_from, options.until),
-            faults: BTreeMap::new(),
             next_ticket: 0,
-            operations: 0,
-            answered: 0,
-            undecided: 0,
-            refusals: 0,
-            events: 0,
+            stats: Report::default(),
             dies_at: options.dies_at,
-            log_operations: 0,
             beyond: options.beyond.then(Beyond::default),
             new_disk: None,
+            lost_disks: Vec::new(),
             repair,
             strangers,
             stalls,
@@ -226,8 +216,8 @@ impl Cluster {
                 return;
             }
             self.now = at;
-            self.events += 1;
-            if self.events > EVENTS_MAX {
+            self.stats.events += 1;
+            if self.stats.events > EVENTS_MAX {
                 return self.fail(format!("Progress: the run exceeded {EVENTS_MAX} events"));
             }
             self.happen(event);
@@ -257,6 +247,30 @@ impl Cluster {
     /// Returns the groups that exist and are not being destroyed.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.lives.living.values().copied().collect()
+    }
+
+    /// Returns the node's replica of a group, if the node runs and has one.
+    pub(crate) fn replica_at(
+        &self,
+        node: usize,
+        group: GroupId,
+    ) -> Option<&RaftCore<GroupStorage>> {
+        self.nodes[self.plan.place_of(node, group)].host.as_ref()?.shard.raft().replica(group)
+    }
+
+    /// Returns the running nodes that have a replica of a group.
+    pub(crate) fn replicas_of(&self, group: GroupId) -> Vec<usize> {
+        (0..self.plan.nodes).filter(|node| self.replica_at(*node, group).is_some()).collect()
+    }
+
+    pub(crate) fn leads(&self, node: usize, group: GroupId) -> bool {
+        self.replica_at(node, group).is_some_and(|replica| replica.role() == Role::Leader)
+    }
+
+    /// Returns the node that leads `group` in the highest term.
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<usize> {
+        let leaders = (0..self.plan.nodes).filter(|node| self.leads(*node, group));
+        leaders.max_by_key(|node| self.replica_at(*node, group).map(RaftCore::term))
     }
 
     /// Schedules a turn of the shard, unless an earlier one is scheduled.
@@ -301,8 +315,8 @@ impl Cluster {
         if self.dies_at.is_none() || self.healed.is_some() {
             return false;
         }
-        self.log_operations += 1;
-        let dies = self.dies_at == Some(self.log_operations);
+        self.stats.log_operations += 1;
+        let dies = self.dies_at == Some(self.stats.log_operations);
         if dies {
             self.kill(place, true);
         }
@@ -310,10 +324,10 @@ impl Cluster {
     }
 
     /// Routes the replies of a turn, and checks the invariants on the shard's new state.
-    pub(crate) fn look(&mut self, place: usize, effect: Effect) {
+    pub(crate) fn look(&mut self, place: usize, output: TurnOutput) {
         let node = place % self.plan.nodes;
         let mut buried = Vec::new();
-        for note in effect.notes {
+        for note in output.notes {
             if let Note::Buried { group } = note {
                 buried.push(group);
             }
@@ -322,7 +336,7 @@ impl Cluster {
         }
         self.check_changes(place);
         self.check_handoffs(place);
-        for (ticket, outcome) in effect.replies {
+        for (ticket, outcome) in output.replies {
             self.outcome(place, ticket, outcome);
         }
         let Some(host) = &self.nodes[place].host else { return };
@@ -385,16 +399,13 @@ impl Cluster {
     /// The nodes that have the newest committed entry of a group on their disks.
     fn holders(&self, group: GroupId) -> BTreeSet<NodeId> {
         let top = self.oracle.top(group);
-        let lost =
-            |place| self.new_disk.as_ref().is_some_and(|new| new.has_lost(place, group, top));
-        let holds = |(place, n): &(usize, &Node)| {
-            let log = n.log.as_ref();
+        let holds = |log: Option<&NodeLog>, shelf: &Shelf| {
             log.and_then(|log| log.term(group, top.index)) == Some(top.term)
-                || lost(*place)
-                || self.repair.has_lost(*place, group, top)
-                || n.shelf.borrow().last_of_all(group).index >= top.index
+                || shelf.last_of_all(group).index >= top.index
         };
-        self.nodes.iter().enumerate().filter(holds).map(|(_, n)| n.id()).collect()
+        let current = self.nodes.iter().filter(|it| holds(it.log.as_deref(), &it.shelf.borrow()));
+        let lost = self.lost_disks.iter().filter(|it| holds(it.log.as_deref(), &it.shelf));
+        current.map(Node::id).chain(lost.map(|disk| disk.node)).collect()
     }
 
     pub(crate) fn report(self) -> Report {
@@ -402,24 +413,17 @@ impl Cluster {
             seed: self.seed,
             hash: self.trace.hash(),
             simulated: self.now,
-            events: self.events,
-            faults: self.faults,
-            operations: self.operations,
-            answered: self.answered,
             elections: self.oracle.elections,
             installs: self.oracle.installs,
-            log_operations: self.log_operations,
             committed: self.oracle.committed() as u64,
             checked: self.oracle.checked,
-            undecided: self.undecided,
-            refusals: self.refusals,
-            wishes: self.wishes,
             configurations: self.oracle.configurations,
             buried: self.oracle.buried,
             destroyed: self.lives.destroyed,
             lost: self.beyond.is_some_and(|beyond| beyond.lost),
             failure: self.failure,
             trace: self.trace.into_lines(),
+            ..self.stats
         }
     }
 }

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use engine::Outcome;
-use raft_core::{GroupId, Role, Term};
+use raft_core::{GroupId, Term};
 
 use crate::cluster::Cluster;
 use crate::faults::Plan;
 use crate::node::Host;
 use crate::queue::Event;
 use crate::rng::Rng;
-use crate::turn::{Effect, with_shard};
 use crate::{NANOS_PER_MS, Nanos, Scenario};
 
 /// The invariants of lasting faults.
@@ -156,7 +155,7 @@ impl Cluster {
     }
 
     /// Does what the real host does for the shard's monitor in each turn.
-    pub(crate) fn watch_health(&mut self, host: &mut Host, clock: Nanos, effect: &mut Effect) {
+    pub(crate) fn watch_health(&mut self, host: &mut Host, clock: Nanos) {
         let Some(Degraded { plant, .. }) = self.degraded else { return };
         let (now, durable) =
             (Duration::from_nanos(clock), host.log.log.borrow().writer().durable());
@@ -169,9 +168,8 @@ impl Cluster {
         }
         let mut segments = host.lanes.segments(&self.network);
         segments.retain(|_, _| plant != Some(DegradedPlant::LossNotMeasured));
-        let reports = with_shard(host, host.view.node(), self.plant, effect, |shard, io| {
-            shard.check_health(now, |id| segments.get(&id).copied(), io)
-        });
+        let reports = host
+            .with_shard(|shard, io| shard.check_health(now, |id| segments.get(&id).copied(), io));
         for (id, mut report) in reports {
             let is_planted = plant == Some(DegradedPlant::RelayBitmapShifted);
             if let Some(bitmap) = report.last_chunk_mut().filter(|_| is_planted) {
@@ -240,7 +238,7 @@ impl Cluster {
         for group in self.groups() {
             let is_uniform = fault == LastingFault::AllDisksSlow;
             self.check_stable(group, if is_uniform { 0 } else { LATE_ELECTIONS_MAX });
-            if self.latest_leader(group).is_some_and(|(_, node)| Some(node) == impaired) {
+            if self.leader_of(group).is_some_and(|node| Some(node) == impaired) {
                 self.fail(format!("Impaired Nodes Do Not Lead: group {group} with {fault:?}"));
             }
             let is_probed = |node: &usize| Some(*node) != impaired && self.must_serve(*node, group);
@@ -262,19 +260,13 @@ impl Cluster {
     }
 
     fn check_stable(&mut self, group: GroupId, elections_max: u64) {
-        let Some(((term, _), degraded)) = self.latest_leader(group).zip(self.degraded.as_mut())
-        else {
-            return;
-        };
+        let leader = self.leader_of(group).and_then(|node| self.replica_at(node, group));
+        let Some(term) = leader.map(|raft| raft.term()) else { return };
+        let Some(degraded) = &mut self.degraded else { return };
         let elections = term.0.saturating_sub(degraded.terms.entry(group).or_insert(term).0);
         if elections > elections_max {
             self.fail(format!("Stable Leaders: group {group} has had {elections} more elections"));
         }
-    }
-
-    fn latest_leader(&self, group: GroupId) -> Option<(Term, usize)> {
-        let leads = |node| self.replica_at(node, group).filter(|it| it.role() == Role::Leader);
-        (0..self.plan.nodes).filter_map(|node| Some((leads(node)?.term(), node))).max()
     }
 
     /// Without a leader, a node must serve if it is close to every voter that could be elected.
@@ -283,10 +275,10 @@ impl Cluster {
         let is_close = |a, b| {
             nodes().any(|via| self.network.connects(a, via) && self.network.connects(via, b))
         };
-        if let Some((_, leader)) = self.latest_leader(group) {
+        if let Some(leader) = self.leader_of(group) {
             return is_close(node, leader);
         }
-        let voters = || nodes().filter(|node| self.replica_at(*node, group).is_some());
+        let voters = || self.replicas_of(group).into_iter();
         let has_quorum =
             |a: &usize| 2 * voters().filter(|b| is_close(*a, *b)).count() > voters().count();
         let electable = Vec::from_iter(voters().filter(has_quorum));

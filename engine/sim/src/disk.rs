@@ -252,8 +252,8 @@ impl Storage for GroupStorage {
         out: &mut Vec<Entry>,
     ) -> Result<(), StorageError> {
         let log = self.log.log.borrow();
-        let last = log.index().group(self.group).map_or(Index(0), wal::index::GroupLog::last);
-        if from < log.index().group(self.group).map_or(Index(1), wal::index::GroupLog::first) {
+        let last = self.last_index();
+        if from < self.first_index() {
             return Err(StorageError::Compacted);
         }
         if from > last && from < to {

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use engine::bare::RequestOptions;
 use engine::{GroupId, Op, Outcome, RequestError};
 use flaredb::kv::{Answer, Query, Write};
-use raft_core::Role;
 
 use crate::cluster::Cluster;
 use crate::effects::done;
@@ -15,7 +14,6 @@ use crate::operator::is_order;
 use crate::plant::Plant;
 use crate::queue::Event;
 use crate::reshard::is_reshard;
-use crate::turn::{Effect, with_shard};
 use crate::workload::{Action, Deed};
 
 /// A read that waits for the group's clock.
@@ -34,12 +32,11 @@ impl Cluster {
         ticket: u64,
         group: GroupId,
         action: &Action,
-        effect: &mut Effect,
     ) {
         let stamp_ms = self.nodes[place].wall_ms(self.now);
         self.stamped(ticket, group, stamp_ms, action.is_read());
         let op = action.op(stamp_ms);
-        let leads = host.shard.raft().replica(group).is_some_and(|r| r.role() == Role::Leader);
+        let leads = host.leads(group);
         let at_once = match self.plant {
             Some(Plant::AnyReplicaReads) => action.is_read(),
             Some(Plant::LeaderReadsAtOnce) => action.is_read() && leads,
@@ -53,25 +50,16 @@ impl Cluster {
                 reply.clear();
                 machine.read(query, &mut reply);
             }
-            effect.replies.push((ticket, Ok(reply.into())));
+            host.output.replies.push((ticket, Ok(reply.into())));
             if action.is_read() {
                 host.asked.remove(&ticket);
                 return;
             }
         }
-        self.submit_request(place, host, group, op, ticket, effect);
+        self.submit_request(host, group, op, ticket);
     }
 
-    fn submit_request(
-        &mut self,
-        place: usize,
-        host: &mut Host,
-        group: GroupId,
-        op: Op,
-        ticket: u64,
-        effect: &mut Effect,
-    ) {
-        let own = self.nodes[place].id();
+    pub(crate) fn submit_request(&mut self, host: &mut Host, group: GroupId, op: Op, ticket: u64) {
         let client = (ticket % self.plan.clients as u64) as usize;
         let options = RequestOptions::default().forward(self.forwards(client));
         let (group, op) = match &op {
@@ -80,23 +68,7 @@ impl Cluster {
             }
             _ => (group, op),
         };
-        with_shard(host, own, self.plant, effect, |shard, io| {
-            shard.submit(group, op, ticket, options, io);
-        });
-    }
-
-    /// Submits the next step of a client's read: the advance of the clock, or the retry.
-    pub(crate) fn go_on(
-        &mut self,
-        place: usize,
-        host: &mut Host,
-        ticket: u64,
-        group: GroupId,
-        op: Op,
-        effect: &mut Effect,
-    ) {
-        host.asked.insert(ticket, false);
-        self.submit_request(place, host, group, op, ticket, effect);
+        host.with_shard(|shard, io| shard.submit(group, op, ticket, options, io));
     }
 
     /// Routes an outcome to the sender of its request. If a read found the group clock behind, this

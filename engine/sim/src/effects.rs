@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{CATALOGUE, Persisted, SnapshotJob, Surroundings};
+use engine::bare::{BareShard, CATALOGUE, Persisted, SnapshotJob, Surroundings};
 use engine::{Outcome, RequestError};
 use multi_raft::PeerShard;
 use raft_core::{
@@ -15,8 +15,9 @@ use raft_core::{
 use wal::AppendError;
 
 use crate::Nanos;
-use crate::disk::NodeLog;
+use crate::disk::{GroupStorage, NodeLog};
 use crate::lanes::Lanes;
+use crate::node::Host;
 use crate::oracle::{Note, digest_of, note_of};
 use crate::plant::Plant;
 use crate::snapshots::{Newest, Shelf, pieces_of};
@@ -24,28 +25,65 @@ use crate::snapshots::{Newest, Shelf, pieces_of};
 /// While no segment is ready, appends are deferred once this many bytes are pending.
 const STARVED_BYTES_MAX: usize = 2 << 10;
 
+/// The replies and observations that a turn has produced.
+#[derive(Default)]
+pub(crate) struct TurnOutput {
+    pub(crate) replies: Vec<(u64, Outcome)>,
+    pub(crate) notes: Vec<Note>,
+}
+
+impl TurnOutput {
+    /// Records a violation, which fails the run at the end of the turn.
+    pub(crate) fn fail(&mut self, violation: impl Into<String>) {
+        self.notes.push(Note::Wrong(violation.into()));
+    }
+}
+
 /// The simulated I/O of a shard.
 pub(crate) struct Effects<'a> {
-    pub(crate) own: NodeId,
-    pub(crate) log: &'a NodeLog,
-    pub(crate) lanes: &'a mut Lanes,
-    pub(crate) asked: &'a mut BTreeMap<u64, bool>,
-    pub(crate) terms: &'a mut BTreeMap<GroupId, BTreeMap<Index, Term>>,
-    pub(crate) shelf: &'a Rc<RefCell<Shelf>>,
-    pub(crate) newest: &'a Newest,
-    pub(crate) jobs: &'a mut Vec<SnapshotJob>,
-    pub(crate) sending: &'a mut BTreeMap<(NodeId, GroupId), Nanos>,
-    pub(crate) replies: &'a mut Vec<(u64, Outcome)>,
-    pub(crate) notes: &'a mut Vec<Note>,
-    pub(crate) plant: Option<Plant>,
+    own: NodeId,
+    log: &'a NodeLog,
+    lanes: &'a mut Lanes,
+    asked: &'a mut BTreeMap<u64, bool>,
+    terms: &'a mut BTreeMap<GroupId, BTreeMap<Index, Term>>,
+    shelf: &'a Rc<RefCell<Shelf>>,
+    newest: &'a Newest,
+    jobs: &'a mut Vec<SnapshotJob>,
+    sending: &'a mut BTreeMap<(NodeId, GroupId), Nanos>,
+    output: &'a mut TurnOutput,
+    plant: Option<Plant>,
     /// The requests to which a planted bug has sent a second reply.
-    pub(crate) twice: BTreeSet<u64>,
+    twice: BTreeSet<u64>,
+}
+
+impl Host {
+    /// Calls `act` with the shard and its simulated I/O.
+    pub(crate) fn with_shard<R>(
+        &mut self,
+        act: impl FnOnce(&mut BareShard<GroupStorage>, &mut Effects<'_>) -> R,
+    ) -> R {
+        let mut io = Effects {
+            own: self.view.node(),
+            log: &self.log,
+            lanes: &mut self.lanes,
+            asked: &mut self.asked,
+            terms: &mut self.terms,
+            shelf: &self.shelf,
+            newest: &self.newest,
+            jobs: &mut self.jobs,
+            sending: &mut self.sending,
+            output: &mut self.output,
+            plant: self.plant,
+            twice: BTreeSet::new(),
+        };
+        act(&mut self.shard, &mut io)
+    }
 }
 
 impl Surroundings for Effects<'_> {
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         let durable = || self.log.last(group);
-        self.notes.extend(note_of(self.own, to, group, message, durable));
+        self.output.notes.extend(note_of(self.own, to, group, message, durable));
         if let Message::InstallSnapshot(install) = message {
             let index = install.snapshot.last.index;
             // A snapshot that is no longer readable counts as lost in transit, and Raft retries.
@@ -98,7 +136,7 @@ impl Surroundings for Effects<'_> {
             // The WAL failed in this turn, and the shard has not been told yet.
             Err(AppendError::Poisoned(_)) => return Persisted::Failed,
             Err(error) => {
-                self.notes.push(Note::Wrong(format!("Log Continuity: WAL append failed: {error}")));
+                self.output.fail(format!("Log Continuity: WAL append failed: {error}"));
                 return Persisted::Failed;
             }
         };
@@ -108,7 +146,7 @@ impl Surroundings for Effects<'_> {
         }
         if let Some(last) = restart {
             self.terms.insert(group, BTreeMap::from([(last.index, last.term)]));
-            self.notes.push(Note::Installed { group, last });
+            self.output.notes.push(Note::Installed { group, last });
         }
         if let Some(first) = entries.first() {
             let terms = self.terms.entry(group).or_default();
@@ -120,7 +158,12 @@ impl Surroundings for Effects<'_> {
             let replace = is_current && !replaced.is_empty();
             let prev = terms.last_key_value().map(|(_, term)| *term).unwrap_or_default();
             terms.extend(entries.iter().map(|e| (e.id.index, e.id.term)));
-            self.notes.push(Note::Appended { group, prev, entries: digest_of(entries), replace });
+            self.output.notes.push(Note::Appended {
+                group,
+                prev,
+                entries: digest_of(entries),
+                replace,
+            });
         }
         Persisted::At(mark.0)
     }
@@ -128,7 +171,7 @@ impl Surroundings for Effects<'_> {
     fn snapshot(&mut self, job: SnapshotJob) {
         if let SnapshotJob::Forget { group } = &job {
             // The shard issues this job once the tombstone is durable.
-            self.notes.push(Note::Buried { group: *group });
+            self.output.notes.push(Note::Buried { group: *group });
         }
         self.jobs.push(job);
     }
@@ -144,14 +187,14 @@ impl Surroundings for Effects<'_> {
             // A failed WAL is expected to refuse purges.
             Ok(_) | Err(AppendError::Poisoned(_)) => {}
             Err(error) => {
-                self.notes.push(Note::Wrong(format!("Log Continuity: WAL purge failed: {error}")));
+                self.output.fail(format!("Log Continuity: WAL purge failed: {error}"));
             }
         }
     }
 
     fn delete(&mut self, group: GroupId) -> Persisted {
         self.terms.remove(&group);
-        self.notes.push(Note::Ended { group });
+        self.output.notes.push(Note::Ended { group });
         match self.log.log.borrow_mut().delete(group) {
             Ok(mark) => Persisted::At(mark.0),
             Err(_) => Persisted::Failed,
@@ -184,11 +227,9 @@ impl Surroundings for Effects<'_> {
             // A planted bug has already replied.
             Some(true) => return,
             Some(false) => {}
-            None => self
-                .notes
-                .push(Note::Wrong(format!("One Answer: request {ticket} got two replies"))),
+            None => self.output.fail(format!("One Answer: request {ticket} got two replies")),
         }
-        self.replies.push((ticket, outcome.clone()));
+        self.output.replies.push((ticket, outcome.clone()));
         if planted(Plant::AnswerTwice) && self.twice.insert(ticket) {
             self.reply(ticket, outcome);
         }

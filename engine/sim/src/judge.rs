@@ -45,7 +45,7 @@ impl Cluster {
         for (key, history) in &self.history {
             match check(history, untouched(history), PLACES_MAX) {
                 Verdict::Linearizable => {}
-                Verdict::Undecided => self.undecided += 1,
+                Verdict::Undecided => self.stats.undecided += 1,
                 Verdict::Violation => broken.push(told(key, history)),
             }
         }

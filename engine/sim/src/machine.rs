@@ -31,6 +31,17 @@ pub(crate) type AppliedList = Rc<RefCell<Vec<AppliedEntry>>>;
 /// Creates empty state machines.
 pub(crate) type MachineFactory = Rc<dyn Fn(GroupId) -> Box<dyn StateMachine>>;
 
+/// Takes a whole snapshot of a state machine.
+pub(crate) fn snapshot_chunks(machine: &mut dyn StateMachine) -> Vec<Vec<u8>> {
+    let (mut chunks, mut has_more) = (Vec::new(), machine.begin_snapshot());
+    while has_more {
+        let mut chunk = Vec::new();
+        has_more = machine.snapshot_piece(64 << 10, &mut chunk);
+        chunks.push(chunk);
+    }
+    chunks
+}
+
 /// A replica's state machine.
 pub(crate) struct Machine {
     pub(crate) kv: Kv,

@@ -5,48 +5,19 @@ mod disks;
 pub(crate) mod shuffle;
 mod ways;
 
-use raft_core::{NodeId, Role};
+use raft_core::NodeId;
 
 use crate::cluster::Cluster;
-use crate::disk::Disk;
 use crate::faults::{Ending, Fault, STEPS};
 use crate::node::Node;
 use crate::plant::Plant;
 use crate::queue::Event;
-use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// How long the clients continue after the recovery time.
 const SERVE_MS: u64 = 2000;
 /// How long the replicas may take to converge after the clients stop.
 pub(crate) const SETTLE_MS: u64 = 5000;
-
-impl Node {
-    pub(crate) fn new(node: usize, shard: usize, rng: &mut Rng) -> Self {
-        Self {
-            node,
-            shard,
-            disk: std::rc::Rc::new(std::cell::RefCell::new(Disk::default())),
-            shelf: std::rc::Rc::default(),
-            log: None,
-            host: None,
-            life: 0,
-            incarnation: 0,
-            rate: rng.between(950_000, 1_050_000),
-            wall_skew_ms: rng.below(2000),
-            paused_until: 0,
-            suspended: 0,
-            sleeps_until: 0,
-            turn_at: None,
-            dies: None,
-            disk_slowness: 1,
-            disk_full: false,
-            was_full: false,
-            write_fails: false,
-            suspect: false,
-        }
-    }
-}
 
 impl Cluster {
     /// Injects a random fault, and schedules the next one.
@@ -64,7 +35,7 @@ impl Cluster {
 
     /// Counts, traces and applies a fault.
     pub(crate) fn inject(&mut self, fault: Fault, node: usize) {
-        *self.faults.entry(fault).or_default() += 1;
+        *self.stats.faults.entry(fault).or_default() += 1;
         self.trace.note(self.now, &[5, fault as u64, node as u64], || {
             format!("FAULT {fault:?} at node {}", node + 1)
         });
@@ -75,10 +46,7 @@ impl Cluster {
     fn victim(&mut self) -> usize {
         let number = 1 + self.rng.below(self.plan.groups);
         let group = self.lives.living.get(&number);
-        let leads = |n: &Node| {
-            let raft = n.host.as_ref().and_then(|h| h.shard.raft().replica(*group?));
-            raft.is_some_and(|r| r.role() == Role::Leader)
-        };
+        let leads = |n: &Node| n.host.as_ref().zip(group).is_some_and(|(host, g)| host.leads(*g));
         let any = self.rng.place(self.plan.nodes);
         match self.nodes.iter().position(leads) {
             Some(leader) if self.rng.one_in(2) => leader % self.plan.nodes,
@@ -150,7 +118,7 @@ impl Cluster {
             // gets any request, unless it is isolated.
             let nodes = self.plan.nodes;
             let mut others = (0..nodes).map(|far| (node + far) % nodes);
-            node = others.find(|node| self.leads(*node)).unwrap_or(node);
+            node = others.find(|node| self.leads_any(*node)).unwrap_or(node);
             lasts = lasts.max(2500 * NANOS_PER_MS);
             self.disturb_ways(Fault::Isolate, node, node, lasts + 500 * NANOS_PER_MS);
             // Half of the clients keep reading from that node.
@@ -174,12 +142,8 @@ impl Cluster {
     }
 
     /// Whether a node has a replica in the leader role, possibly of an old term.
-    fn leads(&self, node: usize) -> bool {
-        self.groups().into_iter().any(|group| {
-            let host = self.nodes[self.plan.place_of(node, group)].host.as_ref();
-            let replica = host.and_then(|host| host.shard.raft().replica(group));
-            replica.is_some_and(|replica| replica.role() == Role::Leader)
-        })
+    fn leads_any(&self, node: usize) -> bool {
+        self.groups().into_iter().any(|group| self.leads(node, group))
     }
 
     /// Makes the node transfer the groups that it leads, or campaign in those that it does not.
@@ -187,8 +151,8 @@ impl Cluster {
         for group in self.groups() {
             let place = self.plan.place_of(node, group);
             let Some(host) = &mut self.nodes[place].host else { return };
+            let leads = host.leads(group);
             let raft = host.shard.raft_mut();
-            let leads = raft.replica(group).is_some_and(|r| r.role() == Role::Leader);
             // Raft may refuse either request, which is not an error here.
             if fault == Fault::Transfer && leads && other != node {
                 let _ = raft.transfer_leader(group, NodeId(other as u64 + 1));

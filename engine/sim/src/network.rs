@@ -83,10 +83,7 @@ pub(crate) struct Network {
     free_at: Vec<Nanos>,
     pub(crate) conns: BTreeMap<u64, Conn>,
     next: u64,
-    pub(crate) rng: Rng,
-    pub(crate) bytes: u64,
-    pub(crate) resent: u64,
-    pub(crate) broken: u64,
+    rng: Rng,
 }
 
 impl Network {
@@ -95,7 +92,7 @@ impl Network {
         let links = vec![Link::default(); nodes * nodes];
         let conns = BTreeMap::new();
         let free_at = vec![0; nodes * nodes];
-        Self { nodes, shards, links, free_at, conns, next: 0, rng, bytes: 0, resent: 0, broken: 0 }
+        Self { nodes, shards, links, free_at, conns, next: 0, rng }
     }
 
     pub(crate) fn set_shards(&mut self, node: usize, shards: usize) {
@@ -210,7 +207,6 @@ impl Network {
         queue: &mut Queue,
     ) {
         let Some(c) = self.conns.get_mut(&conn).filter(|c| c.open[side]) else { return };
-        self.bytes += bytes.len() as u64;
         c.ways[side].waiting.extend_from_slice(bytes);
         self.carry(now, conn, side, queue);
     }
@@ -248,7 +244,6 @@ impl Network {
             let piece = if self.rng.one_in(2) { most } else { 1 + self.rng.place(most) };
             let bytes = way.waiting.split_to(piece).to_vec();
             let lost = self.rng.per_mille(link.loss);
-            self.resent += u64::from(lost);
             (way.sent, way.lost) = (way.sent + 1, way.lost + u32::from(lost));
             let left = now.max(free_at) + piece as u64 * NANOS_PER_MS / link.bandwidth.max(1);
             self.free_at[number] = left;
@@ -310,7 +305,6 @@ impl Network {
         if !self.conns.contains_key(&conn) {
             return;
         }
-        self.broken += 1;
         for side in 0..2 {
             let at = now + self.flight(conn, 1 - side);
             queue.push(at, Event::Closed { conn, side });

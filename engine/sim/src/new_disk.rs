@@ -5,10 +5,9 @@
 //! the empty node form a majority, but must not elect a leader: that would lose committed entries
 //! after a single disk failure.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raft_core::{GroupId, LogId};
+use raft_core::NodeId;
 
 use crate::cluster::Cluster;
 use crate::disk::{Disk, NodeLog};
@@ -30,21 +29,25 @@ pub(crate) struct NewDisk {
     node: usize,
     /// When it restarts.
     at: Nanos,
-    /// The contents of the old disk, by the place of each shard.
-    lost: BTreeMap<usize, (Option<Rc<NodeLog>>, Shelf)>,
 }
 
-impl NewDisk {
-    /// Whether this entry was on the shard's old disk. It then still counts towards the quorum.
-    pub(crate) fn has_lost(&self, place: usize, group: GroupId, id: LogId) -> bool {
-        self.lost.get(&place).is_some_and(|(log, shelf)| {
-            log.as_ref().is_some_and(|log| log.term(group, id.index) == Some(id.term))
-                || shelf.last_of_all(group).index >= id.index
-        })
-    }
+/// The contents of a shard's lost disk. Its entries still count towards the quorums that
+/// committed them.
+pub(crate) struct LostDisk {
+    pub(crate) node: NodeId,
+    pub(crate) log: Option<Rc<NodeLog>>,
+    pub(crate) shelf: Shelf,
 }
 
 impl Cluster {
+    /// Gives a stopped shard other contents, and records the old ones as lost.
+    pub(crate) fn swap_disk(&mut self, place: usize, disk: Disk, shelf: Shelf) {
+        let shard = &mut self.nodes[place];
+        *shard.disk.borrow_mut() = disk;
+        let shelf = shard.shelf.replace(shelf);
+        self.lost_disks.push(LostDisk { node: shard.id(), log: shard.log.take(), shelf });
+    }
+
     /// Schedules the scenario, if the plan includes it.
     pub(crate) fn plan_new_disk(&mut self) {
         if self.plan.new_disk {
@@ -78,21 +81,18 @@ impl Cluster {
 
     /// Crashes a node, empties its disk, and schedules its restart.
     pub(crate) fn replace_disk(&mut self, node: usize) {
-        *self.faults.entry(Fault::NewDisk).or_default() += 1;
+        *self.stats.faults.entry(Fault::NewDisk).or_default() += 1;
         self.trace.note(self.now, &[16, node as u64], || {
             format!("FAULT node {} loses its disk and gets a new one", node + 1)
         });
         self.kill(node, true);
-        self.oracle.forgot(node);
-        let mut lost = BTreeMap::new();
+        self.oracle.forgot(node, |_| true);
         for place in self.plan.places(node) {
-            let shard = &mut self.nodes[place];
-            *shard.disk.borrow_mut() = Disk::default();
-            shard.suspect = false;
-            lost.insert(place, (shard.log.take(), shard.shelf.take()));
+            self.swap_disk(place, Disk::default(), Shelf::default());
+            self.nodes[place].suspect = false;
         }
         let at = self.now + REPLACED_MS * NANOS_PER_MS;
-        self.new_disk = Some(NewDisk { node, at, lost });
+        self.new_disk = Some(NewDisk { node, at });
         self.keep_apart(node, true, REPLACED_MS + ALONE_MS);
         self.queue.push(at, Event::Start { node });
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use engine::bare::{BareShard, DiskReport, SnapshotJob, SnapshotNews};
 use engine::{AdminOp, NodeView, Op, Outcome};
 use multi_raft::PeerShard;
-use raft_core::{GroupId, Index, NodeId, SnapshotStatus, Term};
+use raft_core::{GroupId, Index, NodeId, Role, SnapshotStatus, Term};
 use wal::log::Log;
 use wal::op::SegmentId;
 use wal::recover::{Survey, recover};
@@ -16,12 +16,15 @@ use wal::recover::{Survey, recover};
 use crate::boot::setup;
 use crate::disk::{Disk, Flying, GroupStorage, NodeLog};
 use crate::door::Advance;
+use crate::effects::TurnOutput;
 use crate::faults::{Plan, Step};
 use crate::lanes::Lanes;
 use crate::machine::AppliedList;
 use crate::messaging::{StaleReplies, Submission};
 use crate::mishaps::shuffle::Shuffle;
 use crate::on_disk::Runners;
+use crate::plant::Plant;
+use crate::rng::Rng;
 use crate::snapshots::{Desk, Newest, Shelf};
 use crate::workload::Action;
 use crate::{NANOS_PER_MS, Nanos};
@@ -87,6 +90,7 @@ pub(crate) enum Input {
 }
 
 /// One shard of a node, running or not. All shards of a node start and crash together.
+#[derive(Default)]
 pub(crate) struct Node {
     pub(crate) node: usize,
     pub(crate) shard: usize,
@@ -148,6 +152,8 @@ pub(crate) struct Host {
     /// The value of [`Node::suspended`] in the last turn.
     pub(crate) slept: Nanos,
     pub(crate) inputs: Vec<Input>,
+    pub(crate) output: TurnOutput,
+    pub(crate) plant: Option<Plant>,
     /// The requests that await an outcome, and whether a planted bug has replied early.
     pub(crate) asked: BTreeMap<u64, bool>,
     /// Reads that wait for the clock of their group.
@@ -157,6 +163,11 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// Whether its replica of `group` is in the leader role, possibly of an old term.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.shard.raft().replica(group).is_some_and(|replica| replica.role() == Role::Leader)
+    }
+
     /// Sets the deadlines of new snapshot transfers, and fails those that have timed out.
     pub(crate) fn look_after_sending(&mut self, clock: Nanos) {
         for until in self.sending.values_mut().filter(|until| **until == Nanos::MAX) {
@@ -204,6 +215,13 @@ impl Host {
 }
 
 impl Node {
+    /// Creates a stopped shard with an empty disk and a random clock.
+    pub(crate) fn new(node: usize, shard: usize, rng: &mut Rng) -> Self {
+        let rate = rng.between(950_000, 1_050_000);
+        let wall_skew_ms = rng.below(2000);
+        Self { node, shard, rate, wall_skew_ms, disk_slowness: 1, ..Self::default() }
+    }
+
     pub(crate) fn id(&self) -> NodeId {
         NodeId(self.node as u64 + 1)
     }

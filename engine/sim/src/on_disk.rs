@@ -15,7 +15,7 @@ use engine::{
 use raft_core::{SnapshotMeta, Storage};
 
 use crate::cluster::Cluster;
-use crate::machine::MachineFactory;
+use crate::machine::{MachineFactory, snapshot_chunks};
 use crate::machine_faults::{Injected, Injector, Method};
 use crate::node::Input;
 use crate::queue::Event;
@@ -195,18 +195,6 @@ pub(crate) struct DiskMachine {
     files: Files,
 }
 
-impl DiskMachine {
-    fn chunks(&mut self) -> Vec<Vec<u8>> {
-        let (mut chunks, mut has_more) = (Vec::new(), self.state.begin_snapshot());
-        while has_more {
-            let mut chunk = Vec::new();
-            has_more = self.state.snapshot_piece(64 << 10, &mut chunk);
-            chunks.push(chunk);
-        }
-        chunks
-    }
-}
-
 impl DiskStateMachine for DiskMachine {
     fn applied_index(&self) -> Index {
         self.files.inject(Method::AppliedIndex).panic_on_failure();
@@ -233,14 +221,15 @@ impl DiskStateMachine for DiskMachine {
 
     fn sync(&mut self) -> MachineResult {
         self.files.inject(Method::Sync).result()?;
-        let chunks = self.chunks();
+        let chunks = snapshot_chunks(&mut *self.state);
         self.files.write(|state| (state.applied, state.chunks) = (self.applied, chunks))
     }
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
         self.files.inject(Method::Snapshot).result()?;
         let next = self.files.inject(Method::NextChunk);
-        Ok(Box::new(self.chunks().into_iter().map(move |chunk| next.result().map(|()| chunk))))
+        let chunks = snapshot_chunks(&mut *self.state);
+        Ok(Box::new(chunks.into_iter().map(move |chunk| next.result().map(|()| chunk))))
     }
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {

@@ -77,7 +77,7 @@ impl Cluster {
         while voters.len() < size {
             voters.insert(NodeId(1 + self.rng.below(all.len() as u64)));
         }
-        self.wishes += 1;
+        self.stats.wishes += 1;
         self.mistype(number);
         match self.lives.living.get(&number).copied().filter(|_| !self.rng.one_in(6)) {
             Some(group) => self.want(group, voters),

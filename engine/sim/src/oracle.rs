@@ -316,21 +316,17 @@ impl Oracle {
         }
     }
 
-    /// Records the loss of a node's disks. Its earlier votes still count in elections, but it may
-    /// vote again in those terms.
-    pub(crate) fn forgot(&mut self, node: usize) {
-        self.finals.retain(|(_, n), _| *n != node);
-        let votes = std::mem::take(&mut self.votes).into_iter();
-        let (gone, known): (Vec<_>, Vec<_>) = votes.partition(|((n, _, _), _)| *n == node);
-        self.votes = known.into_iter().collect();
-        self.forgotten.extend(gone);
+    /// Like [`Self::forgot`], and also forgets the tombstones of these groups.
+    pub(crate) fn lost_shard(&mut self, node: usize, is_here: impl Fn(GroupId) -> bool) {
+        self.graves.retain(|(other, _), grave| *other != node || !is_here(grave.group));
+        self.forgot(node, is_here);
     }
 
-    /// A node loses the disk of the shard that holds these groups, with its votes and tombstones.
-    pub(crate) fn lost_shard(&mut self, node: usize, is_here: impl Fn(GroupId) -> bool) {
-        let is_kept = |other: usize, group| other != node || !is_here(group);
+    /// Records that a node has lost the votes and commit indexes of these groups. Its earlier votes
+    /// still count in elections, but it may vote again in those terms.
+    pub(crate) fn forgot(&mut self, node: usize, is_lost: impl Fn(GroupId) -> bool) {
+        let is_kept = |other: usize, group| other != node || !is_lost(group);
         self.finals.retain(|(group, other), _| is_kept(*other, *group));
-        self.graves.retain(|(other, _), grave| is_kept(*other, grave.group));
         let votes = std::mem::take(&mut self.votes).into_iter();
         let (kept, gone): (Vec<_>, Vec<_>) = votes.partition(|((n, g, _), _)| is_kept(*n, *g));
         self.votes = kept.into_iter().collect();

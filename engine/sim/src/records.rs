@@ -80,7 +80,10 @@ impl NodeLog {
         self.log.borrow().index().groups().map(|(group, _)| group).collect()
     }
 
-    fn all_entries(&self, group: GroupId) -> Result<Vec<Entry>, raft_core::StorageError> {
+    pub(crate) fn all_entries(
+        &self,
+        group: GroupId,
+    ) -> Result<Vec<Entry>, raft_core::StorageError> {
         let (first, last) = (self.first(group), self.last(group));
         let log = self.log.borrow();
         (first.0..=last.0).map(|at| self.entry(&log, group, raft_core::Index(at))).collect()

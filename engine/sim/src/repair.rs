@@ -9,7 +9,6 @@ mod losses;
 mod plant;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 use engine::bare::Incarnations;
@@ -17,7 +16,7 @@ use raft_core::GroupId;
 
 pub(crate) use self::losses::RepairEvent;
 pub use self::plant::RepairPlant;
-use crate::disk::{Disk, NodeLog};
+use crate::disk::Disk;
 use crate::faults::{Fault, Plan};
 use crate::rng::Rng;
 use crate::snapshots::Shelf;
@@ -86,8 +85,6 @@ pub(crate) struct Repair {
     tainted: BTreeSet<(usize, GroupId)>,
     /// The replicas that were lost and do not run again yet.
     missing: BTreeSet<(usize, GroupId)>,
-    /// The contents of the lost disks, by place.
-    lost: Vec<(usize, Option<Rc<NodeLog>>, Shelf)>,
     pub(crate) counts: RepairCounts,
 }
 

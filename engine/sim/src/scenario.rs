@@ -206,6 +206,16 @@ impl Scenario {
         self.scripts || self.script_plant.is_some()
     }
 
+    /// Returns the bug to plant in the engine, which takes one at a time.
+    fn engine_plant(self) -> Option<engine::plant::Plant> {
+        self.messaging_plant
+            .and_then(MessagingPlant::in_follower_reads)
+            .or(self.disk_plant.map(crate::DiskPlant::in_engine))
+            .or(self.degraded_plant.and_then(crate::DegradedPlant::in_engine))
+            .or(self.stall_plant.and_then(crate::StallPlant::in_engine))
+            .or(self.repair_plant.and_then(crate::RepairPlant::in_engine))
+    }
+
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(self, seed: u64) -> ScenarioReport {
@@ -224,19 +234,7 @@ impl Scenario {
         cluster.reshard.plant_in_transactions(self.transaction_plant);
         crate::ScriptPlant::set(self.script_plant);
         flaredb::plant::set(self.reshard_plant);
-        if let Some(plant) = self.repair_plant {
-            engine::plant::set(plant.in_engine());
-        }
-        if let Some(plant) = self.stall_plant.and_then(crate::StallPlant::in_engine) {
-            engine::plant::set(Some(plant));
-        }
-        if let Some(plant) = self.degraded_plant.and_then(crate::DegradedPlant::in_engine) {
-            engine::plant::set(Some(plant));
-        }
-        if let Some(plant) = self.disk_plant {
-            engine::plant::set(Some(plant.in_engine()));
-        }
-        if let Some(plant) = self.messaging_plant.and_then(MessagingPlant::in_follower_reads) {
+        if let Some(plant) = self.engine_plant() {
             engine::plant::set(Some(plant));
         }
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));

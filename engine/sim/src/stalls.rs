@@ -295,11 +295,8 @@ impl Cluster {
         for group in self.groups().into_iter().filter(|_| self.plan.replicas >= 3) {
             let places = (0..self.plan.nodes).map(|node| self.plan.place_of(node, group));
             let mut hosts = places.filter(|p| *p != hung).flat_map(|p| &self.nodes[p].host);
-            let leads = |host: &Host| {
-                host.shard.raft().replica(group).is_some_and(|core| core.role() == Role::Leader)
-            };
             let is_elsewhere = self.plan.place_of(hung % self.plan.nodes, group) != hung;
-            if !is_elsewhere && !hosts.any(leads) {
+            if !is_elsewhere && !hosts.any(|host| host.leads(group)) {
                 return self.fail(format!("Hung Shards Lose Leaders: group {group} has no other"));
             }
         }

@@ -9,19 +9,17 @@ use raft_core::{Index, Message, NodeId, Tick};
 use wal::uring::BEACON_AFTER;
 
 use engine::Op;
-use engine::bare::{BareShard, SnapshotJob, ticks_asleep, ticks_per_turn};
+use engine::bare::{SnapshotJob, ticks_asleep, ticks_per_turn};
 use net::{Bulk, FORWARDING_TAG};
 
 use crate::boot::learn_versions;
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
-use crate::disk::{Flying, GroupStorage, Stage};
-use crate::effects::Effects;
+use crate::disk::{Flying, Stage};
 use crate::faults::Step;
 use crate::lanes::Wire;
 use crate::messaging::{MessagingPlant, Submission};
 use crate::node::{Host, Input, TICK};
-use crate::oracle::Note;
 use crate::plant::Plant;
 use crate::queue::Event;
 use crate::stalls::StallPlant;
@@ -32,13 +30,6 @@ const LEASE_TICKS: u64 = 26;
 /// After a turn this long, half an election timeout, a shard extends the timeouts of its peers.
 const STALL_TICKS: u64 = 40;
 
-/// The replies and observations that a turn has produced.
-#[derive(Default)]
-pub(crate) struct Effect {
-    pub(crate) replies: Vec<(u64, engine::Outcome)>,
-    pub(crate) notes: Vec<Note>,
-}
-
 impl Cluster {
     /// Runs one turn of a shard that is not paused. Does nothing if its node is down.
     pub(crate) fn turn(&mut self, place: usize) {
@@ -46,20 +37,17 @@ impl Cluster {
         let clock = self.nodes[place].clock(self.now);
         host.clock_ms.set(self.nodes[place].wall_ms(self.now));
         host.shard.set_unix_ms(host.clock_ms.get());
-        let mut effect = Effect::default();
         let of_log = |input: &Input| matches!(input, Input::Done { .. } | Input::Segment { .. });
         let learnt = host.inputs.iter().any(of_log);
-        let poisoned = self.take_in(place, &mut host, clock, &mut effect);
+        let poisoned = self.take_in(place, &mut host, clock);
         self.move_time(&mut host, clock, self.nodes[place].suspended);
         let down = host.lanes.advance_to(clock, &mut self.wire());
         for peer in down {
             host.lane_down(peer);
         }
         host.look_after_sending(clock);
-        self.watch_health(&mut host, clock, &mut effect);
-        let own = self.nodes[place].id();
-        let plant = self.plant;
-        let busy = with_shard(&mut host, own, plant, &mut effect, |shard, io| {
+        self.watch_health(&mut host, clock);
+        let busy = host.with_shard(|shard, io| {
             if poisoned {
                 shard.fail(io);
             }
@@ -69,11 +57,12 @@ impl Cluster {
             let replies = host.lanes.repeated_replies();
             replies.for_each(|(peer, reply)| host.shard.step_peer_shard(peer, reply));
         }
-        self.broadcast_node_changes(&mut host, own);
+        self.broadcast_node_changes(&mut host);
         host.flush_repair();
         let stopped = host.shard.has_failed();
+        let output = std::mem::take(&mut host.output);
         self.nodes[place].host = Some(host);
-        self.look(place, effect);
+        self.look(place, output);
         self.flush_messaging(place);
         self.start_disk_tasks(place);
         if self.passes(place, Step::BeforeSubmit) {
@@ -102,14 +91,7 @@ impl Cluster {
     }
 
     /// Processes the queued inputs. Returns whether the WAL has failed.
-    fn take_in(
-        &mut self,
-        place: usize,
-        host: &mut Host,
-        clock: Nanos,
-        effect: &mut Effect,
-    ) -> bool {
-        let own = self.nodes[place].id();
+    fn take_in(&mut self, place: usize, host: &mut Host, clock: Nanos) -> bool {
         for input in std::mem::take(&mut host.inputs) {
             match input {
                 Input::Done { op, failed } => {
@@ -134,37 +116,32 @@ impl Cluster {
                     }
                 }
                 Input::Bytes { conn, bytes } => {
-                    self.lane_bytes(host, own, conn, &bytes, clock, effect);
+                    self.lane_bytes(host, conn, &bytes, clock);
                 }
                 Input::News(news) => {
-                    with_shard(host, own, self.plant, effect, |shard, io| {
-                        shard.snapshot_news(news, io);
-                    });
+                    host.with_shard(|shard, io| shard.snapshot_news(news, io));
                 }
                 Input::DiskReport(report) => {
-                    with_shard(host, own, self.plant, effect, |shard, io| {
-                        shard.finish_disk_task(report, io);
-                    });
+                    host.with_shard(|shard, io| shard.finish_disk_task(report, io));
                 }
                 Input::PeerBusy(node) => host.excuse_peers(node, host.shard.now(), clock),
                 Input::Request { ticket, group, action } => {
-                    self.ask(place, host, ticket, group, &action, effect);
+                    self.ask(place, host, ticket, group, &action);
                 }
                 Input::Order { ticket, group, order } => {
                     host.asked.insert(ticket, false);
-                    with_shard(host, own, self.plant, effect, |shard, io| {
-                        shard.request(group, Op::Admin(Box::new(order)), ticket, io);
+                    host.with_shard(|shard, io| {
+                        shard.request(group, Op::Admin(Box::new(order)), ticket, io)
                     });
                 }
                 Input::Submit(Submission { ticket, group, op, options }) => {
                     host.asked.insert(ticket, false);
-                    with_shard(host, own, self.plant, effect, |shard, io| {
-                        shard.submit(group, op, ticket, options, io);
-                    });
+                    host.with_shard(|shard, io| shard.submit(group, op, ticket, options, io));
                 }
                 Input::MailOutcome { ticket, outcome } => host.shard.mail_outcome(ticket, &outcome),
                 Input::GoOn { ticket, group, op } => {
-                    self.go_on(place, host, ticket, group, op, effect);
+                    host.asked.insert(ticket, false);
+                    self.submit_request(host, group, op, ticket);
                 }
             }
         }
@@ -175,36 +152,29 @@ impl Cluster {
         let is_poisoned = writer.poisoned().is_some();
         drop(log);
         while self.has_short_turns && host.shard.durable_in_part(mark.0, 1) {
-            self.maybe_short_turn(host, own, effect);
+            self.maybe_short_turn(host);
         }
         host.shard.durable(mark.0);
         is_poisoned
     }
 
-    fn maybe_short_turn(&mut self, host: &mut Host, own: NodeId, effect: &mut Effect) {
+    fn maybe_short_turn(&mut self, host: &mut Host) {
         let is_allowed = self.has_short_turns && !self.plan.leases;
         if is_allowed
             && host.log.log.borrow().writer().poisoned().is_none()
             && self.rng.below(2) == 0
         {
-            with_shard(host, own, self.plant, effect, |shard, io| shard.short_turn(io));
+            host.with_shard(|shard, io| shard.short_turn(io));
         }
     }
 
-    fn lane_bytes(
-        &mut self,
-        host: &mut Host,
-        own: NodeId,
-        conn: u64,
-        bytes: &[u8],
-        clock: Nanos,
-        effect: &mut Effect,
-    ) {
+    fn lane_bytes(&mut self, host: &mut Host, conn: u64, bytes: &[u8], clock: Nanos) {
         let Some((peer, came_up)) = host.lanes.received(conn, bytes, clock, &mut self.wire())
         else {
             return;
         };
         if came_up {
+            let own = host.view.node();
             self.check_connection(own.0 as usize - 1, conn);
             for former in host.lanes.take_replaced() {
                 host.lane_down(former);
@@ -230,15 +200,13 @@ impl Cluster {
                     let letter = (peer.node(), group, message);
                     for (from, group, message) in host.shuffle.pass(self.now, letter, &mut self.rng)
                     {
-                        self.step(host, own, from, group, message);
-                        self.maybe_short_turn(host, own, effect);
+                        self.step(host, from, group, message);
+                        self.maybe_short_turn(host);
                     }
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    effect
-                        .notes
-                        .push(Note::Wrong(format!("Whole Frames: corrupt peer stream: {error}")));
+                    host.output.fail(format!("Whole Frames: corrupt peer stream: {error}"));
                     return;
                 }
             }
@@ -256,40 +224,18 @@ impl Cluster {
                     host.jobs.push(SnapshotJob::Keep { from: peer.node(), piece })
                 }
                 Bulk::Note(bytes) => match &bytes[..] {
-                    [FORWARDING_TAG, rest @ ..] => {
-                        self.receive_forwarding(host, peer, rest, effect)
-                    }
+                    [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(host, peer, rest),
                     [engine::bare::REPAIR_TAG, ..] => {
-                        self.receive_repair(host, (own, peer.node()), &bytes, effect);
+                        self.receive_repair(host, peer.node(), &bytes);
                     }
                     [net::health::HEALTH_TAG, ..] => {
                         let (from, now) =
                             ((peer.node(), peer.shard()), Duration::from_nanos(clock));
                         assert!(host.shard.monitor().receive(from, &bytes, now), "a valid report");
                     }
-                    message => self.noted(host, own, peer, message, effect),
+                    message => host.receive_control(peer, message),
                 },
                 Bulk::Answer(_) => {}
-            }
-        }
-    }
-
-    fn noted(
-        &mut self,
-        host: &mut Host,
-        own: NodeId,
-        from: PeerShard,
-        bytes: &[u8],
-        effect: &mut Effect,
-    ) {
-        match engine::bare::Note::decode(bytes) {
-            Some(note) => with_shard(host, own, self.plant, effect, |shard, io| {
-                shard.receive_control(from, note, io);
-            }),
-            None => {
-                effect
-                    .notes
-                    .push(Note::Wrong("Whole Frames: malformed control message".to_owned()));
             }
         }
     }
@@ -297,12 +243,12 @@ impl Cluster {
     fn step(
         &mut self,
         host: &mut Host,
-        own: NodeId,
         from: NodeId,
         group: raft_core::GroupId,
         mut message: Message,
     ) {
         self.check_calm(from, &message);
+        let own = host.view.node();
         let others = (1..=self.plan.nodes as u64).map(NodeId);
         let other = others.clone().find(|n| *n != own && *n != from);
         let again = match (&message, self.plant) {
@@ -455,28 +401,11 @@ impl Cluster {
     }
 }
 
-/// Calls `act` with the shard and its simulated I/O.
-pub(crate) fn with_shard<R>(
-    host: &mut Host,
-    own: NodeId,
-    plant: Option<Plant>,
-    effect: &mut Effect,
-    act: impl FnOnce(&mut BareShard<GroupStorage>, &mut Effects<'_>) -> R,
-) -> R {
-    let mut io = Effects {
-        own,
-        log: &host.log,
-        lanes: &mut host.lanes,
-        asked: &mut host.asked,
-        terms: &mut host.terms,
-        shelf: &host.shelf,
-        newest: &host.newest,
-        jobs: &mut host.jobs,
-        sending: &mut host.sending,
-        replies: &mut effect.replies,
-        notes: &mut effect.notes,
-        plant,
-        twice: std::collections::BTreeSet::new(),
-    };
-    act(&mut host.shard, &mut io)
+impl Host {
+    fn receive_control(&mut self, from: PeerShard, bytes: &[u8]) {
+        match engine::bare::Note::decode(bytes) {
+            Some(message) => self.with_shard(|shard, io| shard.receive_control(from, message, io)),
+            None => self.output.fail("Whole Frames: malformed control message"),
+        }
+    }
 }

@@ -220,7 +220,7 @@ impl Cluster {
                     if !excused {
                         return self.fail(what);
                     }
-                    self.refusals += 1;
+                    self.stats.refusals += 1;
                     let words = [8, node as u64];
                     return self.trace.note(self.now, &words, || format!("refused: {what}"));
                 }

@@ -74,16 +74,13 @@ impl Contents {
     ) -> Result<(), String> {
         let log = open_log(disk.sound(), shard).map_err(|error| error.to_string())?;
         for group in log.groups() {
-            let (first, wal) = (log.first(group), log.log.borrow());
-            let entries = (first.0..=log.last(group).0).map(|at| log.entry(&wal, group, Index(at)));
-            let entries: Vec<Entry> =
-                entries.collect::<Result<_, _>>().map_err(|e| e.to_string())?;
+            let entries = log.all_entries(group).map_err(|error| error.to_string())?;
             if group == CATALOGUE {
                 self.records.extend(entries.into_iter().map(|e| e.data).filter(|d| d != BEGUN));
             } else if shard_of(group, shards) == shard {
                 let stored = self.groups.entry(group).or_default();
                 (stored.summary, stored.entries) = (log.summary(group), entries);
-                stored.base_term = log.term(group, first.prev());
+                stored.base_term = log.term(group, log.first(group).prev());
             }
         }
         for (group, last) in shelf.list().filter(|(group, _)| shard_of(*group, shards) == shard) {

@@ -27,7 +27,8 @@ impl Cluster {
     }
 
     /// Sends a shard's changes to its peers, whose queues are sometimes full.
-    pub(crate) fn broadcast_node_changes(&mut self, host: &mut Host, own: NodeId) {
+    pub(crate) fn broadcast_node_changes(&mut self, host: &mut Host) {
+        let own = host.view.node();
         let peers = (1..=self.plan.nodes as u64).map(NodeId).filter(|node| *node != own);
         host.shard.broadcast_node_changes(peers, |to, update| {
             let has_room = !self.rng.one_in(4);

@@ -8,16 +8,14 @@ use engine::bare::{MailPacket, RequestOptions};
 use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use multi_raft::PeerShard;
 use net::{Bulk, FORWARDING_TAG, NOTE_BYTES_MAX};
-use raft_core::{RaftCore, Role};
+use raft_core::RaftCore;
 
 use super::codec::{Command, MAIL_PREFIX, Message, Packet, encode_words};
 use super::{Count, MessagingPlant};
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
-use crate::disk::GroupStorage;
 use crate::node::{Host, Input};
 use crate::queue::Event;
-use crate::turn::{Effect, with_shard};
 
 /// Set in the tickets of this workload.
 const TICKET: u64 = 1 << 62;
@@ -79,14 +77,6 @@ impl Cluster {
         self.messaging.last_ticket
     }
 
-    pub(crate) fn replica_at(
-        &self,
-        node: usize,
-        group: GroupId,
-    ) -> Option<&RaftCore<GroupStorage>> {
-        self.nodes[self.plan.place_of(node, group)].host.as_ref()?.shard.raft().replica(group)
-    }
-
     /// Queues a request for the shard of `group` on `node`.
     pub(super) fn dispatch(
         &mut self,
@@ -128,17 +118,9 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn receive_forwarding(
-        &mut self,
-        host: &mut Host,
-        from: PeerShard,
-        bytes: &[u8],
-        effect: &mut Effect,
-    ) {
-        let (own, unix_ms) = (host.view.node(), host.clock_ms.get());
-        let received = with_shard(host, own, self.plant, effect, |shard, io| {
-            shard.receive_stream(from, bytes, unix_ms, io)
-        });
+    pub(crate) fn receive_forwarding(&mut self, host: &mut Host, from: PeerShard, bytes: &[u8]) {
+        let unix_ms = host.clock_ms.get();
+        let received = host.with_shard(|shard, io| shard.receive_stream(from, bytes, unix_ms, io));
         let from = from.node();
         self.hold(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
     }
@@ -247,7 +229,7 @@ impl Cluster {
         to: GroupId,
         message: Message,
     ) {
-        let leads = self.replica_at(node, from).is_some_and(|raft| raft.role() == Role::Leader);
+        let leads = self.leads(node, from);
         if leads && from != to && self.has_planted(MessagingPlant::SendBeforeCommit) {
             let (offset, data) = (self.messaging.mail.length((from, to)), &message.framed());
             self.inject_packet(node, to, Packet { from, to, acked: 0, offset, data }.encode());

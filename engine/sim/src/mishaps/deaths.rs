@@ -28,11 +28,9 @@ impl Cluster {
             self.hold(law);
         }
         self.end_connections(node, silent);
-        let pending: Vec<(usize, u64)> =
-            self.clients.iter().enumerate().map(|(n, c)| (n, c.ticket)).collect();
-        for (client, ticket) in pending {
-            let group = self.clients[client].group.number() as usize;
-            if !silent && ticket != 0 && self.clients[client].hints[group] == node {
+        for (client, state) in self.clients.iter().enumerate() {
+            let (ticket, group) = (state.ticket, state.group.number() as usize);
+            if !silent && ticket != 0 && state.hints[group] == node {
                 let at = self.now + NANOS_PER_MS;
                 self.queue.push(at, Event::Reply { client, ticket, outcome: None });
             }

@@ -81,7 +81,7 @@ impl Cluster {
             let stopped = |host: &Host| {
                 host.shard.raft().groups().filter(|group| host.shard.has_stopped(*group)).count()
             };
-            self.refusals += shard.host.as_ref().map_or(0, stopped) as u64;
+            self.stats.refusals += shard.host.as_ref().map_or(0, stopped) as u64;
         }
         if !suspect {
             return;

@@ -8,19 +8,6 @@ use crate::disk::GroupStorage;
 use crate::oracle::{Broken, Note};
 
 impl Repair {
-    /// Whether the shard at `place` has lost this entry with a disk.
-    pub(crate) fn has_lost(&self, place: usize, group: GroupId, id: LogId) -> bool {
-        self.lost.iter().filter(|(at, ..)| *at == place).any(|(_, log, shelf)| {
-            log.as_ref().is_some_and(|log| log.term(group, id.index) == Some(id.term))
-                || shelf.last_of_all(group).index >= id.index
-        })
-    }
-
-    /// Whether any shard of `node`, one of `nodes`, has ever lost its disk.
-    pub(crate) fn has_lost_a_disk(&self, node: usize, nodes: usize) -> bool {
-        self.lost.iter().any(|(place, ..)| place % nodes == node)
-    }
-
     /// Whether a node has a reason to stop its replica of a group.
     pub(crate) fn may_stop(&self, node: usize, group: GroupId) -> bool {
         let running = self.nodes.get(node).and_then(|state| state.running.as_ref());

@@ -10,8 +10,6 @@ use raft_core::NodeId;
 use super::{NodeState, Repair};
 use crate::cluster::Cluster;
 use crate::node::Host;
-use crate::oracle::Note;
-use crate::turn::{Effect, with_shard};
 
 /// The kind of the message that tells a peer to record the sender's incarnation.
 const RUNNING: u8 = 2;
@@ -88,19 +86,13 @@ impl Cluster {
         });
     }
 
-    pub(crate) fn receive_repair(
-        &mut self,
-        host: &mut Host,
-        (own, from): (NodeId, NodeId),
-        bytes: &[u8],
-        effect: &mut Effect,
-    ) {
+    pub(crate) fn receive_repair(&mut self, host: &mut Host, from: NodeId, bytes: &[u8]) {
         if let (Some(RUNNING), Some(word)) = (bytes.get(1).copied(), bytes.last_chunk()) {
-            let witnessed = &mut self.repair.nodes[own.0 as usize - 1].witnessed;
+            let witnessed = &mut self.repair.nodes[host.view.node().0 as usize - 1].witnessed;
             witnessed.insert(from.0 as usize - 1, u64::from_le_bytes(*word));
         }
-        if !with_shard(host, own, self.plant, effect, |s, io| s.receive_repair(from, bytes, io)) {
-            effect.notes.push(Note::Wrong("Whole Frames: malformed repair message".to_owned()));
+        if !host.with_shard(|s, io| s.receive_repair(from, bytes, io)) {
+            host.output.fail("Whole Frames: malformed repair message");
         }
     }
 }

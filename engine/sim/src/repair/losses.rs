@@ -212,8 +212,6 @@ impl Cluster {
             self.repair.tainted.insert((node, group));
             self.repair.missing.insert((node, group));
         }
-        let shard = &mut self.nodes[place];
-        *shard.disk.borrow_mut() = disk;
-        self.repair.lost.push((place, shard.log.take(), shard.shelf.replace(shelf)));
+        self.swap_disk(place, disk, shelf);
     }
 }

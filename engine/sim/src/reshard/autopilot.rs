@@ -199,10 +199,7 @@ impl Cluster {
         }
         let coordinator = self.leader_of(GroupId(1)).filter(|_| self.rng.one_in(3));
         let (node, lasts) = (coordinator.unwrap_or(target as usize - 1), self.rng.between(3, 7));
-        for other in (0..self.plan.nodes).filter(|other| *other != node) {
-            self.cut(node, other, lasts * SECOND);
-            self.cut(other, node, lasts * SECOND);
-        }
+        self.disturb_ways(crate::Fault::Isolate, node, node, lasts * SECOND);
     }
 
     /// Moves on to the next stage once the current one has ended. Succeeds after the last.

@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     fn enqueue(&mut self, client: usize, object: usize, action: Action) {
-        self.operations += 1;
+        self.stats.operations += 1;
         let (c, mut request) = (&mut self.reshard.clients[client], Request::new(object, action));
         if client >= FIRST_SESSION_CLIENT && !request.action.is_read() && !request.is_bound() {
             c.last_write += 1;
@@ -397,7 +397,7 @@ impl Cluster {
             }
             return;
         }
-        self.answered += 1;
+        self.stats.answered += 1;
         counts.add_if(uncertain_since.is_some(), Count::OnceResolved);
         counts.add_if(client == READONLY_CLIENT, Count::ReadOnly);
         let (number, clocks) = (self.reshard.next_id(), &self.reshard.clocks);

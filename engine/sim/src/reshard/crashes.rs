@@ -118,10 +118,6 @@ impl Cluster {
         is_crash
     }
 
-    pub(super) fn replicas_of(&self, group: GroupId) -> Vec<usize> {
-        (0..self.plan.nodes).filter(|node| self.replica_at(*node, group).is_some()).collect()
-    }
-
     pub(super) fn crash(&mut self, fault: Fault, node: usize) {
         if self.healed.is_none() {
             self.inject(fault, node);

@@ -11,7 +11,6 @@ use engine::{GroupId, NodeId, NodeView, Op, Outcome, Ticket};
 use flaredb::autopilot::Autopilot;
 use flaredb::server::maintenance::Maintenance;
 use flaredb::{Server, Settings};
-use raft_core::Role;
 
 use super::machine::ObservedKv;
 use super::ownership::OwnershipCheck;
@@ -149,13 +148,6 @@ impl Cluster {
 
     pub(super) fn runs(&self, node: usize, process: u64) -> bool {
         self.reshard.context(node).is_some_and(|context| context.process == process)
-    }
-
-    /// The node that leads `group` in the highest term.
-    pub(super) fn leader_of(&self, group: GroupId) -> Option<usize> {
-        let replicas = (0..self.plan.nodes).filter_map(|n| Some((n, self.replica_at(n, group)?)));
-        let leaders = replicas.filter(|(_, raft)| raft.role() == Role::Leader);
-        leaders.max_by_key(|(_, raft)| raft.term()).map(|(node, _)| node)
     }
 
     pub(super) fn reach_shard(&mut self, place: usize, process: u64, submission: Submission) {

@@ -123,7 +123,7 @@ impl Cluster {
     pub(crate) fn judge_reshard(&mut self) -> Broken {
         self.settled()?;
         self.swept()?;
-        self.undecided += self.reshard.history.check()?;
+        self.stats.undecided += self.reshard.history.check()?;
         self.judge_collections()?;
         self.judge_transactions()
     }
@@ -138,12 +138,7 @@ impl Cluster {
                 if super::ownership::has_parts(machine) {
                     return Err(format!("Swept: group {group} still has parts of a staged write"));
                 }
-                let (mut bytes, mut has_more) = (Vec::new(), machine.begin_snapshot());
-                while has_more {
-                    let mut chunk = Vec::new();
-                    has_more = machine.snapshot_piece(1 << 16, &mut chunk);
-                    bytes.append(&mut chunk);
-                }
+                let bytes = crate::machine::snapshot_chunks(machine).concat();
                 if let Some(key) = key_names(&bytes).find(|key| !owned.contains(slot_of(key))) {
                     let key = key.escape_ascii();
                     return Err(format!("Swept: group {group} still has a record of key {key}"));

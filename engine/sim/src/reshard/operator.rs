@@ -108,7 +108,7 @@ impl Cluster {
         }
         if self.reshard_plan().moves_replicas && self.rng.one_in(8) {
             let (groups, voters) = (self.groups(), self.any_voters());
-            self.wishes += 1;
+            self.stats.wishes += 1;
             self.choose_from(&groups)
                 .into_iter()
                 .for_each(|group| self.want(group, voters.clone()));

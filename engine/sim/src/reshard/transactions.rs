@@ -212,7 +212,7 @@ impl Cluster {
         self.read_cuts();
         let objects = &self.reshard.transactions.objects;
         for object in objects.all() {
-            self.undecided += u64::from(!checks::check(object)?);
+            self.stats.undecided += u64::from(!checks::check(object)?);
         }
         checks::check_sizes(objects.all())
     }

@@ -112,7 +112,7 @@ impl Cluster {
         };
         let change = workload.record.moves.get(&group.0);
         // Any move rebuilds its own new replica if that is lost.
-        let is_lost = |node: u64| self.repair.has_lost_a_disk(node as usize - 1, self.plan.nodes);
+        let is_lost = |node: u64| self.lost_disks.iter().any(|disk| disk.node.0 == node);
         let may_lack = usize::from(change.is_some_and(|change| {
             change.reason == Reason::Repair || change.add.is_some_and(is_lost)
         }));

@@ -150,7 +150,7 @@ impl Cluster {
 
     fn start_collection_request(&mut self, client: usize) -> Option<Pending> {
         let request = self.draw_collection_request(client)?;
-        self.operations += 1;
+        self.stats.operations += 1;
         self.reshard.collections.clients[client].write += 1;
         let (started, found) = (self.now, Vec::new());
         let operation = Operation { request, started, sent: started, ended: None, found };
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     fn record_collection_reply(&mut self, pending: Pending, at: Nanos, reply: &Reply) {
-        self.answered += 1;
+        self.stats.answered += 1;
         let (state, mut operation) = (&mut self.reshard.collections, pending.operation);
         let Request { object, ref verb, block_ms } = operation.request;
         let (object, counts) = (&mut state.objects[object], &mut state.counts);

@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Adds a request to the backlog. What follows a WATCH goes first.
     pub(super) fn add_to_backlog(&mut self, client: usize, object: usize, request: Request) {
-        self.operations += 1;
+        self.stats.operations += 1;
         let form = match self.transaction_plan().has_scripts {
             true => Form::draw(&request, is_standalone(client), &mut self.rng),
             false => Form::Commands,

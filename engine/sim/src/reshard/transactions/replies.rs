@@ -197,7 +197,7 @@ impl Cluster {
             }
             return;
         }
-        self.answered += 1;
+        self.stats.answered += 1;
         state.counts.add(kind.count());
         let is_script = pending.form != Form::Commands;
         state.counts.add_if(is_script && !is_cross_slot, Count::ScriptsInSlot);
