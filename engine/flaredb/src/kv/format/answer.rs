@@ -27,7 +27,7 @@ pub(in crate::kv) const REROUTE: u8 = b'<';
 pub(in crate::kv) const VERSIONED: u8 = b'^';
 pub(in crate::kv) const WAITED: u8 = b'@';
 
-/// No item of an array may be this long; it stands for nil.
+/// The length that encodes a nil item. No real item may be this long.
 const NIL_LENGTH: u64 = u32::MAX as u64;
 
 /// A reply from the state machine, borrowed from its encoding.
@@ -181,7 +181,7 @@ pub(in crate::kv) fn error(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Whether an answer is the error with this text.
+/// Whether a reply is the error with this text.
 pub(in crate::kv) fn is_error(answer: &[u8], text: &str) -> bool {
     answer.split_first() == Some((&ERROR, text.as_bytes()))
 }
@@ -230,17 +230,17 @@ pub(in crate::kv) fn bulk_or_nil(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     }
 }
 
-/// The start of an answer to a query that is ahead of the clock; what it would be follows.
+/// Starts an [`Answer::Behind`]. The caller appends the reply at the advanced clock.
 pub(in crate::kv) fn behind(out: &mut Vec<u8>, query: &[u8]) {
     out.push(BEHIND);
     put_bytes(out, query);
 }
 
-/// An array or page at the end of a reply. An array is complete after each item.
+/// Appends an array or a page to a reply. An array is a valid encoding after each item.
 pub(in crate::kv) struct ArrayWriter<'a> {
     out: &'a mut Vec<u8>,
     head: usize,
-    /// Where the number of items is.
+    /// The offset of the item count in `out`.
     len_at: usize,
     len: u64,
 }
@@ -290,14 +290,14 @@ impl<'a> ArrayWriter<'a> {
         self.out[self.len_at..][..8].copy_from_slice(&self.len.to_le_bytes());
     }
 
-    /// An item that is an answer by itself, of those that [`ArrayWriter::answers`] has.
+    /// Appends a nested integer reply to an array from [`ArrayWriter::answers`].
     pub(in crate::kv) fn integer(&mut self, n: i64) {
         let mut answer = Vec::with_capacity(9);
         integer(&mut answer, n);
         self.item(Some(&answer));
     }
 
-    /// How long it is by now.
+    /// Returns the number of bytes written after the type byte.
     pub(in crate::kv) fn bytes(&self) -> usize {
         self.out.len() - self.head
     }
@@ -308,7 +308,7 @@ impl<'a> ArrayWriter<'a> {
     }
 }
 
-/// The same page of fields without their values; any other answer as it is.
+/// Removes the values from a page of fields. Other replies are returned unchanged.
 pub(crate) fn names_of(answer: Bytes) -> Bytes {
     let Some(Answer::Page { next, items }) = Answer::decode(&answer) else {
         return answer;

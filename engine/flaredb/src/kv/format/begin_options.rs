@@ -39,7 +39,7 @@ pub(crate) struct Delegate<K> {
     pub(crate) block: Option<usize>,
 }
 
-/// The place of a write in a session.
+/// Identifies a write by its session and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Sequence {
     pub(crate) session: u64,

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-/// The version of entries and queries, which begin alike.
+/// The format version in the header that entries and queries share.
 pub(in crate::kv) const VERSION: u8 = 1;
 
-/// Version, operation and stamp.
+/// The size of that header: version, operation and timestamp.
 pub(in crate::kv) const HEADER_BYTES: usize = 10;
 
-/// Begins an entry or a query, with room for so many bytes of operands.
+/// Returns the header of an entry or a query, with capacity for `operands` more bytes.
 pub(in crate::kv) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + operands);
     out.push(VERSION);
@@ -85,7 +85,7 @@ pub(in crate::kv) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
     encode(operation, stamp, &[Operand::Raw(operands)])
 }
 
-/// An entry or a query whose operands end with byte strings; `head` is what stands before them.
+/// Encodes an entry or a query with the operands `head`, followed by length-prefixed `strings`.
 pub(in crate::kv) fn listing<'k>(
     operation: u8,
     stamp: u64,
@@ -113,12 +113,12 @@ pub(in crate::kv) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// An upper bound of what [`put_bytes`] appends, close for short strings.
+/// An upper bound of the size that [`put_bytes`] appends. It is exact below 128 bytes.
 pub(in crate::kv) fn bytes_size(bytes: &[u8]) -> usize {
     bytes.len() + if bytes.len() < 0x80 { 1 } else { 5 }
 }
 
-/// Reads the primitives back; none of its methods panics, whatever the bytes are.
+/// Decodes the primitives. Its methods return `None` for malformed input, and never panic.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::kv) struct Reader<'a>(pub(in crate::kv) &'a [u8]);
 
@@ -180,17 +180,17 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    /// Everything that is left.
+    /// Takes all remaining bytes.
     pub(in crate::kv) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
-    /// Whether nothing is left.
+    /// Whether all bytes have been read.
     pub(in crate::kv) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A list that takes up the rest: checked now, so that going through it cannot fail.
+    /// Takes the remaining bytes as a list. Validates it, so that iteration cannot fail.
     pub(in crate::kv) fn list(&mut self) -> Option<List<'a>> {
         let bytes = self.rest();
         let mut check = Reader(bytes);

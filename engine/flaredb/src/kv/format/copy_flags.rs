@@ -39,7 +39,7 @@ impl CopyFlags {
         }
     }
 
-    /// Adds the flags to a begin entry, or its operands, without any.
+    /// Appends the flags to a begin entry, or to its operands. It must not have flags yet.
     pub(crate) fn append(self, begin: &[u8]) -> Bytes {
         let bits = u8::from(self.in_place) | u8::from(self.stores_equal) << 1;
         [begin, Some(bits).filter(|bits| *bits != 0).as_slice()].concat().into()

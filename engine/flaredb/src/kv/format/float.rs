@@ -5,23 +5,23 @@
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float as _, Round, Status};
 
-/// Decimals that are shown, and the power of ten that goes with them.
+/// The maximum number of decimal places that are printed.
 const DECIMALS: usize = 17;
 const SCALE: u128 = 10u128.pow(DECIMALS as u32);
-/// Bits of a number that are digits, and what its exponent is biased by.
-const DIGIT_BITS: i32 = 64;
-const BIAS: i32 = 16_383;
-/// No number has so many digits before the point.
+/// The width of the significand.
+const SIGNIFICAND_BITS: i32 = 64;
+const EXPONENT_BIAS: i32 = 16_383;
+/// An upper bound of the digits before the decimal point, and the length limit for parsing.
 pub(in crate::kv) const DIGITS_MAX: usize = 5000;
 
-/// A float.
+/// An x87 extended-precision number.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in crate::kv) struct Float(X87DoubleExtended);
 
 impl Float {
     pub(in crate::kv) const ZERO: Self = Self(X87DoubleExtended::ZERO);
 
-    /// The number that these bytes spell, as strictly as Redis reads it; infinity is one.
+    /// Parses a decimal number as strictly as Redis does. Accepts infinity, but not NaN.
     pub(in crate::kv) fn parse(bytes: &[u8]) -> Option<Self> {
         // One byte may be the sign.
         let bytes = Some(bytes).filter(|bytes| bytes.len() <= DIGITS_MAX + 1)?;
@@ -36,22 +36,23 @@ impl Float {
             return None;
         }
         let read = X87DoubleExtended::from_str_r(text, Round::NearestTiesToEven).ok()?;
-        let vanished = read.status.contains(Status::UNDERFLOW) && read.value.is_zero();
-        let fits = !vanished && !read.status.contains(Status::OVERFLOW);
+        let underflows = read.status.contains(Status::UNDERFLOW) && read.value.is_zero();
+        let fits = !underflows && !read.status.contains(Status::OVERFLOW);
         fits.then_some(Self(read.value))
     }
 
-    /// The sum; none if it is no finite number.
+    /// Returns the sum, or `None` if it is not finite.
     pub(in crate::kv) fn plus(self, other: Self) -> Option<Self> {
         let sum = (self.0 + other.0).value;
         sum.is_finite().then_some(Self(sum))
     }
 
-    /// The number with as many decimals as it has, at most 17, and without an exponent.
+    /// Formats the number with up to 17 decimal places, without trailing zeros or an exponent.
     pub(in crate::kv) fn text(self) -> String {
         let bits = self.0.to_bits();
-        let (digits, exponent) = (u128::from(bits as u64), (bits >> DIGIT_BITS & 0x7fff) as i32);
-        let shift = exponent - BIAS - (DIGIT_BITS - 1);
+        let (digits, exponent) =
+            (u128::from(bits as u64), (bits >> SIGNIFICAND_BITS & 0x7fff) as i32);
+        let shift = exponent - EXPONENT_BIAS - (SIGNIFICAND_BITS - 1);
         if shift >= 0 {
             return format!("{:1$.1$}", self.0, DIGITS_MAX);
         }
@@ -63,7 +64,7 @@ impl Float {
     }
 }
 
-/// Divides by two so many times and rounds; halves go to the even number.
+/// Divides by `2^shift`, rounding to the nearest integer with ties to even.
 fn rounded_shift(n: u128, shift: u32) -> u128 {
     if shift >= u128::BITS {
         return 0;
@@ -80,7 +81,7 @@ mod tests {
         Some(Float::parse(a.as_bytes())?.plus(Float::parse(b.as_bytes())?)?.text())
     }
 
-    /// All as Redis 7 on x86 answers `INCRBYFLOAT`.
+    /// The expected values are the replies of Redis 7 on x86 to `INCRBYFLOAT`.
     #[test]
     fn adds_as_redis_does() {
         for (a, b, both) in [
@@ -111,8 +112,8 @@ mod tests {
         for bad in ["1e5000", "1e-5000"] {
             assert_eq!(Float::parse(bad.as_bytes()), None, "{bad}");
         }
-        for endless in ["inf", "-Infinity", "+inf"] {
-            assert_eq!(sum("1", endless), None, "{endless}");
+        for infinite in ["inf", "-Infinity", "+inf"] {
+            assert_eq!(sum("1", infinite), None, "{infinite}");
         }
         assert_eq!(sum("1e4932", "1e4932"), None);
     }

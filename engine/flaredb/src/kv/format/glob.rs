@@ -6,7 +6,7 @@
 /// The most steps for one name, or for all names of a command that has no pages: about 50 ms.
 pub(crate) const STEPS_MAX: u64 = 16 << 20;
 
-/// The error for a pattern that needs more.
+/// The error for a match that exceeds [`STEPS_MAX`].
 pub(crate) const TOO_HARD: &str = "ERR the pattern takes too long to match a name; use fewer stars";
 
 /// Returns whether the whole text matches the pattern, in O(pattern × text) time at worst.

@@ -4,14 +4,14 @@ const K0: u64 = 0x9e37_79b9_7f4a_7c15;
 const K1: u64 = 0xd6e8_feb8_6659_fd93;
 const K2: u64 = 0xa0f1_fa92_1b0d_3f65;
 
-/// How many bits of the hash name a place in the order of a scan.
+/// The width of a *place*: a key's position in scan order, which is the top bits of its hash.
 pub(crate) const PLACE_BITS: u32 = 48;
 
 /// The top bits of a place that select its scan bucket. A page of keys never divides a bucket, so a
 /// cursor needs only these bits.
 pub(crate) const SCAN_BUCKET_BITS: u32 = 22;
 
-/// The place of a key in the order of a scan: `PLACE_BITS` bits.
+/// Returns the position of a key in scan order.
 pub(crate) fn place(seed: u64, key: &[u8]) -> u64 {
     hash(seed, key) >> (64 - PLACE_BITS)
 }
@@ -30,7 +30,7 @@ pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
     mix(state ^ K2, K0)
 }
 
-/// Up to eight bytes as a number.
+/// Reads up to eight bytes as a little-endian number.
 fn word_of(bytes: &[u8]) -> u64 {
     if let Ok(whole) = <[u8; 8]>::try_from(bytes) {
         return u64::from_le_bytes(whole);
@@ -38,7 +38,8 @@ fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |word, byte| (word << 8) | u64::from(*byte))
 }
 
-/// Both halves of the product, folded together and with the inputs, so that a zero does not stick.
+/// XORs both halves of the 128-bit product with the rotated `a`, so that a zero `b` does not erase
+/// the state.
 fn mix(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     (product as u64) ^ ((product >> 64) as u64) ^ a.rotate_left(32)

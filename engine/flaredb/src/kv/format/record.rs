@@ -19,27 +19,28 @@ pub(in crate::kv) const PREFIX_BYTES: usize = 5;
 pub(in crate::kv) const ORDER_MARKER: u8 = 0xff;
 
 const LONG_KEY: usize = 127;
-const HASH: u32 = 1 << 31;
+const HAS_HEAD: u32 = 1 << 31;
 
-/// What a processor fetches at once.
-const LINE_BYTES: usize = 64;
-/// Of a longer record the processor itself sees soon enough that it is read in order.
+/// The size of a CPU cache line.
+const CACHE_LINE_BYTES: usize = 64;
+/// The cache lines of a record that are preloaded. The hardware prefetcher loads the rest.
 const TOUCHED_LINES_MAX: usize = 8;
 
-/// Stands before a record that can be handed out, and says so to who gets it.
+/// The first byte of a record that replies can share without copying. It is also the type byte of
+/// such a reply.
 pub(super) const SHARED: u8 = b'@';
-/// A record of so many bytes can be handed out: to copy a shorter one costs next to nothing.
+/// The minimum size of a shared record. Shorter ones are cheap to copy.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// A key, its value and its optional deadline.
 #[derive(Clone, Debug)]
 pub(crate) struct Record(Memory);
 
-/// Where the bytes of a record are.
+/// The allocation of a record.
 #[derive(Clone, Debug)]
 enum Memory {
     Own(Box<[u8]>),
-    /// Behind [`SHARED`].
+    /// [`SHARED`], followed by the record.
     Shared(Box<Bytes>),
 }
 
@@ -59,19 +60,19 @@ impl Eq for Record {}
 /// The header stored at the key of a hash or a collection. A collection's fields are its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// The hash's own number, under which its fields are.
+    /// The ID under which the fields are stored.
     pub(crate) hash: u64,
-    /// How many fields it has.
+    /// The number of fields.
     pub(crate) fields: u64,
-    /// How often it has changed.
+    /// The number of changes so far.
     pub(crate) version: u64,
-    /// Whether a field of it ever was to die.
+    /// Whether any field has ever had a TTL.
     pub(crate) has_ttl: bool,
 }
 
 impl Head {
     pub(in crate::kv) const BYTES: usize = 24;
-    /// Above the number of fields.
+    /// The flag for `has_ttl`, stored in the top bit of the field count.
     const HAS_TTL: u64 = 1 << 63;
 
     fn to_bytes(self) -> [u8; Self::BYTES] {
@@ -94,22 +95,23 @@ impl Head {
 }
 
 impl Record {
-    /// A string. `tail` continues the value.
+    /// Creates the record of a string whose value is `value` followed by `tail`.
     pub(crate) fn new(key: &[u8], value: &[u8], tail: &[u8], deadline: Option<u64>) -> Self {
         Self::pack(key, value, tail, deadline, false)
     }
 
-    /// A hash.
+    /// Creates the record of a hash.
     pub(crate) fn hash(key: &[u8], head: Head, deadline: Option<u64>) -> Self {
         Self::pack(key, &head.to_bytes(), b"", deadline, true)
     }
 
-    /// A collection, or a hash with its order. `inline` is the rest of the value.
+    /// Creates the record of a collection, or of a hash with its field order. `inline` follows the
+    /// head.
     pub(crate) fn collection(key: &[u8], head: Head, inline: &[u8], deadline: Option<u64>) -> Self {
         Self::pack(key, &head.to_bytes(), inline, deadline, true)
     }
 
-    /// The same value at another key, or with another deadline.
+    /// Copies the value into a record with another key or deadline.
     pub(crate) fn moved(&self, key: &[u8], deadline: Option<u64>) -> Self {
         Self::pack(key, self.value(), b"", deadline, self.has_head())
     }
@@ -136,7 +138,7 @@ impl Record {
         let short = if long { LONG_KEY } else { key.len() };
         bytes.push(u8::from(deadline.is_some()) | (short as u8) << 1);
         if long {
-            let kind = if hash { HASH } else { 0 };
+            let kind = if hash { HAS_HEAD } else { 0 };
             bytes.extend_from_slice(&(key.len() as u32 | kind).to_le_bytes());
         }
         if let Some(deadline) = deadline {
@@ -156,7 +158,7 @@ impl Record {
         })
     }
 
-    /// A record as [`Record::packed`] gave it; `None` if no record looks like that.
+    /// Decodes the output of [`Record::packed`]. Returns `None` if it is malformed.
     pub(crate) fn from_packed(packed: &[u8]) -> Option<Self> {
         let first = *packed.first()?;
         let header = if usize::from(first >> 1) == LONG_KEY { 5 } else { 1 };
@@ -164,10 +166,10 @@ impl Record {
         if packed.len() < fixed {
             return None;
         }
-        let (hash, (_, key, value)) = (has_head(packed), places(packed));
+        let (hash, (_, key, value)) = (has_head(packed), offsets(packed));
         let long = header == 5 && value - key < LONG_KEY && !hash;
-        let sound = value <= packed.len() && !long;
-        if !sound || hash && !is_hash_or_collection(&packed[value..]) {
+        let is_valid = value <= packed.len() && !long;
+        if !is_valid || hash && !is_hash_or_collection(&packed[value..]) {
             return None;
         }
         let shared = is_shared(packed.len(), hash);
@@ -184,7 +186,7 @@ impl Record {
         }
     }
 
-    /// The record as it is now, if it is long enough to be handed out.
+    /// Returns the record as a reply that shares its allocation, if it is stored in that form.
     pub(crate) fn shared(&self) -> Option<Bytes> {
         match &self.0 {
             Memory::Own(_) => None,
@@ -192,38 +194,38 @@ impl Record {
         }
     }
 
-    /// The value in what [`Record::shared`] gave, behind its first byte.
+    /// Returns the value in a reply from [`Record::shared`], given without its first byte.
     pub(super) fn value_in(packed: &[u8]) -> Option<&[u8]> {
         let long = packed.len() >= SHARED_BYTES_MIN;
-        long.then(|| packed.get(places(packed).2..)).flatten()
+        long.then(|| packed.get(offsets(packed).2..)).flatten()
     }
 
-    /// Reads a little of each line of the cache, of the first ones of a long record.
+    /// Loads the record's first cache lines and its last, by reading one byte of each.
     #[inline(always)]
     pub(crate) fn touch(&self) -> u8 {
-        let lines = self.packed().iter().step_by(LINE_BYTES).take(TOUCHED_LINES_MAX);
-        // It begins anywhere in a line, so its end may lie in one more.
+        let lines = self.packed().iter().step_by(CACHE_LINE_BYTES).take(TOUCHED_LINES_MAX);
+        // The record is not aligned, so its end may be in a further line.
         lines.chain(self.packed().last()).fold(0, |sum, byte| sum ^ byte)
     }
 
     /// Starts loading the lines that [`Record::touch`] reads.
     pub(crate) fn prefetch(&self, cache: Prefetcher) {
         let packed = self.packed();
-        cache.load(&packed[..packed.len().min(TOUCHED_LINES_MAX * LINE_BYTES)]);
+        cache.load(&packed[..packed.len().min(TOUCHED_LINES_MAX * CACHE_LINE_BYTES)]);
     }
 
     /// The key.
     #[inline(always)]
     pub(crate) fn key(&self) -> &[u8] {
         let packed = self.packed();
-        let (_, key, value) = places(packed);
+        let (_, key, value) = offsets(packed);
         &packed[key..value]
     }
 
     /// The value: a string, or the head of a hash.
     pub(crate) fn value(&self) -> &[u8] {
         let packed = self.packed();
-        &packed[places(packed).2..]
+        &packed[offsets(packed).2..]
     }
 
     /// The type of the collection, unless the value is a string or a hash.
@@ -238,7 +240,7 @@ impl Record {
             self.0 = Memory::Own(self.packed().into());
         }
         let Memory::Own(bytes) = &mut self.0 else { unreachable!("just copied") };
-        let start = places(bytes).2;
+        let start = offsets(bytes).2;
         if bytes.len() != start + len {
             let mut resized = std::mem::take(bytes).into_vec();
             resized.reserve_exact((start + len).saturating_sub(resized.len()));
@@ -251,7 +253,7 @@ impl Record {
     /// Like [`Record::resize_value`], for a string. A long one stays shareable, and is copied only
     /// if a reply shares it or its allocation is too small.
     pub(crate) fn edit_string(&mut self, len: usize, edit: impl FnOnce(&mut [u8])) {
-        let start = places(self.packed()).2;
+        let start = offsets(self.packed()).2;
         if !is_shared(start + len, false) {
             return edit(self.resize_value(len));
         }
@@ -280,36 +282,36 @@ impl Record {
         self.has_head().then(|| Head::from_bytes(self.value())).flatten()
     }
 
-    /// Puts another head in place of the present one, if there is one.
+    /// Replaces the head of a hash or collection. Does nothing to a string.
     pub(crate) fn set_head(&mut self, head: Head) {
         if let (true, Memory::Own(bytes)) = (self.has_head(), &mut self.0) {
-            let start = places(bytes).2;
+            let start = offsets(bytes).2;
             bytes[start..start + Head::BYTES].copy_from_slice(&head.to_bytes());
         }
     }
 
-    /// The millisecond after which the key is dead, if it ever dies.
+    /// Returns the time after which the key is expired, in Unix milliseconds, if it has a TTL.
     #[inline(always)]
     pub(crate) fn deadline(&self) -> Option<u64> {
         let packed = self.packed();
         if packed[0] & 1 == 0 {
             return None;
         }
-        let start = places(packed).0;
+        let start = offsets(packed).0;
         <[u8; 8]>::try_from(&packed[start..start + 8]).ok().map(u64::from_le_bytes)
     }
 
-    /// Whether it is alive at this time.
+    /// Whether the key has not expired at this time.
     pub(crate) fn lives_at(&self, clock: u64) -> bool {
         self.deadline().is_none_or(|deadline| deadline >= clock)
     }
 
-    /// Puts a string and a deadline in place of the present ones if the record's size stays the
-    /// same and nobody else may hold it; says whether it did.
+    /// Overwrites a string and its deadline in place. Returns false, and changes nothing, if the
+    /// layout would change, the record is shareable, or it is not a string.
     #[inline(always)]
     pub(crate) fn overwrite(&mut self, value: &[u8], deadline: Option<u64>) -> bool {
         let Memory::Own(bytes) = &mut self.0 else { return false };
-        let (at, _, start) = places(bytes);
+        let (at, _, start) = offsets(bytes);
         let fits = bytes.len() - start == value.len() && deadline.is_some() == (bytes[0] & 1 == 1);
         if !fits || has_head(bytes) {
             return false;
@@ -321,7 +323,7 @@ impl Record {
         true
     }
 
-    /// All bytes of the record: what the digest is taken of.
+    /// Returns the encoded record, which is also the input of the state digest.
     pub(crate) fn packed(&self) -> &[u8] {
         match &self.0 {
             Memory::Own(bytes) => bytes,
@@ -330,7 +332,7 @@ impl Record {
     }
 }
 
-/// Whether a record of so many bytes can be handed out. A hash is not: its head changes in place.
+/// Whether replies can share such a record. They cannot if it has a head, which changes in place.
 const fn is_shared(length: usize, hash: bool) -> bool {
     length >= SHARED_BYTES_MIN && !hash
 }
@@ -345,24 +347,27 @@ fn is_hash_or_collection(value: &[u8]) -> bool {
     }
 }
 
-/// The four bytes of a long key's length, and what they say of the value.
+/// Returns the 4-byte key length, including its [`HAS_HEAD`] flag.
 #[inline]
-fn word(packed: &[u8]) -> u32 {
+fn length_word(packed: &[u8]) -> u32 {
     u32::from_le_bytes([packed[1], packed[2], packed[3], packed[4]])
 }
 
 #[inline(always)]
 fn has_head(packed: &[u8]) -> bool {
-    usize::from(packed[0] >> 1) == LONG_KEY && word(packed) & HASH != 0
+    usize::from(packed[0] >> 1) == LONG_KEY && length_word(packed) & HAS_HEAD != 0
 }
 
-/// Where the deadline starts, where the key starts and where the value starts.
+/// Returns the offsets of the deadline, the key and the value.
 #[inline]
-fn places(packed: &[u8]) -> (usize, usize, usize) {
+fn offsets(packed: &[u8]) -> (usize, usize, usize) {
     let first = packed[0];
     let short = usize::from(first >> 1);
-    let (length, deadline) =
-        if short == LONG_KEY { ((word(packed) & !HASH) as usize, 5) } else { (short, 1) };
+    let (length, deadline) = if short == LONG_KEY {
+        ((length_word(packed) & !HAS_HEAD) as usize, 5)
+    } else {
+        (short, 1)
+    };
     let key = deadline + usize::from(first & 1) * 8;
     (deadline, key, key + length)
 }
@@ -439,7 +444,7 @@ mod tests {
         let shared = record.shared().unwrap();
         assert_eq!(shared[0], SHARED);
         assert_eq!(Record::value_in(&shared[1..]), Some(&value[..]));
-        assert!(!record.overwrite(&vec![b'w'; value.len()], Some(5)), "somebody holds it");
+        assert!(!record.overwrite(&vec![b'w'; value.len()], Some(5)), "a reply shares it");
         assert_eq!(Record::from_packed(record.packed()), Some(record));
         assert_eq!(Record::new(b"key", b"short", b"", None).shared(), None);
         let head = Head { hash: 1, fields: 2, version: 3, has_ttl: false };

@@ -117,8 +117,8 @@ impl<'a> Write<'a> {
                     _ => return None,
                 };
                 let (key, pairs) = (reader.bytes()?, reader.list()?);
-                let whole = !pairs.is_empty() && pairs.len() % 2 == 0;
-                whole.then_some(Self::HashSet { key, pairs, how })?
+                let is_valid = !pairs.is_empty() && pairs.len() % 2 == 0;
+                is_valid.then_some(Self::HashSet { key, pairs, how })?
             }
             HASH_SET_FOR => {
                 let present = match reader.u8()? {
@@ -129,8 +129,8 @@ impl<'a> Write<'a> {
                 };
                 let life = life(reader)?;
                 let (key, pairs) = (reader.bytes()?, reader.list()?);
-                let whole = !pairs.is_empty() && pairs.len() % 2 == 0;
-                whole.then_some(Self::HashSetFor { key, pairs, life, present })?
+                let is_valid = !pairs.is_empty() && pairs.len() % 2 == 0;
+                is_valid.then_some(Self::HashSetFor { key, pairs, life, present })?
             }
             HASH_EXPIRE => {
                 let answer = if flag(reader)? { FieldAnswer::Value } else { FieldAnswer::Fate };
@@ -162,8 +162,8 @@ impl<'a> Write<'a> {
                 }
                 let watched = Reader(reader.bytes()?).list()?;
                 let steps = reader.list()?;
-                let whole = watched.len() % 2 == 0;
-                whole.then_some(Self::Transaction { watched, steps })?
+                let is_valid = watched.len() % 2 == 0;
+                is_valid.then_some(Self::Transaction { watched, steps })?
             }
             _ => return Self::decode_operation(plain_operation(operation)?, reader),
         })

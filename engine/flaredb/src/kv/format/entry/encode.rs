@@ -13,7 +13,7 @@ use super::{
 use crate::kv::format::codec::Operand::{Byte, Fixed, Prefixed, Raw, Varint};
 use crate::kv::format::codec::{Operand, bytes_size, encode, listing, put_bytes, start};
 
-/// Returns the tag of a life and its time, if it has one.
+/// Returns the tag of an expiry and its time, if it has one.
 #[inline]
 fn life_operands(life: Life) -> [Operand<'static>; 2] {
     match life {

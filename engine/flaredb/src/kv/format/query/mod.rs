@@ -43,11 +43,11 @@ pub(in crate::kv) const COLLECTION: u8 = 28;
 pub(in crate::kv) const EXCERPT: u8 = 29;
 // The poll of a blocked client. It is never logged, so it has no command version.
 pub(in crate::kv) const POLL: u8 = 30;
-// Ends the reservations of a script. It is never logged either.
+// Releases the reservations of a script. It is never logged.
 pub(in crate::kv) const RELEASE: u8 = 31;
-// `READ_KEYS` with a limit on its reply. It is never logged either.
+// `READ_KEYS` with a limit on its reply. It is never logged.
 pub(in crate::kv) const READ_KEYS_WITHIN: u8 = 32;
-// The user table. It is never logged either.
+// Reads the user table. It is never logged.
 pub(in crate::kv) const USERS: u8 = 33;
 // A query over all keys of a database other than 0.
 pub(in crate::kv) const IN_DATABASE: u8 = 34;
@@ -369,7 +369,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The stamp of a query.
+/// Returns the timestamp of an encoded query.
 pub(crate) fn stamp(bytes: &[u8]) -> Option<u64> {
     header(bytes).map(|(_, stamp, _)| stamp)
 }

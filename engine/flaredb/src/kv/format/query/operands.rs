@@ -56,7 +56,7 @@ pub enum Only {
 }
 
 impl Only {
-    /// The first number that means a slot.
+    /// The encoding of slot 0. Lower numbers encode the other filters.
     const SLOTS: u64 = 1 << 8;
 
     pub(super) fn number(self) -> u64 {
