@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 
 use crate::cluster::Cluster;
 use crate::disk::Disk;
-use crate::faults::{Ending, Fault};
+use crate::faults::{ActiveFault, Fault};
 use crate::queue::Event;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// A copy of a shard's durable state, to which it can be rolled back.
 struct Image {
     disk: Disk,
-    shelf: Shelf,
+    store: SnapshotStore,
     incarnation: u64,
 }
 
@@ -36,7 +36,7 @@ const ALWAYS: [&str; 5] = ["panic", "One Answer", "Apply Once", "Committed Is Fi
 impl Beyond {
     /// Whether this violation fails the run.
     pub(crate) fn counts(&self, what: &str) -> bool {
-        !self.lost || ALWAYS.iter().any(|law| what.starts_with(law))
+        !self.lost || ALWAYS.iter().any(|invariant| what.starts_with(invariant))
     }
 }
 
@@ -45,28 +45,29 @@ impl Cluster {
     pub(crate) fn plan_beyond(&mut self) {
         let first = self.rng.between(1000, 4000) * NANOS_PER_MS;
         let second = first + self.rng.between(10, 3000) * NANOS_PER_MS;
-        self.queue.push(first, Event::Image);
-        self.queue.push(second, Event::Beyond);
+        self.queue.push(first, Event::CopyDisks);
+        self.queue.push(second, Event::FailMajority);
     }
 
     /// Copies every disk for a later rollback.
     pub(crate) fn take_images(&mut self) {
         let Some(beyond) = &mut self.beyond else { return };
         for node in &self.nodes {
-            let (disk, shelf) = (node.disk.borrow().sound(), node.shelf.borrow().clone());
-            beyond.images.push(Image { disk, shelf, incarnation: node.incarnation });
+            let (disk, store) =
+                (node.disk.borrow().without_corruption(), node.store.borrow().clone());
+            beyond.images.push(Image { disk, store, incarnation: node.incarnation });
         }
     }
 
     /// Corrupts, rolls back or wipes a majority of the disks.
-    pub(crate) fn go_beyond(&mut self) {
+    pub(crate) fn fail_majority(&mut self) {
         let all = self.plan.nodes;
         let many = self.rng.between(all as u64 / 2 + 1, all as u64) as usize;
         let mut nodes = BTreeSet::new();
         while nodes.len() < many {
-            nodes.insert(self.rng.place(all));
+            nodes.insert(self.rng.index(all));
         }
-        let fault = [Fault::Rot, Fault::SetBack, Fault::Emptied][self.rng.place(3)];
+        let fault = [Fault::Rot, Fault::SetBack, Fault::Emptied][self.rng.index(3)];
         *self.stats.faults.entry(fault).or_default() += 1;
         self.trace.note(self.now, &[10, fault as u64, many as u64], || {
             let nodes: Vec<usize> = nodes.iter().map(|node| node + 1).collect();
@@ -79,7 +80,7 @@ impl Cluster {
                 self.rot(node);
                 continue;
             }
-            self.oracle.forgot(node, |_| true);
+            self.oracle.record_data_loss(node, |_| true);
             for place in self.plan.places(node) {
                 self.forget_disk(place, fault == Fault::SetBack);
             }
@@ -91,21 +92,22 @@ impl Cluster {
         let (shard, rng) = (&mut self.nodes[place], &mut self.rng);
         let times = rng.between(1, 5);
         let mut disk = shard.disk.borrow_mut();
-        shard.suspect |= (0..times).fold(false, |any, _| disk.damage(rng) | any);
+        shard.is_corrupt |= (0..times).fold(false, |any, _| disk.corrupt(rng) | any);
         drop(disk);
         let lasts: Nanos = self.rng.between(500, 5000) * NANOS_PER_MS;
-        self.queue.push(self.now + lasts, Event::Mend(Ending::Damage { node }));
+        self.queue.push(self.now + lasts, Event::EndFault(ActiveFault::Corruption { node }));
     }
 
     fn forget_disk(&mut self, place: usize, back: bool) {
         let Some(beyond) = &mut self.beyond else { return };
         beyond.lost = true;
         let node = &mut self.nodes[place];
-        let nothing = Image { disk: Disk::default(), shelf: Shelf::default(), incarnation: 0 };
+        let nothing =
+            Image { disk: Disk::default(), store: SnapshotStore::default(), incarnation: 0 };
         let image = if back { beyond.images.get(place) } else { None }.unwrap_or(&nothing);
         *node.disk.borrow_mut() = image.disk.clone();
-        *node.shelf.borrow_mut() = image.shelf.clone();
+        *node.store.borrow_mut() = image.store.clone();
         node.incarnation = image.incarnation;
-        (node.log, node.suspect) = (None, false);
+        (node.log, node.is_corrupt) = (None, false);
     }
 }

@@ -16,18 +16,18 @@ use wal::log::Log;
 use wal::writer::Setup;
 
 use crate::Nanos;
+use crate::catalogue::initial_voters;
 use crate::disk::{Disk, GroupStorage, NodeLog};
 use crate::faults::Plan;
-use crate::lanes::Lanes;
+use crate::injection::shuffle::Shuffle;
+use crate::links::PeerLinks;
 use crate::machine::{AppliedList, Machine, MachineFactory};
 use crate::messaging::{MessagingState, StaleReplies};
-use crate::mishaps::shuffle::Shuffle;
 use crate::node::{Host, Node, STORE};
 use crate::on_disk::{DiskMachine, Loss, Runners};
 use crate::plant::Plant;
-use crate::records::begun_with;
 use crate::reshard::NodeContext;
-use crate::snapshots::{Desk, Newest, Shelf};
+use crate::snapshots::{Newest, SnapshotStore, SnapshotWorker};
 
 pub(crate) const CLUSTER: u128 = 0xC1;
 
@@ -63,16 +63,16 @@ impl Node {
             Some(context) => context.machines(&applied),
             None => self.machines(&applied, &clock_ms, plan, plant),
         };
-        let mut runners = is_on_disk.then(|| Runners::new(&self.shelf, Rc::clone(&make)));
+        let mut runners = is_on_disk.then(|| Runners::new(&self.store, Rc::clone(&make)));
         if is_on_disk {
             shard.use_disk_machines();
             // Lets the queues fill up in some runs.
             shard.limit_disk_queues(plan.snapshot_log_bytes.clamp(2000, 1 << 20) as usize);
             make = Rc::new(|_| disk_placeholder::<DiskMachine>());
         }
-        shard.set_founder(founder(&log, &newest), &config);
+        shard.set_founder(storage_factory(&log, &newest), &config);
         shard.set_machines(Rc::clone(&make));
-        let catalogue = self.remember(&log, &config, plant)?;
+        let catalogue = self.load_catalogue(&log, &config, plant)?;
         shard.remember(&catalogue);
         for origin in catalogue.origins() {
             let group = origin.group;
@@ -82,10 +82,10 @@ impl Node {
             let storage = self.storage(&log, origin, &newest, plant);
             let loss = Loss::choose(now, group).filter(|_| !plan.faults.is_empty());
             terms.insert(group, log.terms(group));
-            let spec = GroupSpec { id: group, replicas: begun_with(origin, &config) };
+            let spec = GroupSpec { id: group, replicas: initial_voters(origin, &config) };
             // A disk is replaced at a fixed time, by which every log must have an entry.
             if is_on_disk && loss.is_none() && (now > 0 || !plan.new_disk) {
-                let files = self.shelf.borrow().readable(group);
+                let files = self.store.borrow().readable(group);
                 let opening = shard.open_on_disk(&spec, &storage, if begun { &files } else { &[] });
                 opening.map_err(|error| self.cannot_start(&error))?;
                 continue;
@@ -106,33 +106,33 @@ impl Node {
             let created = shard.create(&spec, &config, storage, machine);
             created.map_err(|error| self.cannot_start(&error))?;
             if let Some(state) = state {
-                let shelf = self.shelf.borrow();
-                let files = shelf.list().filter(|(of, _)| *of == group).map(|(_, last)| last.index);
+                let store = self.store.borrow();
+                let files = store.list().filter(|(of, _)| *of == group).map(|(_, last)| last.index);
                 shard.recover_on_disk(group, state, &Vec::from_iter(files));
             }
         }
-        self.bury_leftovers(&log, &catalogue)?;
+        self.delete_leftovers(&log, &catalogue)?;
         let clock = self.clock(now);
-        let lanes = Lanes::new(self.hello(plan), plan.nodes, clock);
+        let links = PeerLinks::new(self.hello(plan), plan.nodes, clock);
         shard.campaign_where_preferred(|node| node == self.id());
         self.log = Some(Rc::clone(&log));
         self.host = Some(Host {
             shard,
             log,
-            lanes,
+            links,
             shuffle: Shuffle::default(),
             stale_replies: StaleReplies::default(),
             view,
             reports_peers: context.is_none() || self.shard == 0,
-            shelf: Rc::clone(&self.shelf),
+            store: Rc::clone(&self.store),
             newest,
-            desk: Desk::default(),
+            worker: SnapshotWorker::default(),
             runners,
             jobs: Vec::new(),
             sending: BTreeMap::new(),
             applied,
             clock_ms,
-            flying: Vec::new(),
+            writes: Vec::new(),
             ordered: 0,
             next_segment,
             freed: VecDeque::new(),
@@ -142,7 +142,7 @@ impl Node {
             inputs: Vec::new(),
             output: Default::default(),
             plant,
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             advancing: BTreeMap::new(),
             terms,
         });
@@ -160,17 +160,17 @@ impl Node {
         }
         let survey = match (self.survey(), plant) {
             (Err(_), Some(Plant::CutAtDamage)) => {
-                self.disk.borrow_mut().cut_at_damage();
+                self.disk.borrow_mut().truncate_at_corruption();
                 self.survey()?
             }
             (Err(_), Some(Plant::StartEmpty)) => {
                 *self.disk.borrow_mut() = Disk::default();
-                *self.shelf.borrow_mut() = Shelf::default();
+                *self.store.borrow_mut() = SnapshotStore::default();
                 self.survey()?
             }
             (survey, _) => survey?,
         };
-        self.life += 1;
+        self.starts += 1;
         self.incarnation += 1;
         let next = self.disk.borrow().files.keys().next_back().map_or(1, |id| id.0 + 1);
         for leftover in &survey.leftovers {
@@ -178,8 +178,8 @@ impl Node {
         }
         let epoch = survey.epoch + 1;
         let log = RefCell::new(Log::new(setup(plan, self.shard, epoch), survey));
-        let believes = plant == Some(Plant::DamageBelieved);
-        Ok((Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), believes }), next))
+        let skips_checksums = plant == Some(Plant::DamageBelieved);
+        Ok((Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), skips_checksums }), next))
     }
 
     /// Returns a factory of empty state machines that report their entries to `applied`.
@@ -204,7 +204,7 @@ impl Node {
                 applied,
                 clock_ms,
                 plant,
-                answers: BTreeMap::new(),
+                cached_replies: BTreeMap::new(),
             })
         })
     }
@@ -216,9 +216,9 @@ impl Node {
         machine: &mut dyn StateMachine,
         plant: Option<Plant>,
     ) -> Result<Option<SnapshotMeta>, String> {
-        let shelf = self.shelf.borrow();
-        let Some(kept) = shelf.newest(group) else { return Ok(None) };
-        for piece in &kept.pieces {
+        let store = self.store.borrow();
+        let Some(kept) = store.newest(group) else { return Ok(None) };
+        for piece in &kept.chunks {
             machine.restore_piece(piece).map_err(|error| self.cannot_start(&error))?;
         }
         machine.installed();
@@ -271,7 +271,7 @@ impl Node {
 }
 
 /// Returns the storage factory for replicas that are created while the shard runs.
-fn founder(
+fn storage_factory(
     log: &Rc<NodeLog>,
     newest: &Newest,
 ) -> impl Fn(GroupId, HardState, ConfState) -> GroupStorage + 'static {

@@ -11,12 +11,12 @@ use crate::model::Operation;
 use crate::node::Input;
 use crate::plant::Plant;
 use crate::queue::Event;
-use crate::requests::{said, watched};
-use crate::workload::{Action, Current, Deed, Exec, Kind, Once, Said, some_with};
+use crate::requests::{decode_reply, watched};
+use crate::workload::{Action, Command, Current, Exec, Kind, Once, Reply, draw_pairs};
 use crate::{NANOS_PER_MS, Nanos};
 
 /// Objects are replaced at this interval, which keeps their histories short.
-const OBJECT_LIFE: Nanos = 4000 * NANOS_PER_MS;
+const OBJECT_LIFETIME: Nanos = 4000 * NANOS_PER_MS;
 /// The maximum number of retries of one operation.
 const TRIES_MAX: u32 = 8;
 
@@ -71,11 +71,17 @@ impl Cluster {
             let outcome = Some(Err(RequestError::Stopped));
             return self.queue.push(at, Event::Reply { client, ticket, outcome });
         }
-        self.give(place, Input::Request { ticket, group, action });
+        self.push_input(place, Input::Request { ticket, group, action });
     }
 
     /// Records the timestamp that a node has given to a request.
-    pub(crate) fn stamped(&mut self, ticket: u64, group: GroupId, stamp_ms: u64, is_read: bool) {
+    pub(crate) fn record_stamp(
+        &mut self,
+        ticket: u64,
+        group: GroupId,
+        stamp_ms: u64,
+        is_read: bool,
+    ) {
         if !is_read {
             self.clocks.issued(group, stamp_ms);
         }
@@ -86,13 +92,13 @@ impl Cluster {
     }
 
     /// Sends the outcome of a request to its client.
-    pub(crate) fn answer(&mut self, ticket: u64, outcome: Outcome) {
+    pub(crate) fn send_reply(&mut self, ticket: u64, outcome: Outcome) {
         let client = (ticket % self.plan.clients as u64) as usize;
         let at = self.client_delay();
         self.queue.push(at, Event::Reply { client, ticket, outcome: Some(outcome) });
     }
 
-    pub(crate) fn replied(&mut self, client: usize, ticket: u64, outcome: Option<Outcome>) {
+    pub(crate) fn receive_reply(&mut self, client: usize, ticket: u64, outcome: Option<Outcome>) {
         if self.clients[client].ticket != ticket {
             return;
         }
@@ -104,17 +110,17 @@ impl Cluster {
         match outcome {
             Some(Ok(bytes)) => {
                 self.watch(client, &bytes);
-                self.finish(client, Some((self.now, said(&bytes))));
+                self.finish(client, Some((self.now, decode_reply(&bytes))));
             }
             Some(Err(RequestError::NotLeader { leader })) => {
                 let group = self.clients[client].group.number() as usize;
                 self.clients[client].hints[group] = leader.0 as usize - 1;
                 self.try_again(client, 0);
             }
-            None | Some(Err(RequestError::Uncertain { .. })) => self.forget(client),
+            None | Some(Err(RequestError::Uncertain { .. })) => self.handle_unknown_outcome(client),
             Some(Err(_)) => {
                 let group = self.clients[client].group.number() as usize;
-                self.clients[client].hints[group] = self.rng.place(self.plan.nodes);
+                self.clients[client].hints[group] = self.rng.index(self.plan.nodes);
                 let wait = self.rng.between(1, 50);
                 self.try_again(client, wait);
             }
@@ -136,10 +142,10 @@ impl Cluster {
 
     /// Handles an unknown outcome. A session client resends its write. Other clients record the
     /// outcome as unknown, and sometimes repeat the write as a new operation.
-    fn forget(&mut self, client: usize) {
-        let anyone = self.rng.place(self.plan.nodes);
+    fn handle_unknown_outcome(&mut self, client: usize) {
+        let random_node = self.rng.index(self.plan.nodes);
         let c = &mut self.clients[client];
-        c.hints[c.group.number() as usize] = anyone;
+        c.hints[c.group.number() as usize] = random_node;
         let current = c.current.as_mut().filter(|current| current.action.once.is_some());
         if let Some(current) = current {
             current.in_doubt = true;
@@ -164,13 +170,13 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn give_up(&mut self, client: usize, ticket: u64) {
+    pub(crate) fn time_out_request(&mut self, client: usize, ticket: u64) {
         if self.clients[client].ticket == ticket {
-            self.forget(client);
+            self.handle_unknown_outcome(client);
         }
     }
 
-    fn finish(&mut self, client: usize, answer: Option<(Nanos, Said)>) {
+    fn finish(&mut self, client: usize, answer: Option<(Nanos, Reply)>) {
         let Some(current) = self.clients[client].current.take() else { return };
         let Current { action, started, floor_ms, stamp_ms, in_doubt } = current;
         let group = self.clients[client].group;
@@ -212,7 +218,7 @@ impl Cluster {
             return;
         }
         let again = self.clients[client].again.take().or_else(|| self.exec(client));
-        let again = again.filter(|(_, group)| self.lives.has(*group));
+        let again = again.filter(|(_, group)| self.lifecycle.has(*group));
         let Some((mut action, group)) = again.or_else(|| self.choose()) else {
             return self.pause(client);
         };
@@ -231,7 +237,7 @@ impl Cluster {
     fn watch(&mut self, client: usize, bytes: &[u8]) {
         let c = &mut self.clients[client];
         let action = c.current.as_ref().map(|current| &current.action);
-        let Some(action) = action.filter(|action| action.deed == Deed::Watch) else { return };
+        let Some(action) = action.filter(|action| action.command == Command::Watch) else { return };
         c.watched = watched(bytes).map(|watched| (action.clone(), c.group, watched));
     }
 
@@ -239,43 +245,44 @@ impl Cluster {
     fn exec(&mut self, client: usize) -> Option<(Action, GroupId)> {
         let (action, group, watched) = self.clients[client].watched.take()?;
         let value = format!("{:x}", self.stats.operations).into();
-        let pairs = some_with(&value, &mut self.rng);
-        let deed = Deed::Exec(Box::new(Exec { watched, pairs }));
-        Some((Action { deed, ..action }, group))
+        let pairs = draw_pairs(&value, &mut self.rng);
+        let command = Command::Exec(Box::new(Exec { watched, pairs }));
+        Some((Action { command, ..action }, group))
     }
 
     /// Draws an operation. Returns `None` if the group of the drawn object does not exist now.
     fn choose(&mut self) -> Option<(Action, GroupId)> {
         let number = self.rng.below(self.plan.objects.len() as u64);
-        let group = *self.lives.living.get(&(1 + number % self.plan.groups))?;
+        let group = *self.lifecycle.active.get(&(1 + number % self.plan.groups))?;
         let kind = self.plan.objects[number as usize];
-        let epoch = self.now / OBJECT_LIFE;
+        let epoch = self.now / OBJECT_LIFETIME;
         let mut value = format!("{:x}", self.stats.operations).into_bytes();
         if self.rng.one_in(20) {
             value.resize(self.plan.value_bytes_max.max(8) as usize, b'.');
         }
-        let deed = kind.deed(value.into(), &mut self.rng);
-        let (keys, key) = (kind.keys(), self.rng.place(kind.keys()));
+        let command = kind.command(value.into(), &mut self.rng);
+        let (keys, key) = (kind.keys(), self.rng.index(kind.keys()));
         let object = format!("k{number}-{epoch}-{}", group.life());
         let hash = kind == Kind::Hash;
-        Some((Action { object, keys, key, deed, hash, once: None }, group))
+        Some((Action { object, keys, key, command, hash, once: None }, group))
     }
 
     fn send(&mut self, client: usize, wait: Nanos) {
         self.next_ticket += 1;
         let ticket = self.next_ticket * self.plan.clients as u64 + client as u64;
-        let patience = self.rng.between(1500, 4000) * NANOS_PER_MS;
+        let timeout = self.rng.between(1500, 4000) * NANOS_PER_MS;
         let at = self.client_delay() + wait;
-        let (lost, anyone) = (self.rng.one_in(16), self.rng.place(self.plan.nodes));
-        let lost = lost || self.forwards(client);
+        let (is_random, random_node) = (self.rng.one_in(16), self.rng.index(self.plan.nodes));
+        let is_random = is_random || self.forwards(client);
         let c = &mut self.clients[client];
         c.ticket = ticket;
         let Some(Current { action, .. }) = c.current.clone() else { return };
         let group = c.group;
         let home = c.home.filter(|_| action.is_read() && c.tries == 0);
         // Some requests go to a random node instead of the last known leader.
-        let node = if lost { anyone } else { home.unwrap_or(c.hints[group.number() as usize]) };
+        let node =
+            if is_random { random_node } else { home.unwrap_or(c.hints[group.number() as usize]) };
         self.queue.push(at, Event::Request { node, client, ticket, group, action });
-        self.queue.push(at + patience, Event::GiveUp { client, ticket });
+        self.queue.push(at + timeout, Event::Timeout { client, ticket });
     }
 }

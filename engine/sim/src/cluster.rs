@@ -13,7 +13,7 @@ use crate::degraded::Degraded;
 use crate::disk::{GroupStorage, NodeLog};
 use crate::effects::TurnOutput;
 use crate::faults::{Plan, Step};
-use crate::lives::Lives;
+use crate::lifecycle::Lifecycle;
 use crate::machine_faults::MachineFaults;
 use crate::messaging::Messaging;
 use crate::model::Operation;
@@ -21,13 +21,13 @@ use crate::network::Network;
 use crate::new_disk::{LostDisk, NewDisk};
 use crate::node::{Input, Node, WALL_START_MS};
 use crate::operator::Operator;
-use crate::oracle::{Broken, Note, Oracle};
+use crate::oracle::{CheckResult, Observation, Oracle};
 use crate::plant::Plant;
 use crate::queue::{Event, Queue};
 use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 use crate::stalls::Stalls;
 use crate::strangers::Strangers;
 use crate::trace::Trace;
@@ -58,7 +58,7 @@ pub(crate) struct Cluster {
     pub(crate) has_short_turns: bool,
     pub(crate) has_follower_reads: bool,
     pub(crate) is_on_disk: bool,
-    pub(crate) lives: Lives,
+    pub(crate) lifecycle: Lifecycle,
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
     pub(crate) reshard: Reshard,
@@ -130,13 +130,13 @@ impl Cluster {
             nodes.push(Node { rate, wall_skew_ms, ..node });
         }
         if options.plant == Some(Plant::NewestSnapshotOnly) {
-            nodes.iter().for_each(|node| node.shelf.borrow_mut().newest_only = true);
+            nodes.iter().for_each(|node| node.store.borrow_mut().newest_only = true);
         }
         let hints = vec![0; plan.groups as usize + 1];
         let mut client = |number| {
             // Only a client that keeps reading from a deposed leader can expose a stale lease.
             let reads_at_home = rng.one_in(4) || plan.leases;
-            let home = reads_at_home.then(|| rng.place(plan.nodes));
+            let home = reads_at_home.then(|| rng.index(plan.nodes));
             let session = rng.one_in(2).then(|| session_number(WALL_START_MS, number as u64));
             Client { hints: hints.clone(), home, session, ..Client::default() }
         };
@@ -156,7 +156,7 @@ impl Cluster {
             has_short_turns: scenario.short_turns,
             has_follower_reads: scenario.has_follower_reads(),
             is_on_disk: scenario.is_on_disk() && plan.reshard.is_none(),
-            lives: Lives::new(plan.groups),
+            lifecycle: Lifecycle::new(plan.groups),
             operator: Operator::default(),
             messaging: Messaging::default(),
             reshard: Reshard::default(),
@@ -196,8 +196,8 @@ impl Cluster {
         if !self.plan.faults.is_empty() {
             self.queue.push(1000 * NANOS_PER_MS, Event::Fault);
         }
-        if self.plan.wish_ms.is_some() {
-            self.queue.push(1000 * NANOS_PER_MS, Event::Wish);
+        if self.plan.member_change_ms.is_some() {
+            self.queue.push(1000 * NANOS_PER_MS, Event::ChangeMembers);
             self.queue.push(1000 * NANOS_PER_MS, Event::Operate);
         }
         self.queue.push(self.plan.faults_for, Event::Heal);
@@ -220,7 +220,7 @@ impl Cluster {
             if self.stats.events > EVENTS_MAX {
                 return self.fail(format!("Progress: the run exceeded {EVENTS_MAX} events"));
             }
-            self.happen(event);
+            self.handle_event(event);
         }
     }
 
@@ -234,8 +234,8 @@ impl Cluster {
         self.failure = Some(Failure { at, what });
     }
 
-    pub(crate) fn hold(&mut self, law: Broken) {
-        if let Err(what) = law {
+    pub(crate) fn require(&mut self, checked: CheckResult) {
+        if let Err(what) = checked {
             self.fail(what);
         }
     }
@@ -246,7 +246,7 @@ impl Cluster {
 
     /// Returns the groups that exist and are not being destroyed.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
-        self.lives.living.values().copied().collect()
+        self.lifecycle.active.values().copied().collect()
     }
 
     /// Returns the node's replica of a group, if the node runs and has one.
@@ -284,7 +284,7 @@ impl Cluster {
     }
 
     /// Queues an input for the shard's next turn.
-    pub(crate) fn give(&mut self, place: usize, input: Input) {
+    pub(crate) fn push_input(&mut self, place: usize, input: Input) {
         if let Some(host) = &mut self.nodes[place].host {
             host.inputs.push(input);
             let at = self.now + self.rng.between(1_000, 60_000);
@@ -295,8 +295,8 @@ impl Cluster {
     }
 
     /// Crashes the node if a crash is due at this step. Returns whether it crashed.
-    pub(crate) fn passes(&mut self, place: usize, step: Step) -> bool {
-        let Some((due, left)) = &mut self.nodes[place].dies else { return false };
+    pub(crate) fn crashes_at(&mut self, place: usize, step: Step) -> bool {
+        let Some((due, left)) = &mut self.nodes[place].crash_at else { return false };
         if *due != step {
             return false;
         }
@@ -311,70 +311,77 @@ impl Cluster {
 
     /// Counts a crash point of `sim deaths`: a WAL operation was submitted, has completed, or was
     /// acknowledged to peers. Crashes the node at the selected one, and returns whether it did.
-    pub(crate) fn passes_operation(&mut self, place: usize) -> bool {
+    pub(crate) fn crashes_at_wal_op(&mut self, place: usize) -> bool {
         if self.dies_at.is_none() || self.healed.is_some() {
             return false;
         }
         self.stats.log_operations += 1;
-        let dies = self.dies_at == Some(self.stats.log_operations);
-        if dies {
+        let is_due = self.dies_at == Some(self.stats.log_operations);
+        if is_due {
             self.kill(place, true);
         }
-        dies
+        is_due
     }
 
     /// Routes the replies of a turn, and checks the invariants on the shard's new state.
-    pub(crate) fn look(&mut self, place: usize, output: TurnOutput) {
+    pub(crate) fn finish_turn(&mut self, place: usize, output: TurnOutput) {
         let node = place % self.plan.nodes;
-        let mut buried = Vec::new();
-        for note in output.notes {
-            if let Note::Buried { group } = note {
-                buried.push(group);
+        let mut removed = Vec::new();
+        for observation in output.observations {
+            if let Observation::Tombstoned { group } = observation {
+                removed.push(group);
             }
-            let law = self.repair.note(node, &note).and(self.oracle.note(node, note));
-            self.hold(law);
+            let checked =
+                self.repair.observe(node, &observation).and(self.oracle.observe(node, observation));
+            self.require(checked);
         }
         self.check_changes(place);
         self.check_handoffs(place);
         for (ticket, outcome) in output.replies {
-            self.outcome(place, ticket, outcome);
+            self.route_outcome(place, ticket, outcome);
         }
         let Some(host) = &self.nodes[place].host else { return };
-        let buried = buried.into_iter().filter_map(|group| host.shard.raft().tombstone(group));
-        buried.for_each(|tombstone| self.oracle.buries(node, tombstone));
+        let removed = removed.into_iter().filter_map(|group| host.shard.raft().tombstone(group));
+        removed.for_each(|tombstone| self.oracle.record_tombstone(node, tombstone));
         let applied = std::mem::take(&mut *host.applied.borrow_mut());
-        let mut broken = Vec::new();
-        let mut news = Vec::new();
+        let mut violations = Vec::new();
+        let mut new_commits = Vec::new();
         for group in host.shard.raft().groups() {
             let Some(replica) = host.shard.raft().replica(group) else { continue };
-            broken.extend(self.oracle.lives(node, group, replica.term()).err());
+            violations.extend(self.oracle.check_not_removed(node, group, replica.term()).err());
             let stopped = host.shard.has_stopped(group) && !host.shard.has_failed();
             let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost)
                 || self.machine_faults.as_ref().is_some_and(|it| it.is_faulty(node));
-            if stopped && (self.nodes[place].suspect || lost || self.repair.may_stop(node, group)) {
+            if stopped
+                && (self.nodes[place].is_corrupt || lost || self.repair.may_stop(node, group))
+            {
                 // The replica had a reason to stop, and its earlier actions were checked.
                 continue;
             }
             if stopped {
-                broken.push(format!(
+                violations.push(format!(
                     "Sound Nodes Serve: node {} stopped its replica of group {group} although its \
                      disk is intact",
                     place + 1
                 ));
             }
-            broken.extend(is_listed(&host.view, group, replica.conf()).err());
+            violations.extend(is_listed(&host.view, group, replica.conf()).err());
             let term_at = |index: Index| replica.term_at(index);
-            broken.extend(self.oracle.stays(node, group, replica.commit(), term_at).err());
-            match self.oracle.commits(node, group, replica.commit(), term_at) {
+            violations.extend(
+                self.oracle.check_commit_kept(node, group, replica.commit(), term_at).err(),
+            );
+            match self.oracle.check_commit(node, group, replica.commit(), term_at) {
                 // A group that is being destroyed may already lack a quorum of replicas.
-                Ok(true) if self.lives.has(group) => news.push((group, confs_of(replica))),
+                Ok(true) if self.lifecycle.has(group) => {
+                    new_commits.push((group, confs_of(replica)))
+                }
                 Ok(_) => {}
-                Err(what) => broken.push(what),
+                Err(what) => violations.push(what),
             }
             if replica.role() == Role::Leader {
                 let conf = replica.conf();
-                let law = self.oracle.leads(node, group, replica.term(), conf, term_at);
-                broken.extend(law.err());
+                let checked = self.oracle.check_leader(node, group, replica.term(), conf, term_at);
+                violations.extend(checked.err());
             }
         }
         for entry in applied {
@@ -382,29 +389,29 @@ impl Cluster {
             if self.is_on_disk {
                 self.oracle.forget_applied(node, entry.group);
             }
-            broken.extend(self.oracle.applies(node, entry).err());
+            violations.extend(self.oracle.check_applied(node, entry).err());
         }
-        for (group, confs) in news {
+        for (group, confs) in new_commits {
             let holders = self.holders(group);
-            broken.extend(self.oracle.settles(group, confs, &holders).err());
+            violations.extend(self.oracle.record_commit(group, confs, &holders).err());
         }
-        broken.into_iter().for_each(|what| self.fail(what));
+        violations.into_iter().for_each(|what| self.fail(what));
     }
 
     /// Checks that the newest committed entry of a group is still durable on a quorum.
-    pub(crate) fn durable(&self, group: GroupId) -> Broken {
-        self.oracle.held(group, &self.holders(group))
+    pub(crate) fn check_durable(&self, group: GroupId) -> CheckResult {
+        self.oracle.check_durable(group, &self.holders(group))
     }
 
     /// The nodes that have the newest committed entry of a group on their disks.
     fn holders(&self, group: GroupId) -> BTreeSet<NodeId> {
         let top = self.oracle.top(group);
-        let holds = |log: Option<&NodeLog>, shelf: &Shelf| {
+        let holds = |log: Option<&NodeLog>, store: &SnapshotStore| {
             log.and_then(|log| log.term(group, top.index)) == Some(top.term)
-                || shelf.last_of_all(group).index >= top.index
+                || store.last_of_all(group).index >= top.index
         };
-        let current = self.nodes.iter().filter(|it| holds(it.log.as_deref(), &it.shelf.borrow()));
-        let lost = self.lost_disks.iter().filter(|it| holds(it.log.as_deref(), &it.shelf));
+        let current = self.nodes.iter().filter(|it| holds(it.log.as_deref(), &it.store.borrow()));
+        let lost = self.lost_disks.iter().filter(|it| holds(it.log.as_deref(), &it.store));
         current.map(Node::id).chain(lost.map(|disk| disk.node)).collect()
     }
 
@@ -419,7 +426,7 @@ impl Cluster {
             checked: self.oracle.checked,
             configurations: self.oracle.configurations,
             buried: self.oracle.buried,
-            destroyed: self.lives.destroyed,
+            destroyed: self.lifecycle.destroyed,
             lost: self.beyond.is_some_and(|beyond| beyond.lost),
             failure: self.failure,
             trace: self.trace.into_lines(),
@@ -430,7 +437,7 @@ impl Cluster {
 
 /// The view must list the group of every running replica, and the exact voters if the node is one.
 /// A leader's announcement may be newer than the configuration of a non-voter.
-fn is_listed(view: &NodeView, group: GroupId, conf: &ConfState) -> Broken {
+fn is_listed(view: &NodeView, group: GroupId, conf: &ConfState) -> CheckResult {
     let (node, voters) = (view.node(), &conf.voters);
     let fits = |listed: &GroupSpec| {
         let has_voters = listed.replicas.len() == voters.len()

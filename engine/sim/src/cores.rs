@@ -19,9 +19,9 @@ use crate::cluster::Cluster;
 use crate::disk::Disk;
 use crate::faults::Plan;
 use crate::node::Node;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::rng::Rng;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 
 /// The invariants of unequal and changing shard counts.
 pub(crate) const INVARIANTS: &[&str] = &[
@@ -92,7 +92,7 @@ impl Cores {
     /// Gives each node of `plan` its own count.
     pub(crate) fn new(plan: &mut Plan, plant: Option<CoresPlant>, mut rng: Rng) -> Self {
         plan.shards = SHARDS_MAX;
-        plan.shard_counts = (0..plan.nodes).map(|_| 1 + rng.place(SHARDS_MAX)).collect();
+        plan.shard_counts = (0..plan.nodes).map(|_| 1 + rng.index(SHARDS_MAX)).collect();
         if !plan.has_forwarding() {
             // Enough for one shard to share groups with several of a peer.
             plan.groups += 3;
@@ -116,7 +116,7 @@ impl Cores {
         files: &mut Files,
         crash_at: Option<u64>,
     ) -> Result<(), LayoutError<Failure>> {
-        let (found, shards) = (files.restart(crash_at), 1 + self.rng.place(SHARDS_MAX));
+        let (found, shards) = (files.restart(crash_at), 1 + self.rng.index(SHARDS_MAX));
         let mut result = change_shards(files, found, shards);
         if files.has_crashed() {
             // Possibly while it cleaned up after another error.
@@ -178,22 +178,23 @@ impl Cluster {
         let incarnation = runs.max().unwrap_or_default();
         self.plan.places(node).for_each(|place| self.nodes[place].incarnation = incarnation);
         if !cores.rng.one_in(3) {
-            let law = self.try_change_cores(node);
-            self.hold(
-                law.map_err(|what| format!("Core Change Keeps State: node {} {what}", node + 1)),
+            let checked = self.try_change_cores(node);
+            self.require(
+                checked
+                    .map_err(|what| format!("Core Change Keeps State: node {} {what}", node + 1)),
             );
         }
     }
 
     fn try_change_cores(&mut self, node: usize) -> Result<(), String> {
         let shards = Vec::from_iter(self.plan.places(node).map(|place| &self.nodes[place]));
-        let is_suspect = self.is_suspect(node);
+        let has_corrupt_disk = self.has_corrupt_disk(node);
         let (Some(cores), Some(before)) = (&mut self.cores, Contents::of(&shards)) else {
             return Ok(());
         };
         let mut files = Files::new(&self.plan, &shards, cores.plant);
         // The sweep is slow, and runs without repair cover it.
-        if cores.counts.changes == 0 && !is_suspect && !self.repair.is_enabled() {
+        if cores.counts.changes == 0 && !has_corrupt_disk && !self.repair.is_enabled() {
             cores.sweep(&files, &before)?;
         }
         match cores.change(&mut files) {
@@ -201,8 +202,8 @@ impl Cluster {
             Err(LayoutError::Empty(_) | LayoutError::Files(Failure::Full)) => {
                 cores.counts.refusals += 1;
             }
-            Err(_) if is_suspect => cores.counts.refusals += 1,
-            Err(error) => return Err(format!("cannot change its count on sound disks: {error}")),
+            Err(_) if has_corrupt_disk => cores.counts.refusals += 1,
+            Err(error) => return Err(format!("cannot change its count on intact disks: {error}")),
         }
         before.compare(&files)?;
         let (former, count) = (shards.len(), files.layout().shards);
@@ -218,26 +219,30 @@ impl Cluster {
 
     /// The shard count of a machine that replaces a node.
     pub(crate) fn shards_of_replacement(&mut self, node: usize) -> usize {
-        let drawn = self.cores.as_mut().map(|cores| 1 + cores.rng.place(SHARDS_MAX));
+        let drawn = self.cores.as_mut().map(|cores| 1 + cores.rng.index(SHARDS_MAX));
         drawn.unwrap_or(self.plan.shards_of(node))
     }
 
     /// Gives a stopped node these disks. New shards get the clock and the faults of their node.
-    pub(crate) fn replace_shards(&mut self, node: usize, stores: Vec<(Disk, Shelf)>) -> Broken {
-        let suspect = self.is_suspect(node);
+    pub(crate) fn replace_shards(
+        &mut self,
+        node: usize,
+        stores: Vec<(Disk, SnapshotStore)>,
+    ) -> CheckResult {
+        let is_corrupt = self.has_corrupt_disk(node);
         self.plan.shard_counts[node] = stores.len();
         self.network.set_shards(node, stores.len());
         let mut stores = stores.into_iter();
         for place in (0..SHARDS_MAX).map(|shard| shard * self.plan.nodes + node) {
-            let (first, (disk, shelf)) = (&self.nodes[node], stores.next().unwrap_or_default());
+            let (first, (disk, store)) = (&self.nodes[node], stores.next().unwrap_or_default());
             self.nodes[place] = Node {
                 shard: place / self.plan.nodes,
                 disk: std::rc::Rc::new(disk.into()),
-                shelf: std::rc::Rc::new(shelf.into()),
+                store: std::rc::Rc::new(store.into()),
                 log: None,
                 host: None,
-                life: self.nodes[place].life,
-                suspect,
+                starts: self.nodes[place].starts,
+                is_corrupt,
                 ..*first
             };
             if self.plan.uses(&self.nodes[place]) {

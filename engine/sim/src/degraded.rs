@@ -1,6 +1,6 @@
 //! Health checks, relayed connections, and faults that last.
 //!
-//! A run without another workload has one lasting fault, and is judged while the fault is there.
+//! A run without another workload has one lasting fault, and is checked while the fault is there.
 //! The other runs add the health checks and relays to their usual faults.
 
 mod node_table;
@@ -116,17 +116,18 @@ impl Degraded {
         let has_others = scenario.repair || scenario.cores || scenario.stalls;
         let is_plain = !plan.has_forwarding() && !has_others && !scenario.options.beyond;
         let fault = is_plain.then(|| {
-            (plan.nodes, plan.replicas) = [(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)][rng.place(5)];
+            (plan.nodes, plan.replicas) = [(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)][rng.index(5)];
             (plan.shards, plan.groups) = (plan.shards.min(2), rng.between(2, 8));
             (plan.faults, plan.faults_for) = (Vec::new(), HEALED_AT);
-            (plan.wish_ms, plan.new_disk, plan.write_nanos) = (None, false, 4 * NANOS_PER_MS);
+            (plan.member_change_ms, plan.new_disk, plan.write_nanos) =
+                (None, false, 4 * NANOS_PER_MS);
             plan.add_messaging(None, rng);
             plan.use_default_limits();
             // The probes do the checking, so the other clients can be few.
             (plan.clients, plan.think_ms, plan.recovery_ms) = (2, 300, 5000);
-            let node = rng.place(plan.nodes);
+            let node = rng.index(plan.nodes);
             let others = [SlowDisk(node), HungDisk(node), PacketLoss(node), AllDisksSlow];
-            others.get(rng.place(10)).copied().unwrap_or(CutLinks)
+            others.get(rng.index(10)).copied().unwrap_or(CutLinks)
         });
         let (unserved, terms) = Default::default();
         Some(Self { plant: scenario.degraded_plant, fault, unserved, terms })
@@ -163,10 +164,10 @@ impl Cluster {
         if !host.shard.monitor().is_due(now) {
             return;
         }
-        if host.flying.is_empty() {
+        if host.writes.is_empty() {
             host.shard.monitor().disk().cancel();
         }
-        let mut segments = host.lanes.segments(&self.network);
+        let mut segments = host.links.segments(&self.network);
         segments.retain(|_, _| plant != Some(DegradedPlant::LossNotMeasured));
         let reports = host
             .with_shard(|shard, io| shard.check_health(now, |id| segments.get(&id).copied(), io));
@@ -175,11 +176,11 @@ impl Cluster {
             if let Some(bitmap) = report.last_chunk_mut().filter(|_| is_planted) {
                 *bitmap = (u64::from_le_bytes(*bitmap) >> 1).to_le_bytes();
             }
-            host.lanes.push_report(id, report);
+            host.links.push_report(id, report);
         }
         if plant != Some(DegradedPlant::NoRelays) {
-            let closed = host.lanes.check_paths(host.shard.monitor(), clock, &mut self.wire());
-            closed.into_iter().for_each(|peer| host.lane_down(peer));
+            let closed = host.links.check_paths(host.shard.monitor(), clock, &mut self.wire());
+            closed.into_iter().for_each(|peer| host.link_down(peer));
         }
     }
 
@@ -232,7 +233,7 @@ impl Cluster {
             // Slower clients might send some group no request after the fault ends.
             self.plan.think_ms = 40;
         }
-        self.hold(self.check_node_tables());
+        self.require(self.check_node_tables());
         self.change_node_table();
         let impaired = fault.impaired_node();
         for group in self.groups() {

@@ -15,7 +15,7 @@ use wal::record::{RECORD_HEADER_BYTES, RecordHeader};
 use wal::recover::Medium;
 use wal::{OpenError, SyncMethod, op::OpId};
 
-use crate::damage::Damage;
+use crate::corruption::Corruption;
 use crate::rng::Rng;
 use crate::snapshots::Newest;
 
@@ -27,7 +27,7 @@ pub(crate) const SECTOR_BYTES: usize = 512;
 pub(crate) struct Disk {
     pub(crate) files: BTreeMap<SegmentId, Vec<u8>>,
     /// The corrupted ranges, oldest first.
-    pub(crate) damage: Vec<Damage>,
+    pub(crate) corruption: Vec<Corruption>,
     /// The number of upcoming reads that return wrong bytes.
     pub(crate) misreads: u64,
     /// It replaces a quarantined one, so the configured groups are not created on it.
@@ -36,7 +36,7 @@ pub(crate) struct Disk {
 
 /// A write that is not yet known to be durable.
 #[derive(Clone, Debug)]
-pub(crate) struct Flying {
+pub(crate) struct PendingWrite {
     pub(crate) op: WriteOp,
     pub(crate) bytes: Vec<u8>,
     pub(crate) stage: Stage,
@@ -46,7 +46,7 @@ pub(crate) struct Flying {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// Submitted, but not completed.
-    Begun,
+    Submitted,
     /// In the disk's volatile cache.
     Cached,
     /// In the cache, and covered by a flush in flight.
@@ -70,31 +70,31 @@ impl Medium for Disk {
 impl Disk {
     /// Removes a segment and its records of corruption. Returns its contents.
     pub(crate) fn remove(&mut self, segment: SegmentId) -> Option<Vec<u8>> {
-        self.damage.retain(|damage| damage.segment != segment);
+        self.corruption.retain(|corruption| corruption.segment != segment);
         self.files.remove(&segment)
     }
 
     /// Makes a write durable.
-    pub(crate) fn write(&mut self, flying: &Flying) {
-        self.written_over(flying.op.segment, flying.op.offset as usize, flying.bytes.len());
-        if let Some(file) = self.files.get_mut(&flying.op.segment) {
-            file[flying.op.offset as usize..][..flying.bytes.len()].copy_from_slice(&flying.bytes);
+    pub(crate) fn write(&mut self, write: &PendingWrite) {
+        self.forget_corruption(write.op.segment, write.op.offset as usize, write.bytes.len());
+        if let Some(file) = self.files.get_mut(&write.op.segment) {
+            file[write.op.offset as usize..][..write.bytes.len()].copy_from_slice(&write.bytes);
         }
     }
 
     /// Makes the writes durable that were in the cache when the flush was issued.
-    pub(crate) fn flush(&mut self, flying: &[Flying]) {
-        flying.iter().filter(|write| write.stage == Stage::Flushing).for_each(|w| self.write(w));
+    pub(crate) fn flush(&mut self, writes: &[PendingWrite]) {
+        writes.iter().filter(|write| write.stage == Stage::Flushing).for_each(|w| self.write(w));
     }
 
     /// Tears a write, as a power failure does: each of its sectors ends up new, old or garbage.
-    pub(crate) fn tear(&mut self, flying: &Flying, rng: &mut Rng) {
-        self.written_over(flying.op.segment, flying.op.offset as usize, flying.bytes.len());
-        let Some(file) = self.files.get_mut(&flying.op.segment) else { return };
-        let place = &mut file[flying.op.offset as usize..][..flying.bytes.len()];
-        let fate = rng.below(4);
-        for (old, new) in place.chunks_mut(SECTOR_BYTES).zip(flying.bytes.chunks(SECTOR_BYTES)) {
-            match if fate < 3 { fate } else { rng.below(3) } {
+    pub(crate) fn tear(&mut self, write: &PendingWrite, rng: &mut Rng) {
+        self.forget_corruption(write.op.segment, write.op.offset as usize, write.bytes.len());
+        let Some(file) = self.files.get_mut(&write.op.segment) else { return };
+        let place = &mut file[write.op.offset as usize..][..write.bytes.len()];
+        let choice = rng.below(4);
+        for (old, new) in place.chunks_mut(SECTOR_BYTES).zip(write.bytes.chunks(SECTOR_BYTES)) {
+            match if choice < 3 { choice } else { rng.below(3) } {
                 0 => old.copy_from_slice(new),
                 1 => {}
                 _ => old.fill_with(|| rng.next() as u8),
@@ -108,29 +108,29 @@ pub(crate) struct NodeLog {
     pub(crate) log: RefCell<Log>,
     pub(crate) disk: Rc<RefCell<Disk>>,
     /// For a planted bug: entries are read without verifying their checksums.
-    pub(crate) believes: bool,
+    pub(crate) skips_checksums: bool,
 }
 
 impl NodeLog {
     /// Removes a write from those in flight, and returns it.
-    pub(crate) fn land(flying: &mut Vec<Flying>, op: OpId) -> Option<Flying> {
-        let place = flying.iter().position(|f| f.op.id == op)?;
-        Some(flying.remove(place))
+    pub(crate) fn take_write(writes: &mut Vec<PendingWrite>, op: OpId) -> Option<PendingWrite> {
+        let place = writes.iter().position(|f| f.op.id == op)?;
+        Some(writes.remove(place))
     }
 
     /// Reports the completion of a write or a flush to the WAL.
-    pub(crate) fn done(&self, flying: &mut Vec<Flying>, op: OpId, failed: bool) {
+    pub(crate) fn done(&self, writes: &mut Vec<PendingWrite>, op: OpId, failed: bool) {
         let mut log = self.log.borrow_mut();
         let by_flush = log.writer().setup().sync == SyncMethod::Flush;
-        let result = match flying.iter_mut().find(|write| write.op.id == op) {
+        let result = match writes.iter_mut().find(|write| write.op.id == op) {
             Some(write) if by_flush && !failed => {
                 write.stage = Stage::Cached;
                 write.op.len as i32
             }
-            Some(_) => Self::land(flying, op).map_or(0, |write| write.op.len as i32),
+            Some(_) => Self::take_write(writes, op).map_or(0, |write| write.op.len as i32),
             // A flush.
             None => {
-                flying.retain(|write| write.stage != Stage::Flushing);
+                writes.retain(|write| write.stage != Stage::Flushing);
                 0
             }
         };
@@ -168,9 +168,9 @@ impl NodeLog {
         } else {
             record
         };
-        if self.believes {
+        if self.skips_checksums {
             let known = (id, place.data_len());
-            return believed(record, known).ok_or(corrupt);
+            return decode_unchecked(record, known).ok_or(corrupt);
         }
         let head = RecordHeader::read(record).filter(RecordHeader::is_intact).ok_or(corrupt)?;
         let data = &record[RECORD_HEADER_BYTES..][..head.data_len as usize];
@@ -222,7 +222,7 @@ impl NodeLog {
 }
 
 /// For a planted bug: decodes an entry without verifying its checksums.
-fn believed(record: &[u8], (id, len): (LogId, Option<u32>)) -> Option<Entry> {
+fn decode_unchecked(record: &[u8], (id, len): (LogId, Option<u32>)) -> Option<Entry> {
     let head = RecordHeader::read(record)?;
     let len = len.unwrap_or(head.data_len) as usize;
     let data = record.get(RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + len)?;

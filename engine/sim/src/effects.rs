@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{BareShard, CATALOGUE, Persisted, SnapshotJob, Surroundings};
+use engine::bare::{BareShard, CATALOGUE, Persisted, ShardIo, SnapshotJob};
 use engine::{Outcome, RequestError};
 use multi_raft::PeerShard;
 use raft_core::{
@@ -16,11 +16,11 @@ use wal::AppendError;
 
 use crate::Nanos;
 use crate::disk::{GroupStorage, NodeLog};
-use crate::lanes::Lanes;
+use crate::links::PeerLinks;
 use crate::node::Host;
-use crate::oracle::{Note, digest_of, note_of};
+use crate::oracle::{Observation, digest_of, observation_of};
 use crate::plant::Plant;
-use crate::snapshots::{Newest, Shelf, pieces_of};
+use crate::snapshots::{Newest, SnapshotStore, frames_of};
 
 /// While no segment is ready, appends are deferred once this many bytes are pending.
 const STARVED_BYTES_MAX: usize = 2 << 10;
@@ -29,13 +29,13 @@ const STARVED_BYTES_MAX: usize = 2 << 10;
 #[derive(Default)]
 pub(crate) struct TurnOutput {
     pub(crate) replies: Vec<(u64, Outcome)>,
-    pub(crate) notes: Vec<Note>,
+    pub(crate) observations: Vec<Observation>,
 }
 
 impl TurnOutput {
     /// Records a violation, which fails the run at the end of the turn.
     pub(crate) fn fail(&mut self, violation: impl Into<String>) {
-        self.notes.push(Note::Wrong(violation.into()));
+        self.observations.push(Observation::Violation(violation.into()));
     }
 }
 
@@ -43,10 +43,10 @@ impl TurnOutput {
 pub(crate) struct Effects<'a> {
     own: NodeId,
     log: &'a NodeLog,
-    lanes: &'a mut Lanes,
-    asked: &'a mut BTreeMap<u64, bool>,
+    links: &'a mut PeerLinks,
+    pending: &'a mut BTreeMap<u64, bool>,
     terms: &'a mut BTreeMap<GroupId, BTreeMap<Index, Term>>,
-    shelf: &'a Rc<RefCell<Shelf>>,
+    store: &'a Rc<RefCell<SnapshotStore>>,
     newest: &'a Newest,
     jobs: &'a mut Vec<SnapshotJob>,
     sending: &'a mut BTreeMap<(NodeId, GroupId), Nanos>,
@@ -65,10 +65,10 @@ impl Host {
         let mut io = Effects {
             own: self.view.node(),
             log: &self.log,
-            lanes: &mut self.lanes,
-            asked: &mut self.asked,
+            links: &mut self.links,
+            pending: &mut self.pending,
             terms: &mut self.terms,
-            shelf: &self.shelf,
+            store: &self.store,
             newest: &self.newest,
             jobs: &mut self.jobs,
             sending: &mut self.sending,
@@ -80,23 +80,23 @@ impl Host {
     }
 }
 
-impl Surroundings for Effects<'_> {
+impl ShardIo for Effects<'_> {
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         let durable = || self.log.last(group);
-        self.output.notes.extend(note_of(self.own, to, group, message, durable));
+        self.output.observations.extend(observation_of(self.own, to, group, message, durable));
         if let Message::InstallSnapshot(install) = message {
             let index = install.snapshot.last.index;
             // A snapshot that is no longer readable counts as lost in transit, and Raft retries.
-            let shelf = self.shelf.borrow();
+            let store = self.store.borrow();
             self.sending.insert((to, group), Nanos::MAX);
-            if let Some(kept) = shelf.find(group, index) {
-                for piece in pieces_of(group, install.term, kept) {
-                    self.lanes.push_bulk(|peer| peer.serves(to, group), &piece);
+            if let Some(kept) = store.find(group, index) {
+                for piece in frames_of(group, install.term, kept) {
+                    self.links.push_bulk(|peer| peer.serves(to, group), &piece);
                 }
             }
             return;
         }
-        self.lanes.push(to, group, message);
+        self.links.push(to, group, message);
     }
 
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
@@ -104,7 +104,7 @@ impl Surroundings for Effects<'_> {
     }
 
     fn send_to_shard(&mut self, to: PeerShard, message: NodeMessage) {
-        self.lanes.push_to_node(to, message);
+        self.links.push_to_node(to, message);
     }
 
     fn persist(
@@ -146,7 +146,7 @@ impl Surroundings for Effects<'_> {
         }
         if let Some(last) = restart {
             self.terms.insert(group, BTreeMap::from([(last.index, last.term)]));
-            self.output.notes.push(Note::Installed { group, last });
+            self.output.observations.push(Observation::Installed { group, last });
         }
         if let Some(first) = entries.first() {
             let terms = self.terms.entry(group).or_default();
@@ -158,7 +158,7 @@ impl Surroundings for Effects<'_> {
             let replace = is_current && !replaced.is_empty();
             let prev = terms.last_key_value().map(|(_, term)| *term).unwrap_or_default();
             terms.extend(entries.iter().map(|e| (e.id.index, e.id.term)));
-            self.output.notes.push(Note::Appended {
+            self.output.observations.push(Observation::Appended {
                 group,
                 prev,
                 entries: digest_of(entries),
@@ -171,7 +171,7 @@ impl Surroundings for Effects<'_> {
     fn snapshot(&mut self, job: SnapshotJob) {
         if let SnapshotJob::Forget { group } = &job {
             // The shard issues this job once the tombstone is durable.
-            self.output.notes.push(Note::Buried { group: *group });
+            self.output.observations.push(Observation::Tombstoned { group: *group });
         }
         self.jobs.push(job);
     }
@@ -194,7 +194,7 @@ impl Surroundings for Effects<'_> {
 
     fn delete(&mut self, group: GroupId) -> Persisted {
         self.terms.remove(&group);
-        self.output.notes.push(Note::Ended { group });
+        self.output.observations.push(Observation::Deleted { group });
         match self.log.log.borrow_mut().delete(group) {
             Ok(mark) => Persisted::At(mark.0),
             Err(_) => Persisted::Failed,
@@ -205,8 +205,8 @@ impl Surroundings for Effects<'_> {
         self.newest.borrow_mut().remove(&group);
     }
 
-    fn note(&mut self, to: NodeId, note: &engine::bare::Note) {
-        self.lanes.push_bulk(
+    fn note(&mut self, to: NodeId, note: &engine::bare::ControlMessage) {
+        self.links.push_bulk(
             |peer| peer.node() == to && note.is_for(peer),
             &net::Bulk::Note(note.encode()),
         );
@@ -223,7 +223,7 @@ impl Surroundings for Effects<'_> {
         if planted(Plant::LoseAnswer) {
             return;
         }
-        match self.asked.remove(&ticket) {
+        match self.pending.remove(&ticket) {
             // A planted bug has already replied.
             Some(true) => return,
             Some(false) => {}

@@ -106,15 +106,15 @@ impl Fault {
 
 /// A temporary fault, with the data needed to undo it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Ending {
-    Way { from: usize, to: usize },
+pub(crate) enum ActiveFault {
+    Link { from: usize, to: usize },
     Disk { node: usize },
-    Damage { node: usize },
+    Corruption { node: usize },
     Clock { node: usize, skew_ms: u64 },
 }
 
 /// The length of the fault phase in `sim deaths`.
-const SWEPT: Nanos = 300 * NANOS_PER_MS;
+const SWEEP_DURATION: Nanos = 300 * NANOS_PER_MS;
 
 /// A point at which a node can crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,9 +128,9 @@ pub(crate) enum Step {
     /// A write has completed, but the shard has not been told.
     WriteDone,
     /// A segment file was created, but the shard has not been told.
-    SegmentMade,
+    SegmentCreated,
     /// A snapshot is durable, but the shard has not been told.
-    SnapshotMade,
+    SnapshotStored,
 }
 
 pub(crate) const STEPS: [Step; 6] = [
@@ -138,8 +138,8 @@ pub(crate) const STEPS: [Step; 6] = [
     Step::BeforeSend,
     Step::AfterSend,
     Step::WriteDone,
-    Step::SegmentMade,
-    Step::SnapshotMade,
+    Step::SegmentCreated,
+    Step::SnapshotStored,
 ];
 
 /// The cluster size, settings and fault mix of one run.
@@ -154,7 +154,7 @@ pub(crate) struct Plan {
     /// The initial number of replicas of each group.
     pub(crate) replicas: usize,
     /// The mean interval between membership changes, if the run has any.
-    pub(crate) wish_ms: Option<u64>,
+    pub(crate) member_change_ms: Option<u64>,
     pub(crate) clients: usize,
     pub(crate) objects: Vec<Kind>,
     pub(crate) think_ms: u64,
@@ -202,7 +202,7 @@ impl Plan {
     }
 
     pub(crate) fn draw(rng: &mut Rng, options: Options) -> Self {
-        let nodes = [3, 3, 3, 3, 5, 5, 2, 1][rng.place(8)];
+        let nodes = [3, 3, 3, 3, 5, 5, 2, 1][rng.index(8)];
         let share = rng.between(1, 3);
         let mut faults: Vec<Fault> =
             FAULTS.iter().copied().filter(|f| f.is_common() && rng.below(4) < share).collect();
@@ -211,24 +211,24 @@ impl Plan {
         }
         let mut plan = Self {
             nodes,
-            shards: [1, 1, 2, 3][rng.place(4)],
+            shards: [1, 1, 2, 3][rng.index(4)],
             shard_counts: Vec::new(),
             groups: rng.between(1, 5),
             replicas: nodes,
-            wish_ms: None,
+            member_change_ms: None,
             clients: rng.between(2, 6) as usize,
-            objects: (0..rng.between(2, 8)).map(|_| KINDS[rng.place(KINDS.len())]).collect(),
-            think_ms: [2, 10, 50][rng.place(3)],
+            objects: (0..rng.between(2, 8)).map(|_| KINDS[rng.index(KINDS.len())]).collect(),
+            think_ms: [2, 10, 50][rng.index(3)],
             faults,
-            pause_ms: [200, 600, 1500, 4000][rng.place(4)],
+            pause_ms: [200, 600, 1500, 4000][rng.index(4)],
             faults_for: rng.between(8, 20) * 1000 * NANOS_PER_MS,
             recovery_ms: 8000,
             leases: options.leases || options.plant == Some(Plant::LeaseOutlivesStall),
             segment_bytes: 64 << 10 << rng.below(3),
             batch_bytes_max: 4096 << rng.below(6),
             depth: rng.between(1, 6) as usize,
-            snapshot_log_bytes: [300, 3_000, 20_000, 200_000, u64::MAX][rng.place(5)],
-            value_bytes_max: [16, 16, 200, 6000][rng.place(4)],
+            snapshot_log_bytes: [300, 3_000, 20_000, 200_000, u64::MAX][rng.index(5)],
+            value_bytes_max: [16, 16, 200, 6000][rng.index(4)],
             write_nanos: rng.between(50, 4000) * 1000,
             sync: SyncMethod::Dsync,
             new_disk: false,
@@ -246,20 +246,22 @@ impl Plan {
         // The loss of a majority of the disks would also lose membership changes.
         if rng.one_in(2) && !options.beyond || options.members {
             plan.replicas = nodes.min(3);
-            plan.nodes = (nodes + rng.place(3)).clamp(2, 5);
-            plan.wish_ms = Some([300, 1000, 3000][rng.place(3)]);
+            plan.nodes = (nodes + rng.index(3)).clamp(2, 5);
+            plan.member_change_ms = Some([300, 1000, 3000][rng.index(3)]);
         }
         if options.dies_at.is_some() {
             // Keep the run short, because it is repeated for every WAL operation.
-            (plan.faults_for, plan.recovery_ms) = (SWEPT, 3000);
+            (plan.faults_for, plan.recovery_ms) = (SWEEP_DURATION, 3000);
             plan.faults.clear();
-            plan.wish_ms = None;
+            plan.member_change_ms = None;
         }
         // No disk is replaced in runs that move replicas. Nor is one with leases: a leader could
         // resume from a long pause and still count the acknowledgements of the lost disk. The
         // choice is again derived from an earlier draw.
-        let lone =
-            plan.wish_ms.is_none() && !plan.leases && !options.beyond && options.dies_at.is_none();
+        let lone = plan.member_change_ms.is_none()
+            && !plan.leases
+            && !options.beyond
+            && options.dies_at.is_none();
         plan.new_disk = lone && plan.nodes > 2 && plan.write_nanos / 1000 % 3 == 1;
         plan
     }

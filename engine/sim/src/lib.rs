@@ -21,28 +21,33 @@
 //! can also replace the clients with Redis connections, move slots between groups, and run
 //! transactions across them.
 //!
+//! In the source, a *turn* is one iteration of a shard's loop, a *place* is the index of a shard
+//! among those of all nodes, and a *plant* is a deliberate bug that the checks must detect.
+//!
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
 //! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
 
 mod beyond;
 mod boot;
+mod catalogue;
 mod clients;
 mod cluster;
 mod cores;
+mod corruption;
 mod counts;
-mod damage;
 mod degraded;
 mod disk;
-mod door;
 mod effects;
+mod events;
 mod faults;
-mod judge;
-mod lanes;
-mod lives;
+mod final_checks;
+mod front_end;
+mod injection;
+mod lifecycle;
+mod links;
 mod machine;
 mod machine_faults;
 mod messaging;
-mod mishaps;
 mod model;
 mod network;
 mod new_disk;
@@ -52,7 +57,6 @@ mod operator;
 mod oracle;
 mod plant;
 mod queue;
-mod records;
 mod repair;
 mod requests;
 mod reshard;
@@ -63,7 +67,6 @@ mod stalls;
 mod strangers;
 mod trace;
 mod turn;
-mod visits;
 mod workload;
 
 use std::cell::RefCell;

@@ -52,7 +52,7 @@ pub(crate) struct Machine {
     pub(crate) clock_ms: Rc<Cell<u64>>,
     pub(crate) plant: Option<Plant>,
     /// For a planted bug: cached replies by session and sequence number, which snapshots omit.
-    pub(crate) answers: BTreeMap<(u64, u64), Vec<u8>>,
+    pub(crate) cached_replies: BTreeMap<(u64, u64), Vec<u8>>,
 }
 
 impl Machine {
@@ -68,17 +68,19 @@ impl Machine {
                     data = write.encode(self.clock_ms.get());
                 }
             }
-            Some(Plant::OnceMeansAgain) => data = unwrapped(&data).map_or(data, |(_, inner)| inner),
+            Some(Plant::OnceMeansAgain) => {
+                data = split_once(&data).map_or(data, |(_, inner)| inner)
+            }
             Some(Plant::AnswersNotKept) => {
-                if let Some((place, inner)) = unwrapped(&data) {
-                    if let Some(answer) = self.answers.get(&place) {
+                if let Some((place, inner)) = split_once(&data) {
+                    if let Some(answer) = self.cached_replies.get(&place) {
                         return reply.extend_from_slice(answer);
                     }
                     (kept, data) = (Some(place), inner);
                 }
             }
-            Some(Plant::WatchedNotCompared) => data = careless(&data),
-            Some(Plant::HalfCommand) if id.index.0 % 16 == 9 => data = half(&data),
+            Some(Plant::WatchedNotCompared) => data = without_watches(&data),
+            Some(Plant::HalfCommand) if id.index.0 % 16 == 9 => data = first_half(&data),
             _ => {}
         }
         let mut replies = Replies::default();
@@ -87,12 +89,12 @@ impl Machine {
             self.kv.apply(&mut ApplyBatch::new(&entries, &mut replies));
         }
         reply.extend_from_slice(replies.reply(0));
-        self.answers.extend(kept.map(|place| (place, replies.reply(0).to_vec())));
+        self.cached_replies.extend(kept.map(|place| (place, replies.reply(0).to_vec())));
     }
 }
 
 /// Splits a [`Write::Once`] into its session and sequence number, and the inner write.
-fn unwrapped(data: &Bytes) -> Option<((u64, u64), Bytes)> {
+fn split_once(data: &Bytes) -> Option<((u64, u64), Bytes)> {
     match Write::decode(data)? {
         (_, Write::Once { session, write, entry, .. }) => {
             Some(((session, write), data.slice_ref(entry)))
@@ -102,7 +104,7 @@ fn unwrapped(data: &Bytes) -> Option<((u64, u64), Bytes)> {
 }
 
 /// Removes the watched keys from a transaction. Other commands are unchanged.
-fn careless(data: &Bytes) -> Bytes {
+fn without_watches(data: &Bytes) -> Bytes {
     match Write::decode(data) {
         Some((stamp, Write::Transaction { steps, .. })) => {
             entry::transaction(stamp, std::iter::empty(), steps.iter())
@@ -112,7 +114,7 @@ fn careless(data: &Bytes) -> Bytes {
 }
 
 /// Removes the second half of the keys from an MSET. Other commands are unchanged.
-fn half(data: &Bytes) -> Bytes {
+fn first_half(data: &Bytes) -> Bytes {
     match Write::decode(data) {
         Some((stamp, Write::SetMany { pairs, only_if_none })) => {
             let pairs: Vec<&[u8]> = pairs.iter().collect();
@@ -131,8 +133,8 @@ impl StateMachine for Machine {
                 self.apply_one(id, data, reply);
             }
             let changes = changes.unwrap_or_default();
-            let look = id.index.0 % DIGEST_EVERY == 0;
-            let digest = look.then(|| self.digest());
+            let is_due = id.index.0 % DIGEST_EVERY == 0;
+            let digest = is_due.then(|| self.digest());
             let (group, data) = (self.group, crate::hash(data));
             self.applied.borrow_mut().push(AppliedEntry { group, id, data, digest, changes });
         }

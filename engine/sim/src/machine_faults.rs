@@ -70,7 +70,7 @@ pub(crate) enum Injected {
 impl Injector {
     pub(crate) fn choose(&mut self, method: Method) -> Injected {
         match self.rates[method as usize].is_some_and(|rate| self.rng.one_in(rate)) {
-            true => [Injected::Error, Injected::Panic][self.rng.place(2)],
+            true => [Injected::Error, Injected::Panic][self.rng.index(2)],
             false => Injected::Success,
         }
     }
@@ -112,16 +112,16 @@ impl MachineFaults {
         if !scenario.has_machine_faults() || scenario.reshard || scenario.has_transactions() {
             return None;
         }
-        (plan.nodes, plan.replicas) = [(3, 3), (3, 3), (5, 5)][rng.place(3)];
+        (plan.nodes, plan.replicas) = [(3, 3), (3, 3), (5, 5)][rng.index(3)];
         plan.groups = plan.groups.min(3).min(plan.objects.len() as u64);
-        (plan.shards, plan.wish_ms, plan.new_disk) = (plan.shards.min(2), None, false);
+        (plan.shards, plan.member_change_ms, plan.new_disk) = (plan.shards.min(2), None, false);
         (plan.faults, plan.faults_for, plan.recovery_ms) = (Vec::new(), HEALED_AT, 15_000);
         (plan.clients, plan.think_ms) = (6, 150);
         let delays = [(1, 100 * HEALED_AT), (300, HEALED_AT), (20, 12 * SECOND), (1, 3 * SECOND)];
         Some(Self {
-            node: rng.place(plan.nodes),
-            rates: std::array::from_fn(|_| [1, 10, 300].get(rng.place(12)).copied()),
-            delays: delays.get(rng.place(7)).copied(),
+            node: rng.index(plan.nodes),
+            rates: std::array::from_fn(|_| [1, 10, 300].get(rng.index(12)).copied()),
+            delays: delays.get(rng.index(7)).copied(),
             has_restarts: rng.one_in(2),
             backups: rng.one_in(4).then(Vec::new),
             served: BTreeMap::new(),
@@ -166,7 +166,7 @@ impl Cluster {
     pub(crate) fn advance_machine_faults(&mut self) {
         self.check_served();
         let (node, group) =
-            (self.rng.place(self.plan.nodes), self.rng.between(1, self.plan.groups));
+            (self.rng.index(self.plan.nodes), self.rng.between(1, self.plan.groups));
         let place = self.plan.place_of(node, GroupId(group));
         if let Some(host) = &mut self.nodes[place].host {
             host.shard.request_digest(GroupId(group));
@@ -176,7 +176,7 @@ impl Cluster {
         let (chosen, restarts) = (faults.node, faults.has_restarts && self.rng.one_in(8));
         match (&mut faults.backups, self.now) {
             (Some(backups), FAULT_AT) => {
-                backups.extend(self.nodes.iter().map(|it| it.shelf.borrow().states.clone()));
+                backups.extend(self.nodes.iter().map(|it| it.store.borrow().states.clone()));
             }
             (Some(backups), ROLLBACK_AT) => {
                 let backups = std::mem::take(backups);
@@ -218,8 +218,8 @@ impl Cluster {
         }
         for (place, group, backup) in lost {
             self.kill(place, false);
-            let mut shelf = self.nodes[place].shelf.borrow_mut();
-            shelf.states.entry(group).or_default().roll_back(backup, self.rng.one_in(2));
+            let mut store = self.nodes[place].store.borrow_mut();
+            store.states.entry(group).or_default().roll_back(backup, self.rng.one_in(2));
         }
     }
 }

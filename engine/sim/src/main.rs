@@ -45,17 +45,17 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run one seed.
-    Run(One),
+    Run(RunArgs),
     /// Run a range of seeds, each with its own cluster size and fault mix.
-    Swarm(Many),
+    Swarm(SwarmArgs),
     /// Run one seed and print its trace.
-    Replay(Again),
+    Replay(ReplayArgs),
     /// Run seeds that corrupt, roll back or wipe a majority of the disks at once.
-    Beyond(Many),
+    Beyond(SwarmArgs),
     /// Run each seed once per WAL operation, crashing the node at that operation.
-    Deaths(Sweep),
+    Deaths(DeathsArgs),
     /// Plant each known bug and check that it is detected within its seed budget.
-    Plants(Hunt),
+    Plants(PlantsArgs),
     /// List the invariants and their meanings.
     Invariants,
 }
@@ -158,7 +158,7 @@ impl ScenarioArgs {
 const OWN_FAULTS: [&str; 5] = ["reshard", "transactions", "repair", "autopilot", "combined"];
 
 #[derive(Debug, Args)]
-struct One {
+struct RunArgs {
     /// Random seed; the same seed reproduces the same run.
     #[arg(long)]
     seed: u64,
@@ -172,7 +172,7 @@ struct One {
     dies_at: Option<u64>,
 }
 
-impl One {
+impl RunArgs {
     fn scenario(&self) -> Scenario {
         let mut scenario = self.flags.scenario();
         scenario.options.beyond = self.beyond;
@@ -182,7 +182,7 @@ impl One {
 }
 
 #[derive(Debug, Args)]
-struct Many {
+struct SwarmArgs {
     /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..100")]
     seeds: Range<u64>,
@@ -198,7 +198,7 @@ struct Many {
 }
 
 #[derive(Debug, Args)]
-struct Sweep {
+struct DeathsArgs {
     /// Seed range FIRST..END, excluding END.
     #[arg(long, value_parser = seeds, default_value = "0..4")]
     seeds: Range<u64>,
@@ -211,9 +211,9 @@ struct Sweep {
 }
 
 #[derive(Debug, Args)]
-struct Again {
+struct ReplayArgs {
     #[command(flatten)]
-    one: One,
+    run: RunArgs,
     /// Stop at this virtual time, such as 4200ms or 4.2s [default: end of the run].
     #[arg(long, value_parser = time)]
     until: Option<Nanos>,
@@ -223,7 +223,7 @@ struct Again {
 }
 
 #[derive(Debug, Args)]
-struct Hunt {
+struct PlantsArgs {
     /// Bug to check [default: all].
     #[arg(long, value_enum)]
     plant: Option<Bug>,
@@ -254,12 +254,12 @@ fn time(text: &str) -> Result<Nanos, String> {
 fn main() -> ExitCode {
     sim::panic_into_reports();
     match Cli::parse().command {
-        Command::Run(one) => cli::swarm::one(&one),
-        Command::Swarm(many) => cli::swarm::many(&many, false),
-        Command::Beyond(many) => cli::swarm::many(&many, true),
-        Command::Deaths(sweep) => cli::swarm::deaths(&sweep),
-        Command::Replay(again) => cli::replay::replay(&again),
-        Command::Plants(hunt) => cli::plants::hunt(&hunt),
+        Command::Run(args) => cli::swarm::run_seed(&args),
+        Command::Swarm(args) => cli::swarm::run_seeds(&args, false),
+        Command::Beyond(args) => cli::swarm::run_seeds(&args, true),
+        Command::Deaths(args) => cli::swarm::deaths(&args),
+        Command::Replay(args) => cli::replay::replay(&args),
+        Command::Plants(args) => cli::plants::search(&args),
         Command::Invariants => cli::list_invariants(),
     }
 }

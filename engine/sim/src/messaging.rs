@@ -28,7 +28,7 @@ use self::pipeline_check::PipelineCheck;
 pub use self::plant::MessagingPlant;
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::rng::Rng;
 
 /// The invariants that `pipeline_check` and `mail_check` add.
@@ -160,12 +160,12 @@ impl Cluster {
                 });
             }
         }
-        self.hold(result);
+        self.require(result);
     }
 
     /// Checks at the end of a run that all mail is delivered and acknowledged.
-    pub(crate) fn undelivered_mail(&mut self) -> Broken {
-        self.messaging.mail.all_delivered(|group| self.lives.has(group))?;
+    pub(crate) fn undelivered_mail(&mut self) -> CheckResult {
+        self.messaging.mail.all_delivered(|group| self.lifecycle.has(group))?;
         for group in self.groups() {
             for node in 0..self.plan.nodes {
                 let host = self.nodes[self.plan.place_of(node, group)].host.as_mut();

@@ -7,14 +7,14 @@
 use bytes::Bytes;
 
 use crate::Nanos;
-use crate::workload::{Action, Deed, Said};
+use crate::workload::{Action, Command, Reply};
 
 /// The contents of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Cell {
     value: Bytes,
     /// The lower and upper bound of its expiry time on the group clock, if it has a TTL.
-    dies_ms: Option<(u64, u64)>,
+    deadline_ms: Option<(u64, u64)>,
 }
 
 /// The contents of each key of an object.
@@ -27,7 +27,7 @@ pub(crate) struct Operation {
     pub(crate) action: Action,
     pub(crate) started: Nanos,
     /// The reply and its time, or `None` if the outcome is unknown.
-    pub(crate) answer: Option<(Nanos, Said)>,
+    pub(crate) answer: Option<(Nanos, Reply)>,
     /// A lower bound of the group clock when it took effect.
     pub(crate) floor_ms: u64,
     /// The corresponding upper bound.
@@ -35,7 +35,7 @@ pub(crate) struct Operation {
 }
 
 /// Returns the initial state of an object, in which all keys are absent.
-pub(crate) fn untouched(history: &[Operation]) -> State {
+pub(crate) fn initial_state(history: &[Operation]) -> State {
     vec![None; history.first().map_or(1, |operation| operation.action.keys)]
 }
 
@@ -52,13 +52,13 @@ impl linearizability::Operation for Operation {
 
     fn outcomes(&self, state: &State, next: &mut Vec<State>) {
         let mut consider = |mut state: State| {
-            let would_say = self.apply(&mut state);
-            if self.answer.as_ref().is_none_or(|(_, said)| *said == would_say) {
+            let expected = self.apply(&mut state);
+            if self.answer.as_ref().is_none_or(|(_, reply)| *reply == expected) {
                 next.push(state);
             }
         };
         // Only objects with a single key get a TTL.
-        match state[0].as_ref().and_then(|cell| cell.dies_ms) {
+        match state[0].as_ref().and_then(|cell| cell.deadline_ms) {
             None => consider(state.clone()),
             Some((earliest, latest)) => {
                 if latest >= self.floor_ms {
@@ -72,16 +72,16 @@ impl linearizability::Operation for Operation {
     }
 
     fn changes_nothing(&self) -> bool {
-        let said = self.answer.as_ref().map(|(_, said)| said);
-        match self.action.deed {
-            Deed::Take | Deed::Swap(_) | Deed::Exec(_) => said == Some(&Said::Nil),
-            Deed::Watch => true,
-            Deed::SetAbsent(_)
-            | Deed::SetManyAbsent(_)
-            | Deed::Delete(_)
-            | Deed::DeleteAll
-            | Deed::Expire(_)
-            | Deed::Persist => said == Some(&Said::Number(0)),
+        let reply = self.answer.as_ref().map(|(_, reply)| reply);
+        match self.action.command {
+            Command::Take | Command::Swap(_) | Command::Exec(_) => reply == Some(&Reply::Nil),
+            Command::Watch => true,
+            Command::SetAbsent(_)
+            | Command::SetManyAbsent(_)
+            | Command::Delete(_)
+            | Command::DeleteAll
+            | Command::Expire(_)
+            | Command::Persist => reply == Some(&Reply::Number(0)),
             _ => self.action.is_read(),
         }
     }
@@ -91,12 +91,12 @@ impl linearizability::Operation for Operation {
     }
 }
 
-fn forever(value: &Bytes) -> Option<Cell> {
-    Some(Cell { value: value.clone(), dies_ms: None })
+fn without_ttl(value: &Bytes) -> Option<Cell> {
+    Some(Cell { value: value.clone(), deadline_ms: None })
 }
 
-fn text(cell: Option<&Cell>) -> Said {
-    cell.map_or(Said::Nil, |cell| Said::Text(cell.value.clone()))
+fn text(cell: Option<&Cell>) -> Reply {
+    cell.map_or(Reply::Nil, |cell| Reply::Text(cell.value.clone()))
 }
 
 impl Operation {
@@ -106,58 +106,58 @@ impl Operation {
     }
 
     /// Applies the operation to a state in which no key is expired, and returns the reply.
-    fn apply(&self, state: &mut State) -> Said {
+    fn apply(&self, state: &mut State) -> Reply {
         let cell = &mut state[self.action.key];
-        match &self.action.deed {
-            Deed::Get => text(cell.as_ref()),
-            Deed::Set(new) => {
-                *cell = forever(new);
-                Said::Done
+        match &self.action.command {
+            Command::Get => text(cell.as_ref()),
+            Command::Set(new) => {
+                *cell = without_ttl(new);
+                Reply::Done
             }
-            Deed::SetFor(new, ms) => {
-                *cell = Some(Cell { value: new.clone(), dies_ms: self.deadline(*ms) });
-                Said::Done
+            Command::SetFor(new, ms) => {
+                *cell = Some(Cell { value: new.clone(), deadline_ms: self.deadline(*ms) });
+                Reply::Done
             }
-            Deed::SetAbsent(new) => match cell {
+            Command::SetAbsent(new) => match cell {
                 None => {
-                    *cell = forever(new);
-                    Said::Number(1)
+                    *cell = without_ttl(new);
+                    Reply::Number(1)
                 }
-                Some(_) => Said::Number(0),
+                Some(_) => Reply::Number(0),
             },
-            Deed::Swap(new) => {
+            Command::Swap(new) => {
                 let old = text(cell.as_ref());
                 if cell.is_some() {
-                    *cell = forever(new);
+                    *cell = without_ttl(new);
                 }
                 old
             }
-            Deed::Take => text(cell.take().as_ref()),
-            Deed::Append(tail) => {
-                let cell = cell.get_or_insert(Cell { value: Bytes::new(), dies_ms: None });
+            Command::Take => text(cell.take().as_ref()),
+            Command::Append(tail) => {
+                let cell = cell.get_or_insert(Cell { value: Bytes::new(), deadline_ms: None });
                 cell.value = [&cell.value[..], tail].concat().into();
-                Said::Number(cell.value.len() as i64)
+                Reply::Number(cell.value.len() as i64)
             }
-            Deed::Add(delta) => {
+            Command::Add(delta) => {
                 let cell =
-                    cell.get_or_insert(Cell { value: Bytes::from_static(b"0"), dies_ms: None });
+                    cell.get_or_insert(Cell { value: Bytes::from_static(b"0"), deadline_ms: None });
                 let digits = std::str::from_utf8(&cell.value).ok();
                 let Some(n) = digits.and_then(|d| d.parse::<i64>().ok()) else {
-                    return Said::Wrong;
+                    return Reply::Error;
                 };
                 cell.value = (n + delta).to_string().into();
-                Said::Number(n + delta)
+                Reply::Number(n + delta)
             }
-            Deed::Expire(ms) => match cell {
+            Command::Expire(ms) => match cell {
                 Some(cell) => {
-                    cell.dies_ms = self.deadline(*ms);
-                    Said::Number(1)
+                    cell.deadline_ms = self.deadline(*ms);
+                    Reply::Number(1)
                 }
-                None => Said::Number(0),
+                None => Reply::Number(0),
             },
-            Deed::Persist => {
-                let mortal = cell.as_mut().and_then(|cell| cell.dies_ms.take());
-                Said::Number(i64::from(mortal.is_some()))
+            Command::Persist => {
+                let deadline = cell.as_mut().and_then(|cell| cell.deadline_ms.take());
+                Reply::Number(i64::from(deadline.is_some()))
             }
             many => apply_to_many(many, state),
         }
@@ -168,38 +168,38 @@ fn values(state: &State) -> Vec<Option<Bytes>> {
     state.iter().map(|cell| cell.as_ref().map(|cell| cell.value.clone())).collect()
 }
 
-fn apply_to_many(deed: &Deed, state: &mut State) -> Said {
+fn apply_to_many(command: &Command, state: &mut State) -> Reply {
     let set_all = |state: &mut State, pairs: &[(usize, Bytes)]| {
-        pairs.iter().for_each(|(key, value)| state[*key] = forever(value));
+        pairs.iter().for_each(|(key, value)| state[*key] = without_ttl(value));
     };
-    match deed {
-        Deed::GetMany | Deed::Watch => Said::Texts(values(state)),
-        Deed::Exec(exec) if exec.watched.values != values(state) => Said::Nil,
-        Deed::Exec(exec) => {
+    match command {
+        Command::GetMany | Command::Watch => Reply::Texts(values(state)),
+        Command::Exec(exec) if exec.watched.values != values(state) => Reply::Nil,
+        Command::Exec(exec) => {
             set_all(state, &exec.pairs);
-            Said::Texts(values(state))
+            Reply::Texts(values(state))
         }
-        Deed::Count => Said::Number(state.iter().flatten().count() as i64),
-        Deed::SetMany(pairs) => {
+        Command::Count => Reply::Number(state.iter().flatten().count() as i64),
+        Command::SetMany(pairs) => {
             set_all(state, pairs);
-            Said::Done
+            Reply::Done
         }
-        Deed::SetManyAbsent(pairs) => {
+        Command::SetManyAbsent(pairs) => {
             let free = pairs.iter().all(|(key, _)| state[*key].is_none());
             if free {
                 set_all(state, pairs);
             }
-            Said::Number(i64::from(free))
+            Reply::Number(i64::from(free))
         }
-        Deed::Delete(keys) => {
-            Said::Number(keys.iter().filter(|key| state[**key].take().is_some()).count() as i64)
+        Command::Delete(keys) => {
+            Reply::Number(keys.iter().filter(|key| state[**key].take().is_some()).count() as i64)
         }
-        Deed::DeleteAll => {
-            let there = state.iter().any(Option::is_some);
+        Command::DeleteAll => {
+            let exists = state.iter().any(Option::is_some);
             state.fill(None);
-            Said::Number(i64::from(there))
+            Reply::Number(i64::from(exists))
         }
-        _ => Said::Wrong,
+        _ => Reply::Error,
     }
 }
 
@@ -209,61 +209,61 @@ mod tests {
     use crate::workload::{Exec, Watched};
     use linearizability::{Verdict, check};
 
-    fn operation(started: u64, ended: u64, deed: Deed, said: Said) -> Operation {
+    fn operation(started: u64, ended: u64, command: Command, reply: Reply) -> Operation {
         let object = "o".to_owned();
-        let action = Action { object, keys: 1, key: 0, deed, hash: false, once: None };
-        let answer = Some((ended, said));
+        let action = Action { object, keys: 1, key: 0, command, hash: false, once: None };
+        let answer = Some((ended, reply));
         Operation { client: 0, action, started, answer, floor_ms: started, ceiling_ms: ended }
     }
 
-    fn of_family(at: u64, deed: Deed, said: Said) -> Operation {
-        let mut operation = operation(at, at + 1, deed, said);
+    fn of_family(at: u64, command: Command, reply: Reply) -> Operation {
+        let mut operation = operation(at, at + 1, command, reply);
         operation.action.keys = 3;
         operation
     }
 
-    fn judge(history: &[Operation]) -> Verdict {
-        check(history, untouched(history), 10_000)
+    fn verdict(history: &[Operation]) -> Verdict {
+        check(history, initial_state(history), 10_000)
     }
 
     fn get(at: u64, value: Option<&str>) -> Operation {
-        let said = value.map_or(Said::Nil, |value| Said::Text(value.to_owned().into()));
-        operation(at, at + 1, Deed::Get, said)
+        let reply = value.map_or(Reply::Nil, |value| Reply::Text(value.to_owned().into()));
+        operation(at, at + 1, Command::Get, reply)
     }
 
     #[test]
     fn a_key_dies_once_and_in_time() {
-        let set = operation(100, 110, Deed::SetFor(Bytes::from_static(b"x"), 50), Said::Done);
+        let set = operation(100, 110, Command::SetFor(Bytes::from_static(b"x"), 50), Reply::Done);
         let died = [set.clone(), get(140, Some("x")), get(155, Some("x")), get(158, None)];
-        assert_eq!(judge(&died), Verdict::Linearizable);
-        assert_eq!(judge(&[set.clone(), get(120, None)]), Verdict::Violation, "too early");
-        assert_eq!(judge(&[set.clone(), get(161, Some("x"))]), Verdict::Violation, "too late");
+        assert_eq!(verdict(&died), Verdict::Linearizable);
+        assert_eq!(verdict(&[set.clone(), get(120, None)]), Verdict::Violation, "too early");
+        assert_eq!(verdict(&[set.clone(), get(161, Some("x"))]), Verdict::Violation, "too late");
         let revived = [set.clone(), get(155, None), get(157, Some("x"))];
-        assert_eq!(judge(&revived), Verdict::Violation, "not again");
-        let kept = operation(120, 121, Deed::Persist, Said::Number(1));
-        assert_eq!(judge(&[set, kept, get(900, Some("x"))]), Verdict::Linearizable);
+        assert_eq!(verdict(&revived), Verdict::Violation, "not again");
+        let kept = operation(120, 121, Command::Persist, Reply::Number(1));
+        assert_eq!(verdict(&[set, kept, get(900, Some("x"))]), Verdict::Linearizable);
     }
 
     #[test]
     fn keys_of_a_family_change_at_once() {
         let both = |text: &str| {
             let text = Bytes::from(text.to_owned());
-            Deed::SetMany(vec![(0, text.clone()), (2, text)])
+            Command::SetMany(vec![(0, text.clone()), (2, text)])
         };
         let seen = |values: [Option<&str>; 3]| {
-            Said::Texts(values.iter().map(|value| value.map(|v| v.to_owned().into())).collect())
+            Reply::Texts(values.iter().map(|value| value.map(|v| v.to_owned().into())).collect())
         };
-        let all = |at, values| of_family(at, Deed::GetMany, seen(values));
-        let set = |at, text| of_family(at, both(text), Said::Done);
+        let all = |at, values| of_family(at, Command::GetMany, seen(values));
+        let set = |at, text| of_family(at, both(text), Reply::Done);
         let whole = [set(0, "a"), set(2, "b"), all(4, [Some("b"), None, Some("b")])];
-        assert_eq!(judge(&whole), Verdict::Linearizable);
+        assert_eq!(verdict(&whole), Verdict::Linearizable);
         let half = [set(0, "a"), set(2, "b"), all(4, [Some("b"), None, Some("a")])];
-        assert_eq!(judge(&half), Verdict::Violation);
-        let count = |n| of_family(9, Deed::Count, Said::Number(n));
-        let gone = |n| of_family(6, Deed::Delete(vec![0, 1]), Said::Number(n));
-        assert_eq!(judge(&[set(0, "a"), gone(1), count(1)]), Verdict::Linearizable);
-        assert_eq!(judge(&[set(0, "a"), gone(2)]), Verdict::Violation);
-        assert_eq!(judge(&[set(0, "a"), gone(1), count(2)]), Verdict::Violation);
+        assert_eq!(verdict(&half), Verdict::Violation);
+        let count = |n| of_family(9, Command::Count, Reply::Number(n));
+        let gone = |n| of_family(6, Command::Delete(vec![0, 1]), Reply::Number(n));
+        assert_eq!(verdict(&[set(0, "a"), gone(1), count(1)]), Verdict::Linearizable);
+        assert_eq!(verdict(&[set(0, "a"), gone(2)]), Verdict::Violation);
+        assert_eq!(verdict(&[set(0, "a"), gone(1), count(2)]), Verdict::Violation);
     }
 
     #[test]
@@ -271,19 +271,19 @@ mod tests {
         let text = |text: &str| Some(Bytes::from(text.to_owned()));
         let set = |at, value: &str| {
             let pairs = vec![(0, Bytes::from(value.to_owned()))];
-            of_family(at, Deed::SetMany(pairs), Said::Done)
+            of_family(at, Command::SetMany(pairs), Reply::Done)
         };
-        let exec = |at, saw: &str, said| {
+        let exec = |at, saw: &str, reply| {
             let watched = Watched { values: vec![text(saw), None, None], versions: Vec::new() };
             let pairs = vec![(1, Bytes::from_static(b"new"))];
-            of_family(at, Deed::Exec(Box::new(Exec { watched, pairs })), said)
+            of_family(at, Command::Exec(Box::new(Exec { watched, pairs })), reply)
         };
-        let done = |value| Said::Texts(vec![text(value), text("new"), None]);
-        assert_eq!(judge(&[set(0, "a"), exec(2, "a", done("a"))]), Verdict::Linearizable);
-        assert_eq!(judge(&[set(0, "a"), exec(2, "a", Said::Nil)]), Verdict::Violation);
-        let late = [set(0, "a"), set(2, "b"), exec(4, "a", Said::Nil)];
-        assert_eq!(judge(&late), Verdict::Linearizable);
+        let done = |value| Reply::Texts(vec![text(value), text("new"), None]);
+        assert_eq!(verdict(&[set(0, "a"), exec(2, "a", done("a"))]), Verdict::Linearizable);
+        assert_eq!(verdict(&[set(0, "a"), exec(2, "a", Reply::Nil)]), Verdict::Violation);
+        let late = [set(0, "a"), set(2, "b"), exec(4, "a", Reply::Nil)];
+        assert_eq!(verdict(&late), Verdict::Linearizable);
         let lost = [set(0, "a"), set(2, "b"), exec(4, "a", done("b"))];
-        assert_eq!(judge(&lost), Verdict::Violation);
+        assert_eq!(verdict(&lost), Verdict::Violation);
     }
 }

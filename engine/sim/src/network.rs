@@ -19,13 +19,13 @@ const RESEND: Nanos = 200 * NANOS_PER_MS;
 /// Packets are scheduled at most this long before their link becomes free.
 const AHEAD: Nanos = NANOS_PER_MS / 2;
 /// The maximum size of a packet.
-const PIECE_BYTES_MAX: usize = 16 << 10;
+const PACKET_BYTES_MAX: usize = 16 << 10;
 
 /// The dialer's TCP keepalive: its interval, and the unanswered probes that close a connection.
 const PROBE: Nanos = DIALED_KEEPALIVE.as_nanos() as Nanos;
 const UNANSWERED_MAX: u128 = DIALED_SILENCE_MAX.as_nanos() / DIALED_KEEPALIVE.as_nanos();
 
-/// One end of a connection: 0 dialled, 1 accepted.
+/// One end of a connection: 0 dialed, 1 accepted.
 pub(crate) type Side = usize;
 
 /// The current properties of the link from one node to another.
@@ -48,11 +48,11 @@ impl Default for Link {
 }
 
 #[derive(Debug, Default)]
-struct Way {
+struct Direction {
     /// The bytes that are unsent because the link is cut or busy.
     waiting: BytesMut,
-    /// Whether an [`Event::Carry`] is scheduled.
-    queues: bool,
+    /// Whether an [`Event::Transmit`] is scheduled.
+    is_scheduled: bool,
     last_arrival: Nanos,
     /// The number of packets sent, of which `lost` were retransmitted.
     sent: u32,
@@ -67,7 +67,7 @@ pub(crate) struct Conn {
     pub(crate) open: [bool; 2],
     /// The node that relays it.
     pub(crate) via: Option<usize>,
-    ways: [Way; 2],
+    directions: [Direction; 2],
     /// Consecutive keepalive probes without a reply.
     unanswered: u128,
 }
@@ -106,18 +106,18 @@ impl Network {
     }
 
     pub(crate) fn link(&mut self, from: usize, to: usize) -> &mut Link {
-        let way = self.way(from, to);
-        &mut self.links[way]
+        let index = self.link_index(from, to);
+        &mut self.links[index]
     }
 
     /// Returns the index of the link between two places. The shards of a node share its links.
-    fn way(&self, from: usize, to: usize) -> usize {
+    fn link_index(&self, from: usize, to: usize) -> usize {
         from % self.nodes * self.nodes + to % self.nodes
     }
 
     /// Whether the link between two nodes works in both directions.
     pub(crate) fn connects(&self, a: usize, b: usize) -> bool {
-        !self.links[self.way(a, b)].cut && !self.links[self.way(b, a)].cut
+        !self.links[self.link_index(a, b)].cut && !self.links[self.link_index(b, a)].cut
     }
 
     pub(crate) fn is_relayed(&self, conn: u64) -> bool {
@@ -125,15 +125,18 @@ impl Network {
     }
 
     pub(crate) fn segments(&self, (conn, side): (u64, Side)) -> Option<Segments> {
-        self.conns.get(&conn).map(|c| Segments::new(c.ways[side].sent, c.ways[side].lost))
+        self.conns
+            .get(&conn)
+            .map(|c| Segments::new(c.directions[side].sent, c.directions[side].lost))
     }
 
     /// Returns the link on which one side sends. For a relayed connection, it combines both hops.
     fn path(&self, conn: u64, side: Side) -> Link {
         let Conn { nodes, via, .. } = self.conns[&conn];
         let (from, to) = (nodes[side], nodes[1 - side]);
-        let Some(via) = via else { return self.links[self.way(from, to)] };
-        let (first, second) = (self.links[self.way(from, via)], self.links[self.way(via, to)]);
+        let Some(via) = via else { return self.links[self.link_index(from, to)] };
+        let (first, second) =
+            (self.links[self.link_index(from, via)], self.links[self.link_index(via, to)]);
         Link {
             cut: first.cut || second.cut,
             delay: first.delay + second.delay,
@@ -153,11 +156,12 @@ impl Network {
     ) -> u64 {
         self.next += 1;
         let conn = self.next;
-        let ways = [Way::default(), Way::default()];
-        self.conns.insert(conn, Conn { nodes, open: [true, false], via, ways, unanswered: 0 });
+        let directions = [Direction::default(), Direction::default()];
+        self.conns
+            .insert(conn, Conn { nodes, open: [true, false], via, directions, unanswered: 0 });
         if !self.path(conn, 0).cut && !self.path(conn, 1).cut {
-            let there = now + self.flight(conn, 0);
-            queue.push(there, Event::Knock { conn });
+            let there = now + self.latency(conn, 0);
+            queue.push(there, Event::Accept { conn });
         }
         conn
     }
@@ -167,13 +171,13 @@ impl Network {
         if !self.conns.contains_key(&conn) {
             return;
         }
-        let back = now + self.flight(conn, 1);
+        let back = now + self.latency(conn, 1);
         if let Some(c) = self.conns.get_mut(&conn) {
             c.open[1] = true;
-            c.ways[1].last_arrival = back;
+            c.directions[1].last_arrival = back;
         }
         queue.push(back, Event::Connected { conn });
-        queue.push(back + PROBE, Event::Probe { conn });
+        queue.push(back + PROBE, Event::Keepalive { conn });
     }
 
     /// Sends a keepalive probe. `runs` tells whether the accepting node is up. A node that has
@@ -189,10 +193,10 @@ impl Network {
         if answered && !c.open[1] || c.unanswered >= UNANSWERED_MAX {
             return queue.push(now, Event::Closed { conn, side: 0 });
         }
-        queue.push(now + PROBE, Event::Probe { conn });
+        queue.push(now + PROBE, Event::Keepalive { conn });
     }
 
-    fn flight(&mut self, conn: u64, side: Side) -> Nanos {
+    fn latency(&mut self, conn: u64, side: Side) -> Nanos {
         let link = self.path(conn, side);
         link.delay + self.rng.below(link.jitter + 1)
     }
@@ -207,17 +211,17 @@ impl Network {
         queue: &mut Queue,
     ) {
         let Some(c) = self.conns.get_mut(&conn).filter(|c| c.open[side]) else { return };
-        c.ways[side].waiting.extend_from_slice(bytes);
-        self.carry(now, conn, side, queue);
+        c.directions[side].waiting.extend_from_slice(bytes);
+        self.transmit(now, conn, side, queue);
     }
 
     /// Returns the number of bytes in the send buffer of one side.
     pub(crate) fn unsent(&self, conn: u64, side: Side) -> usize {
-        self.conns.get(&conn).map_or(0, |c| c.ways[side].waiting.len())
+        self.conns.get(&conn).map_or(0, |c| c.directions[side].waiting.len())
     }
 
     /// Transmits buffered bytes until none are left or the link is busy.
-    pub(crate) fn carry(&mut self, now: Nanos, conn: u64, side: Side, queue: &mut Queue) {
+    pub(crate) fn transmit(&mut self, now: Nanos, conn: u64, side: Side, queue: &mut Queue) {
         let Some(nodes) = self.conns.get(&conn).filter(|c| c.open[side]).map(|c| c.nodes) else {
             return;
         };
@@ -227,30 +231,31 @@ impl Network {
             return;
         }
         loop {
-            let number = self.way(from, to);
+            let number = self.link_index(from, to);
             let free_at = self.free_at[number];
             let Some(c) = self.conns.get_mut(&conn) else { return };
-            let way = &mut c.ways[side];
-            if way.waiting.is_empty() {
+            let direction = &mut c.directions[side];
+            if direction.waiting.is_empty() {
                 return;
             }
             if free_at > now + AHEAD {
-                if !std::mem::replace(&mut way.queues, true) {
-                    queue.push(free_at - AHEAD, Event::Carry { conn, side });
+                if !std::mem::replace(&mut direction.is_scheduled, true) {
+                    queue.push(free_at - AHEAD, Event::Transmit { conn, side });
                 }
                 return;
             }
-            let most = way.waiting.len().min(PIECE_BYTES_MAX);
-            let piece = if self.rng.one_in(2) { most } else { 1 + self.rng.place(most) };
-            let bytes = way.waiting.split_to(piece).to_vec();
+            let most = direction.waiting.len().min(PACKET_BYTES_MAX);
+            let length = if self.rng.one_in(2) { most } else { 1 + self.rng.index(most) };
+            let bytes = direction.waiting.split_to(length).to_vec();
             let lost = self.rng.per_mille(link.loss);
-            (way.sent, way.lost) = (way.sent + 1, way.lost + u32::from(lost));
-            let left = now.max(free_at) + piece as u64 * NANOS_PER_MS / link.bandwidth.max(1);
+            (direction.sent, direction.lost) =
+                (direction.sent + 1, direction.lost + u32::from(lost));
+            let left = now.max(free_at) + length as u64 * NANOS_PER_MS / link.bandwidth.max(1);
             self.free_at[number] = left;
-            let at = left + self.flight(conn, side) + if lost { RESEND } else { 0 };
+            let at = left + self.latency(conn, side) + if lost { RESEND } else { 0 };
             let Some(c) = self.conns.get_mut(&conn) else { return };
-            let arrival = at.max(c.ways[side].last_arrival + 1);
-            c.ways[side].last_arrival = arrival;
+            let arrival = at.max(c.directions[side].last_arrival + 1);
+            c.directions[side].last_arrival = arrival;
             queue.push(arrival, Event::Arrive { conn, to: 1 - side, bytes });
         }
     }
@@ -258,24 +263,24 @@ impl Network {
     /// Resumes transmission after the link has become free or has healed.
     pub(crate) fn resume(&mut self, now: Nanos, conn: u64, side: Side, queue: &mut Queue) {
         if let Some(c) = self.conns.get_mut(&conn) {
-            c.ways[side].queues = false;
-            self.carry(now, conn, side, queue);
+            c.directions[side].is_scheduled = false;
+            self.transmit(now, conn, side, queue);
         }
     }
 
     /// Heals a link, and schedules the transmission of the bytes that it held back.
-    pub(crate) fn mend(&mut self, now: Nanos, from: usize, to: usize, queue: &mut Queue) {
+    pub(crate) fn heal(&mut self, now: Nanos, from: usize, to: usize, queue: &mut Queue) {
         *self.link(from, to) = Link::default();
-        let number = self.way(from, to);
+        let number = self.link_index(from, to);
         self.free_at[number] = now;
         let nodes = self.nodes;
         let again = now + self.rng.between(1, RESEND);
         for (conn, c) in &mut self.conns {
             for side in 0..2 {
                 let this = c.nodes[side] % nodes == from && c.nodes[1 - side] % nodes == to;
-                if (this || c.via.is_some()) && !c.ways[side].waiting.is_empty() {
-                    c.ways[side].queues = true;
-                    queue.push(again, Event::Carry { conn: *conn, side });
+                if (this || c.via.is_some()) && !c.directions[side].waiting.is_empty() {
+                    c.directions[side].is_scheduled = true;
+                    queue.push(again, Event::Transmit { conn: *conn, side });
                 }
             }
         }
@@ -295,7 +300,7 @@ impl Network {
         if !c.open[1 - side] {
             self.conns.remove(&conn);
         } else if !silent && !self.path(conn, side).cut {
-            let at = now + self.flight(conn, side);
+            let at = now + self.latency(conn, side);
             queue.push(at, Event::Closed { conn, side: 1 - side });
         }
     }
@@ -306,7 +311,7 @@ impl Network {
             return;
         }
         for side in 0..2 {
-            let at = now + self.flight(conn, 1 - side);
+            let at = now + self.latency(conn, 1 - side);
             queue.push(at, Event::Closed { conn, side });
         }
     }

@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::disk::{Disk, NodeLog};
 use crate::faults::Fault;
 use crate::queue::Event;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// How long the lagging nodes are partitioned away before the disk fails.
@@ -36,16 +36,16 @@ pub(crate) struct NewDisk {
 pub(crate) struct LostDisk {
     pub(crate) node: NodeId,
     pub(crate) log: Option<Rc<NodeLog>>,
-    pub(crate) shelf: Shelf,
+    pub(crate) store: SnapshotStore,
 }
 
 impl Cluster {
     /// Gives a stopped shard other contents, and records the old ones as lost.
-    pub(crate) fn swap_disk(&mut self, place: usize, disk: Disk, shelf: Shelf) {
+    pub(crate) fn swap_disk(&mut self, place: usize, disk: Disk, store: SnapshotStore) {
         let shard = &mut self.nodes[place];
         *shard.disk.borrow_mut() = disk;
-        let shelf = shard.shelf.replace(shelf);
-        self.lost_disks.push(LostDisk { node: shard.id(), log: shard.log.take(), shelf });
+        let store = shard.store.replace(store);
+        self.lost_disks.push(LostDisk { node: shard.id(), log: shard.log.take(), store });
     }
 
     /// Schedules the scenario, if the plan includes it.
@@ -57,18 +57,18 @@ impl Cluster {
 
     /// Partitions some nodes away so that they lag, and schedules the disk failure.
     pub(crate) fn fall_behind(&mut self) {
-        let (node, nodes) = (self.rng.place(self.plan.nodes), self.plan.nodes);
-        self.keep_apart(node, false, LAGS_MS);
+        let (node, nodes) = (self.rng.index(self.plan.nodes), self.plan.nodes);
+        self.partition_lagging(node, false, LAGS_MS);
         let at = self.now + (LAGS_MS + 1) * NANOS_PER_MS;
         self.trace.note(self.now, &[15, node as u64], || {
-            format!("{} nodes behind node {} lag", nodes / 2, node + 1)
+            format!("{} nodes after node {} lag", nodes / 2, node + 1)
         });
         self.queue.push(at, Event::NewDisk { node });
     }
 
     /// Partitions the lagging nodes from the rest. They are the `nodes / 2` nodes that follow
     /// `node` in cyclic order. `with_them` puts `node` on their side.
-    pub(crate) fn keep_apart(&mut self, node: usize, with_them: bool, lasts_ms: u64) {
+    pub(crate) fn partition_lagging(&mut self, node: usize, with_them: bool, lasts_ms: u64) {
         let nodes = self.plan.nodes;
         let lags = |far: usize| far <= nodes / 2 && (far > 0 || with_them);
         for (a, b) in (0..nodes).flat_map(|a| (0..nodes).map(move |b| (a, b))) {
@@ -86,14 +86,14 @@ impl Cluster {
             format!("FAULT node {} loses its disk and gets a new one", node + 1)
         });
         self.kill(node, true);
-        self.oracle.forgot(node, |_| true);
+        self.oracle.record_data_loss(node, |_| true);
         for place in self.plan.places(node) {
-            self.swap_disk(place, Disk::default(), Shelf::default());
-            self.nodes[place].suspect = false;
+            self.swap_disk(place, Disk::default(), SnapshotStore::default());
+            self.nodes[place].is_corrupt = false;
         }
         let at = self.now + REPLACED_MS * NANOS_PER_MS;
         self.new_disk = Some(NewDisk { node, at });
-        self.keep_apart(node, true, REPLACED_MS + ALONE_MS);
+        self.partition_lagging(node, true, REPLACED_MS + ALONE_MS);
         self.queue.push(at, Event::Start { node });
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, DiskReport, SnapshotJob, SnapshotNews};
+use engine::bare::{BareShard, DiskReport, SnapshotEvent, SnapshotJob};
 use engine::{AdminOp, NodeView, Op, Outcome};
 use multi_raft::PeerShard;
 use raft_core::{GroupId, Index, NodeId, Role, SnapshotStatus, Term};
@@ -14,18 +14,18 @@ use wal::op::SegmentId;
 use wal::recover::{Survey, recover};
 
 use crate::boot::setup;
-use crate::disk::{Disk, Flying, GroupStorage, NodeLog};
-use crate::door::Advance;
+use crate::disk::{Disk, GroupStorage, NodeLog, PendingWrite};
 use crate::effects::TurnOutput;
 use crate::faults::{Plan, Step};
-use crate::lanes::Lanes;
+use crate::front_end::Advance;
+use crate::injection::shuffle::Shuffle;
+use crate::links::PeerLinks;
 use crate::machine::AppliedList;
 use crate::messaging::{StaleReplies, Submission};
-use crate::mishaps::shuffle::Shuffle;
 use crate::on_disk::Runners;
 use crate::plant::Plant;
 use crate::rng::Rng;
-use crate::snapshots::{Desk, Newest, Shelf};
+use crate::snapshots::{Newest, SnapshotStore, SnapshotWorker};
 use crate::workload::Action;
 use crate::{NANOS_PER_MS, Nanos};
 
@@ -48,7 +48,7 @@ pub(crate) enum Input {
         id: SegmentId,
         recycled: bool,
     },
-    Knock {
+    Accepted {
         conn: u64,
     },
     Connected {
@@ -61,7 +61,7 @@ pub(crate) enum Input {
     Closed {
         conn: u64,
     },
-    News(SnapshotNews),
+    Snapshot(SnapshotEvent),
     DiskReport(DiskReport),
     /// This peer is busy. `None` means that any peer may be.
     PeerBusy(Option<NodeId>),
@@ -76,13 +76,13 @@ pub(crate) enum Input {
         action: Action,
     },
     /// An admin request of the operator.
-    Order {
+    Admin {
         ticket: u64,
         group: GroupId,
-        order: AdminOp,
+        op: AdminOp,
     },
     /// The next step of a read that found the group clock behind.
-    GoOn {
+    ContinueRead {
         ticket: u64,
         group: GroupId,
         op: Op,
@@ -95,12 +95,12 @@ pub(crate) struct Node {
     pub(crate) node: usize,
     pub(crate) shard: usize,
     pub(crate) disk: Rc<RefCell<Disk>>,
-    pub(crate) shelf: Rc<RefCell<Shelf>>,
+    pub(crate) store: Rc<RefCell<SnapshotStore>>,
     /// The WAL. While the node is down, this is the state that recovery would find.
     pub(crate) log: Option<Rc<NodeLog>>,
     pub(crate) host: Option<Host>,
     /// Counts the starts. I/O events that carry an earlier value are ignored.
-    pub(crate) life: u64,
+    pub(crate) starts: u64,
     /// The incarnation stored on the disk.
     pub(crate) incarnation: u64,
     /// The rate of its clock, in millionths of the true rate.
@@ -113,28 +113,28 @@ pub(crate) struct Node {
     pub(crate) sleeps_until: Nanos,
     pub(crate) turn_at: Option<Nanos>,
     /// A pending crash: its step, and how many times the shard passes that step first.
-    pub(crate) dies: Option<(Step, u64)>,
+    pub(crate) crash_at: Option<(Step, u64)>,
     pub(crate) disk_slowness: u64,
     pub(crate) disk_full: bool,
     pub(crate) was_full: bool,
     pub(crate) write_fails: bool,
     /// Its disk is corrupt. Until that is undone, the node may refuse to start or stop replicas.
-    pub(crate) suspect: bool,
+    pub(crate) is_corrupt: bool,
 }
 
 /// The volatile state of a running shard.
 pub(crate) struct Host {
     pub(crate) shard: BareShard<GroupStorage>,
     pub(crate) log: Rc<NodeLog>,
-    pub(crate) lanes: Lanes,
+    pub(crate) links: PeerLinks,
     pub(crate) shuffle: Shuffle,
     pub(crate) stale_replies: StaleReplies,
     pub(crate) view: Arc<NodeView>,
     /// Whether this shard records peer connections in the view. In a shared view only shard 0 does.
     pub(crate) reports_peers: bool,
-    pub(crate) shelf: Rc<RefCell<Shelf>>,
+    pub(crate) store: Rc<RefCell<SnapshotStore>>,
     pub(crate) newest: Newest,
-    pub(crate) desk: Desk,
+    pub(crate) worker: SnapshotWorker,
     /// Set if the state machines are on disk.
     pub(crate) runners: Option<Runners>,
     pub(crate) jobs: Vec<SnapshotJob>,
@@ -142,7 +142,7 @@ pub(crate) struct Host {
     pub(crate) sending: BTreeMap<(NodeId, GroupId), Nanos>,
     pub(crate) applied: AppliedList,
     pub(crate) clock_ms: Rc<Cell<u64>>,
-    pub(crate) flying: Vec<Flying>,
+    pub(crate) writes: Vec<PendingWrite>,
     pub(crate) ordered: usize,
     pub(crate) next_segment: u64,
     /// Freed segment files, to be recycled.
@@ -155,7 +155,7 @@ pub(crate) struct Host {
     pub(crate) output: TurnOutput,
     pub(crate) plant: Option<Plant>,
     /// The requests that await an outcome, and whether a planted bug has replied early.
-    pub(crate) asked: BTreeMap<u64, bool>,
+    pub(crate) pending: BTreeMap<u64, bool>,
     /// Reads that wait for the clock of their group.
     pub(crate) advancing: BTreeMap<u64, Advance>,
     /// The terms of each log, as appended.
@@ -169,15 +169,15 @@ impl Host {
     }
 
     /// Sets the deadlines of new snapshot transfers, and fails those that have timed out.
-    pub(crate) fn look_after_sending(&mut self, clock: Nanos) {
+    pub(crate) fn check_snapshot_timeouts(&mut self, clock: Nanos) {
         for until in self.sending.values_mut().filter(|until| **until == Nanos::MAX) {
             *until = clock + SENDING_MAX;
         }
-        self.give_up_sending(|_, _, until| until <= clock);
+        self.fail_transfers(|_, _, until| until <= clock);
     }
 
     /// Reports the transfers that `is_lost` selects to Raft as failed.
-    fn give_up_sending(&mut self, is_lost: impl Fn(NodeId, GroupId, Nanos) -> bool) {
+    fn fail_transfers(&mut self, is_lost: impl Fn(NodeId, GroupId, Nanos) -> bool) {
         let raft = self.shard.raft_mut();
         self.sending.retain(|(to, group), until| {
             let lost = is_lost(*to, *group, *until);
@@ -190,22 +190,22 @@ impl Host {
     }
 
     /// Handles the loss of an established peer connection.
-    pub(crate) fn lane_down(&mut self, peer: PeerShard) {
+    pub(crate) fn link_down(&mut self, peer: PeerShard) {
         self.note_connected(peer, false);
         self.shard.peer_shard_down(peer);
-        self.lane_lost(peer);
+        self.report_lost_messages(peer);
     }
 
     /// Records the state of a node's first connection in the view.
     pub(crate) fn note_connected(&self, peer: PeerShard, is_up: bool) {
-        if self.reports_peers && self.lanes.is_first(peer) {
+        if self.reports_peers && self.links.is_first(peer) {
             self.view.note_connected(peer.node(), is_up);
         }
     }
 
     /// Tells Raft that the snapshots and messages in flight to a peer are lost.
-    pub(crate) fn lane_lost(&mut self, peer: PeerShard) {
-        self.give_up_sending(|to, group, _| peer.serves(to, group));
+    pub(crate) fn report_lost_messages(&mut self, peer: PeerShard) {
+        self.fail_transfers(|to, group, _| peer.serves(to, group));
         // Runs have few groups, so tell all. The real host tells those that sent entries recently.
         let groups: Vec<GroupId> = self.shard.raft().groups().filter(|g| peer.holds(*g)).collect();
         for group in groups {
@@ -227,7 +227,7 @@ impl Node {
     }
 
     /// Ends a pause or suspension now.
-    pub(crate) fn go_on(&mut self, now: Nanos) {
+    pub(crate) fn resume(&mut self, now: Nanos) {
         self.suspended -= self.sleeps_until.saturating_sub(now);
         (self.paused_until, self.sleeps_until) = (0, 0);
     }
@@ -261,21 +261,22 @@ impl Node {
 
     /// Formats a start-up error. It is a violation unless the node's disk is corrupt.
     pub(crate) fn cannot_start(&self, error: &dyn std::fmt::Display) -> String {
-        format!("Sound Nodes Start: node {} does not: {error}", self.node + 1)
+        format!("Sound Nodes Start: node {} failed to start: {error}", self.node + 1)
     }
 
     /// Recovers the WAL of a crashed shard, so that the checks can read its durable state.
     pub(crate) fn inspect(&mut self, plan: &Plan) -> Result<(), String> {
         // Corruption is undone later, so the affected data still counts as durable.
-        let survey = self.survey_of(&mut self.disk.borrow().sound())?;
+        let survey = self.survey_of(&mut self.disk.borrow().without_corruption())?;
         let log = RefCell::new(Log::new(setup(plan, self.shard, 0), survey));
-        self.log = Some(Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), believes: false }));
+        self.log =
+            Some(Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), skips_checksums: false }));
         Ok(())
     }
 
     /// Checks that a successful recovery found all of the state in `before`, even on a corrupt
     /// disk.
-    pub(crate) fn forgets_nothing(&self, before: Option<&NodeLog>) -> Result<(), String> {
+    pub(crate) fn check_recovery(&self, before: Option<&NodeLog>) -> Result<(), String> {
         let (Some(before), Some(now)) = (before, self.log.as_deref()) else { return Ok(()) };
         for group in before.groups() {
             let (was, is) = (before.summary(group), now.summary(group));

@@ -20,7 +20,7 @@ use crate::machine_faults::{Injected, Injector, Method};
 use crate::node::Input;
 use crate::queue::Event;
 use crate::rng::Rng;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// A batch that ends at a multiple of this index becomes durable without a sync.
@@ -103,7 +103,7 @@ pub(crate) enum Loss {
 impl Loss {
     pub(crate) fn choose(now: Nanos, group: GroupId) -> Option<Self> {
         let losses = [Self::Checkpoint, Self::Database, Self::Database];
-        losses.get(Rng::new(now ^ group.0).place(4)).copied()
+        losses.get(Rng::new(now ^ group.0).index(4)).copied()
     }
 
     /// Exchanges this part of two states.
@@ -119,7 +119,7 @@ impl Loss {
 #[derive(Clone)]
 pub(crate) struct Files {
     group: GroupId,
-    shelf: Rc<RefCell<Shelf>>,
+    store: Rc<RefCell<SnapshotStore>>,
     machines: MachineFactory,
     /// Counts the writes down to the one before which the node crashes.
     crash_at: Rc<Cell<u64>>,
@@ -138,7 +138,7 @@ impl Files {
         if self.crash_at.get() == 0 {
             return Err("the node crashes".into());
         }
-        change(self.shelf.borrow_mut().states.entry(self.group).or_default());
+        change(self.store.borrow_mut().states.entry(self.group).or_default());
         Ok(())
     }
 }
@@ -149,8 +149,8 @@ impl ReplicaFiles for Files {
     fn open(&mut self) -> MachineResult<DiskMachine> {
         self.inject(Method::Open).result()?;
         self.write(|_| ())?;
-        let (shelf, mut state) = (self.shelf.borrow(), (self.machines)(self.group));
-        let DurableState { applied, chunks, .. } = &shelf.states[&self.group];
+        let (store, mut state) = (self.store.borrow(), (self.machines)(self.group));
+        let DurableState { applied, chunks, .. } = &store.states[&self.group];
         chunks.iter().try_for_each(|chunk| state.restore_piece(chunk))?;
         Ok(DiskMachine { state, applied: *applied, files: self.clone() })
     }
@@ -159,12 +159,12 @@ impl ReplicaFiles for Files {
         self.write(|state| state.checkpoint = None)?;
         self.inject(Method::Destroy).result()?;
         self.write(|_| ())?;
-        self.shelf.borrow_mut().states.remove(&self.group);
+        self.store.borrow_mut().states.remove(&self.group);
         Ok(())
     }
 
     fn read_checkpoint(&self) -> MachineResult<Option<Vec<u8>>> {
-        Ok(self.shelf.borrow().states.get(&self.group).and_then(|it| it.checkpoint.clone()))
+        Ok(self.store.borrow().states.get(&self.group).and_then(|it| it.checkpoint.clone()))
     }
 
     fn write_checkpoint(&mut self, checkpoint: &[u8]) -> MachineResult {
@@ -172,10 +172,10 @@ impl ReplicaFiles for Files {
     }
 
     fn restore(&self, index: Index, machine: &mut DiskMachine) -> MachineResult {
-        let shelf = self.shelf.borrow();
-        let file = shelf.find(self.group, index).ok_or("the snapshot file is missing")?;
+        let store = self.store.borrow();
+        let file = store.find(self.group, index).ok_or("the snapshot file is missing")?;
         self.has_restored.set(true);
-        file.pieces.iter().try_for_each(|chunk| machine.restore(chunk))
+        file.chunks.iter().try_for_each(|chunk| machine.restore(chunk))
     }
 
     fn shares_database(&self) -> bool {
@@ -269,11 +269,11 @@ pub(crate) struct Runners {
 }
 
 impl Runners {
-    pub(crate) fn new(shelf: &Rc<RefCell<Shelf>>, machines: MachineFactory) -> Self {
-        let (shelf, crash_at) = (Rc::clone(shelf), Rc::new(Cell::new(u64::MAX)));
+    pub(crate) fn new(store: &Rc<RefCell<SnapshotStore>>, machines: MachineFactory) -> Self {
+        let (store, crash_at) = (Rc::clone(store), Rc::new(Cell::new(u64::MAX)));
         let files = Files {
             group: GroupId(0),
-            shelf,
+            store,
             machines,
             crash_at,
             has_restored: Rc::default(),
@@ -290,11 +290,11 @@ impl Runners {
         log: &impl Storage,
         loss: Option<Loss>,
     ) -> Result<(DiskRecovery, Option<SnapshotMeta>), String> {
-        let shelf = Rc::clone(&self.files.shelf);
+        let store = Rc::clone(&self.files.store);
         if let Some(loss) = loss {
             let mut aside = DurableState::default();
             let mut swap =
-                || loss.swap(shelf.borrow_mut().states.entry(group).or_default(), &mut aside);
+                || loss.swap(store.borrow_mut().states.entry(group).or_default(), &mut aside);
             swap();
             if let Ok((state, meta)) = self.recover(group, log, None) {
                 if meta.as_ref().map_or(Index(0), |it| it.last.index).next() >= log.first_index() {
@@ -305,7 +305,7 @@ impl Runners {
             swap();
         }
         let mut state = self.of(group).open(log.last_index() > Index(0))?;
-        let meta = state.match_log(log, || Some(shelf.borrow().newest(group)?.meta.clone()))?;
+        let meta = state.match_log(log, || Some(store.borrow().newest(group)?.meta.clone()))?;
         Ok((state, meta))
     }
 
@@ -335,13 +335,13 @@ impl Cluster {
                 at = (at + pause_ms * NANOS_PER_MS).min(self.plan.faults_for).max(at);
             }
             assert!(runners.tasks.insert(group, task).is_none(), "group {group} has two tasks");
-            self.queue.push(at, Event::DiskTask { node: place, life: node.life, group });
+            self.queue.push(at, Event::DiskTask { node: place, starts: node.starts, group });
         });
     }
 
-    pub(crate) fn run_disk_task(&mut self, place: usize, life: u64, group: GroupId) {
+    pub(crate) fn run_disk_task(&mut self, place: usize, starts: u64, group: GroupId) {
         let node = &mut self.nodes[place];
-        let host = node.host.as_mut().filter(|_| node.life == life);
+        let host = node.host.as_mut().filter(|_| node.starts == starts);
         let Some(runners) = host.and_then(|host| host.runners.as_mut()) else { return };
         let Some(task) = runners.tasks.remove(&group) else { return };
         // Most tasks write twice at most, and restores up to five times.
@@ -362,6 +362,6 @@ impl Cluster {
         if runners.files.crash_at.get() == 0 || crashes_after {
             return self.kill(place, true);
         }
-        self.give(place, Input::DiskReport(report));
+        self.push_input(place, Input::DiskReport(report));
     }
 }

@@ -18,23 +18,23 @@ use crate::queue::Event;
 /// Set in the tickets of the operator.
 const TICKET: u64 = 1 << 63;
 /// The offset of a mistyped generation from the real one. No group is recreated that often.
-const LIVES_OFF: u64 = 1 << 20;
+const GENERATION_OFFSET: u64 = 1 << 20;
 /// The voter counts from which membership changes draw.
 const SIZES: [usize; 8] = [1, 2, 3, 3, 3, 3, 4, 5];
 
 /// The purpose of an admin request, which determines how its reply is used.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum Purpose {
     /// Lists the replicas of the shard at this place.
-    Look(usize),
+    Poll(usize),
     /// Creates an empty replica that joins a group.
     Join(GroupId, NodeId),
     /// Destroys a node's replica of a group.
-    End(GroupId, NodeId),
+    Destroy(GroupId, NodeId),
     /// Asks a node for the next generation of a group number.
-    Life(u64, NodeId),
+    Generation(u64, NodeId),
     /// Creates a node's replica of a new group.
-    Make(u64, NodeId),
+    Create(u64, NodeId),
     /// The reply is ignored, because the next poll shows the result.
     Step,
 }
@@ -45,55 +45,57 @@ pub(crate) struct Operator {
     /// The members that were last requested for each group.
     pub(crate) goals: Goals,
     conductor: Conductor,
-    asked: BTreeMap<u64, Asked>,
+    purposes: BTreeMap<u64, Purpose>,
     /// The replies to the latest poll, by place.
-    heard: BTreeMap<usize, String>,
+    poll_replies: BTreeMap<usize, String>,
     tickets: u64,
 }
 
 impl Operator {
-    pub(crate) fn wants_nothing_of(&mut self, group: GroupId) {
+    pub(crate) fn remove_goal(&mut self, group: GroupId) {
         self.goals.remove(&group);
         self.conductor = Conductor::new(self.goals.clone());
     }
 }
 
 /// Whether a request is the operator's.
-pub(crate) fn is_order(ticket: u64) -> bool {
+pub(crate) fn is_admin(ticket: u64) -> bool {
     ticket & TICKET != 0
 }
 
 impl Cluster {
     /// Requests random members for a group, or destroys or creates it. Does not wait for earlier
     /// changes to finish.
-    pub(crate) fn wish(&mut self) {
-        let Some(pause_ms) = self.plan.wish_ms.filter(|_| self.healed.is_none()) else { return };
+    pub(crate) fn change_members(&mut self) {
+        let Some(pause_ms) = self.plan.member_change_ms.filter(|_| self.healed.is_none()) else {
+            return;
+        };
         let pause = self.rng.between(1, 2 * pause_ms) * NANOS_PER_MS;
-        self.queue.push(self.now + pause, Event::Wish);
+        self.queue.push(self.now + pause, Event::ChangeMembers);
         let number = 1 + self.rng.below(self.plan.groups);
         let all = self.all_nodes();
-        let size = SIZES[self.rng.place(SIZES.len())].min(all.len());
+        let size = SIZES[self.rng.index(SIZES.len())].min(all.len());
         let mut voters = BTreeSet::new();
         while voters.len() < size {
             voters.insert(NodeId(1 + self.rng.below(all.len() as u64)));
         }
         self.stats.wishes += 1;
-        self.mistype(number);
-        match self.lives.living.get(&number).copied().filter(|_| !self.rng.one_in(6)) {
-            Some(group) => self.want(group, voters),
-            None => self.turn_over(number, voters),
+        self.send_wrong_generation(number);
+        match self.lifecycle.active.get(&number).copied().filter(|_| !self.rng.one_in(6)) {
+            Some(group) => self.set_goal(group, voters),
+            None => self.destroy_or_create(number, voters),
         }
     }
 
     /// Sends a request for a generation that never existed, as a typing error would.
-    fn mistype(&mut self, number: u64) {
-        let Some(group) = self.lives.living.get(&number).copied() else { return };
+    fn send_wrong_generation(&mut self, number: u64) {
+        let Some(group) = self.lifecycle.active.get(&number).copied() else { return };
         let node = NodeId(1 + self.rng.below(self.plan.nodes as u64));
-        let wrong = GroupId(group.0 + LIVES_OFF * (GroupId::NUMBER_MAX + 1));
+        let wrong = GroupId(group.0 + GENERATION_OFFSET * (GroupId::NUMBER_MAX + 1));
         let drop = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
-        let order = if self.rng.one_in(2) { AdminOp::Join } else { drop };
-        self.trace.note(self.now, &[17, wrong.0], || format!("MISTYPED {order:?} of {wrong}"));
-        self.order_at(node, wrong, order, Asked::Step);
+        let op = if self.rng.one_in(2) { AdminOp::Join } else { drop };
+        self.trace.note(self.now, &[17, wrong.0], || format!("MISTYPED {op:?} of {wrong}"));
+        self.send_admin(node, wrong, op, Purpose::Step);
     }
 
     pub(crate) fn all_nodes(&self) -> BTreeSet<NodeId> {
@@ -101,9 +103,9 @@ impl Cluster {
     }
 
     /// Sets the goal that exactly these nodes are the voters of a group.
-    pub(crate) fn want(&mut self, group: GroupId, with: BTreeSet<NodeId>) {
+    pub(crate) fn set_goal(&mut self, group: GroupId, with: BTreeSet<NodeId>) {
         self.trace.note(self.now, &[11, group.0, with.len() as u64], || {
-            format!("WISH group {group} on {with:?}")
+            format!("GOAL group {group} on {with:?}")
         });
         let without = self.all_nodes().difference(&with).copied().collect();
         self.operator.goals.insert(group, Goal { with, without });
@@ -115,7 +117,7 @@ impl Cluster {
         if self.quiet {
             return;
         }
-        let seen = self.seen();
+        let seen = self.take_reports();
         let operator = &mut self.operator;
         if operator.conductor.left() == 0 {
             // All goals are reached. Restart the planner, so that it notices a later deviation.
@@ -124,29 +126,29 @@ impl Cluster {
         for (group, step) in operator.conductor.round(&seen).steps {
             self.trace
                 .note(self.now, &[12, group.0], || format!("OPERATOR group {group}: {step:?}"));
-            self.take(group, step);
+            self.submit_step(group, step);
         }
-        self.go_on_with_lives();
+        self.advance_lifecycle();
         for place in self.used_places() {
             let shard = GroupId((place / self.plan.nodes) as u64);
-            self.order(place, shard, AdminOp::Groups, Asked::Look(place));
+            self.send_admin_to_shard(place, shard, AdminOp::Groups, Purpose::Poll(place));
         }
         let pause = self.rng.between(50, 300) * NANOS_PER_MS;
         self.queue.push(self.now + pause, Event::Operate);
     }
 
     /// Takes the poll's reports, by group. A node counts only if all its shards have replied.
-    fn seen(&mut self) -> BTreeMap<GroupId, Seen> {
-        let heard = std::mem::take(&mut self.operator.heard);
+    fn take_reports(&mut self) -> BTreeMap<GroupId, Seen> {
+        let poll_replies = std::mem::take(&mut self.operator.poll_replies);
         let nodes = 0..self.plan.nodes;
         let answers =
-            |node: &usize| self.plan.places(*node).all(|place| heard.contains_key(&place));
+            |node: &usize| self.plan.places(*node).all(|place| poll_replies.contains_key(&place));
         let up: Vec<usize> = nodes.filter(answers).collect();
         let reachable = up.iter().map(|node| self.nodes[*node].id()).collect();
         let blank = Seen { reachable, ..Seen::default() };
         let mut all: BTreeMap<GroupId, Seen> = BTreeMap::new();
         for place in up.into_iter().flat_map(|node| self.plan.places(node)) {
-            for report in heard[&place].lines().filter_map(GroupReport::parse) {
+            for report in poll_replies[&place].lines().filter_map(GroupReport::parse) {
                 let seen = all.entry(report.group).or_insert_with(|| blank.clone());
                 seen.reports.insert(self.nodes[place].id(), report);
             }
@@ -155,14 +157,14 @@ impl Cluster {
     }
 
     /// Submits a step of the planner, as `flaredb admin` does.
-    fn take(&mut self, group: GroupId, step: Step) {
+    fn submit_step(&mut self, group: GroupId, step: Step) {
         if let (Step::Change(_, _, steps), Some(Plant::DropTooEarly)) = (&step, self.plant) {
             for step in steps.iter().filter(|step| matches!(step, ConfStep::Remove(_))) {
-                let order = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
-                self.order_at(step.node(), group, order, Asked::Step);
+                let op = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
+                self.send_admin(step.node(), group, op, Purpose::Step);
             }
         }
-        let (node, order) = match step {
+        let (node, op) = match step {
             Step::Join(node) => (node, AdminOp::Join),
             Step::Drop(node, epoch) => (node, AdminOp::Drop { epoch, gone: false }),
             Step::Leave(leader) => {
@@ -175,59 +177,66 @@ impl Cluster {
             }
             Step::Done | Step::Wait(_) | Step::Blocked(_) => return,
         };
-        let joins = matches!(order, AdminOp::Join);
-        let asked = if joins { Asked::Join(group, node) } else { Asked::Step };
-        self.order_at(node, group, order, asked);
+        let joins = matches!(op, AdminOp::Join);
+        let purpose = if joins { Purpose::Join(group, node) } else { Purpose::Step };
+        self.send_admin(node, group, op, purpose);
     }
 
-    pub(crate) fn order_at(&mut self, node: NodeId, group: GroupId, order: AdminOp, asked: Asked) {
+    pub(crate) fn send_admin(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        op: AdminOp,
+        purpose: Purpose,
+    ) {
         let place = self.plan.place_of(node.0 as usize - 1, group);
-        self.order(place, group, order, asked);
+        self.send_admin_to_shard(place, group, op, purpose);
     }
 
-    fn order(&mut self, place: usize, group: GroupId, order: AdminOp, asked: Asked) {
+    fn send_admin_to_shard(&mut self, place: usize, group: GroupId, op: AdminOp, purpose: Purpose) {
         debug_assert!(shard_of(group, self.plan.shards_of(place)) == place / self.plan.nodes);
         self.operator.tickets += 1;
         let ticket = TICKET | self.operator.tickets;
-        self.operator.asked.insert(ticket, asked);
+        self.operator.purposes.insert(ticket, purpose);
         let at = self.client_delay();
         if !self.rng.one_in(32) {
-            self.queue.push(at, Event::Order { node: place, ticket, group, order });
+            self.queue.push(at, Event::AdminRequest { node: place, ticket, group, op });
         }
     }
 
     /// Handles the reply to an admin request.
-    pub(crate) fn told(&mut self, ticket: u64, outcome: Outcome) {
-        let Some(asked) = self.operator.asked.remove(&ticket) else { return };
-        let said = outcome.ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
-        let Some(text) = said else { return };
-        match asked {
-            Asked::Look(place) => {
-                self.operator.heard.insert(place, text);
+    pub(crate) fn receive_admin_reply(&mut self, ticket: u64, outcome: Outcome) {
+        let Some(purpose) = self.operator.purposes.remove(&ticket) else { return };
+        let text = outcome.ok().and_then(|bytes| String::from_utf8(bytes.to_vec()).ok());
+        let Some(text) = text else { return };
+        match purpose {
+            Purpose::Poll(place) => {
+                self.operator.poll_replies.insert(place, text);
             }
-            Asked::Join(group, node) => {
+            Purpose::Join(group, node) => {
                 if let Ok(began) = text.parse() {
                     self.operator.conductor.note_joined(group, node, Term(began));
                 }
             }
-            Asked::End(group, node) => {
-                if let Some(left) = self.lives.ending.get_mut(&group) {
+            Purpose::Destroy(group, node) => {
+                if let Some(left) = self.lifecycle.destroying.get_mut(&group) {
                     left.remove(&node);
                 }
-                self.lives.ending.retain(|_, left| !left.is_empty());
+                self.lifecycle.destroying.retain(|_, left| !left.is_empty());
             }
-            Asked::Life(number, node) => {
-                if let (Some(coming), Ok(life)) = (self.lives.coming.get_mut(&number), text.parse())
+            Purpose::Generation(number, node) => {
+                if let (Some(creation), Ok(id)) =
+                    (self.lifecycle.creating.get_mut(&number), text.parse())
                 {
-                    coming.lives.insert(node, GroupId(life));
+                    creation.generations.insert(node, GroupId(id));
                 }
             }
-            Asked::Make(number, node) => {
-                if let Some(coming) = self.lives.coming.get_mut(&number) {
-                    coming.made.insert(node);
+            Purpose::Create(number, node) => {
+                if let Some(creation) = self.lifecycle.creating.get_mut(&number) {
+                    creation.created.insert(node);
                 }
             }
-            Asked::Step => {}
+            Purpose::Step => {}
         }
     }
 }

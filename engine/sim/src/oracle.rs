@@ -7,11 +7,11 @@ use multi_raft::Tombstone;
 use raft_core::{AppendOutcome, ConfState, Entry, GroupId, Index, LogId, Message, NodeId, Term};
 
 use crate::machine::AppliedEntry;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 
 mod members;
 
-/// The invariants of every run. `judge` checks those that apply at the end.
+/// The invariants of every run. `final_checks` has those that apply at the end.
 pub(crate) const INVARIANTS: &[&str] = &[
     "Election Safety: A group has at most one leader per term.",
     "Leader Append-Only: A leader never overwrites its own entries.",
@@ -49,26 +49,26 @@ pub(crate) const INVARIANTS: &[&str] = &[
 
 /// An action of a node that is checked against the invariants.
 #[derive(Clone, Debug)]
-pub(crate) enum Note {
+pub(crate) enum Observation {
     /// Entries were appended after one of term `prev`. `replace` is set if they overwrite others
     /// and end in the node's current term.
     Appended { group: GroupId, prev: Term, entries: Vec<(LogId, u64)>, replace: bool },
     /// The node granted a vote, or requested votes for itself.
     Voted { group: GroupId, term: Term, candidate: NodeId },
     /// The node acknowledged entries up to `matched`, while its log was durable up to `durable`.
-    Promised { group: GroupId, matched: Index, durable: Index },
+    Acked { group: GroupId, matched: Index, durable: Index },
     /// A snapshot replaced the log and the state up to `last`.
     Installed { group: GroupId, last: LogId },
     /// The log of a removed replica was deleted.
-    Ended { group: GroupId },
+    Deleted { group: GroupId },
     /// The tombstone of a replica is durable.
-    Buried { group: GroupId },
+    Tombstoned { group: GroupId },
     /// A violation that the host has detected itself.
-    Wrong(String),
+    Violation(String),
 }
 
 /// The result of a check. A violation has the form `Invariant Name: details`.
-pub(crate) type Broken = Result<(), String>;
+pub(crate) type CheckResult = Result<(), String>;
 
 /// The history of the whole cluster, as far as the invariants need it.
 #[derive(Clone, Debug, Default)]
@@ -76,20 +76,20 @@ pub(crate) struct Oracle {
     leaders: BTreeMap<(GroupId, Term), usize>,
     votes: BTreeMap<(usize, GroupId, Term), NodeId>,
     /// The votes that were stored on lost disks.
-    forgotten: BTreeMap<(usize, GroupId, Term), NodeId>,
+    lost_votes: BTreeMap<(usize, GroupId, Term), NodeId>,
     entries: BTreeMap<(GroupId, Index, Term), (u64, Term)>,
     chosen: BTreeMap<(GroupId, Index), Term>,
     top: BTreeMap<GroupId, LogId>,
     digests: BTreeMap<(GroupId, Index), u64>,
     applied: BTreeMap<(GroupId, usize), Index>,
     /// The newest entry that each replica has known to be committed.
-    finals: BTreeMap<(GroupId, usize), LogId>,
+    known_commits: BTreeMap<(GroupId, usize), LogId>,
     /// For each group, the configurations under which its newest entry may have been committed.
     in_force: BTreeMap<GroupId, Vec<ConfState>>,
     /// The newest configuration of each group.
     newest: BTreeMap<GroupId, ConfState>,
     /// The durable tombstones of each node, by the number of the group.
-    graves: BTreeMap<(usize, u64), Tombstone>,
+    tombstones: BTreeMap<(usize, u64), Tombstone>,
     pub(crate) configurations: u64,
     pub(crate) buried: u64,
     pub(crate) elections: u64,
@@ -98,21 +98,21 @@ pub(crate) struct Oracle {
 }
 
 /// Returns the vote or acknowledgement in an outgoing message, if it has one.
-pub(crate) fn note_of(
+pub(crate) fn observation_of(
     own: NodeId,
     to: NodeId,
     group: GroupId,
     message: &Message,
     durable: impl Fn() -> Index,
-) -> Option<Note> {
+) -> Option<Observation> {
     match message {
-        Message::RequestVote(m) => Some(Note::Voted { group, term: m.term, candidate: own }),
+        Message::RequestVote(m) => Some(Observation::Voted { group, term: m.term, candidate: own }),
         Message::RequestVoteReply(m) if m.granted => {
-            Some(Note::Voted { group, term: m.term, candidate: to })
+            Some(Observation::Voted { group, term: m.term, candidate: to })
         }
         Message::AppendEntriesReply(m) => match m.outcome {
             AppendOutcome::Accepted { matched } => {
-                Some(Note::Promised { group, matched, durable: durable() })
+                Some(Observation::Acked { group, matched, durable: durable() })
             }
             _ => None,
         },
@@ -144,10 +144,10 @@ impl Oracle {
         self.chosen.len()
     }
 
-    pub(crate) fn note(&mut self, node: usize, note: Note) -> Broken {
+    pub(crate) fn observe(&mut self, node: usize, observation: Observation) -> CheckResult {
         self.checked += 1;
-        match note {
-            Note::Appended { group, mut prev, entries, replace } => {
+        match observation {
+            Observation::Appended { group, mut prev, entries, replace } => {
                 let term = entries.last().map(|(id, _)| id.term).unwrap_or_default();
                 if replace && self.leaders.get(&(group, term)) == Some(&node) {
                     return Err(format!(
@@ -169,7 +169,7 @@ impl Oracle {
                 }
                 Ok(())
             }
-            Note::Voted { group, term, candidate } => {
+            Observation::Voted { group, term, candidate } => {
                 let vote = *self.votes.entry((node, group, term)).or_insert(candidate);
                 if vote == candidate {
                     return Ok(());
@@ -180,13 +180,13 @@ impl Oracle {
                     node + 1
                 ))
             }
-            Note::Promised { group, matched, durable } if matched > durable => Err(format!(
+            Observation::Acked { group, matched, durable } if matched > durable => Err(format!(
                 "Persist Before Send: node {} acknowledged index {matched} of group {group}, but \
                  its durable index is {durable}",
                 node + 1
             )),
-            Note::Promised { .. } => Ok(()),
-            Note::Installed { group, last } => {
+            Observation::Acked { .. } => Ok(()),
+            Observation::Installed { group, last } => {
                 self.installs += 1;
                 let applied = self.applied.entry((group, node)).or_default();
                 *applied = (*applied).max(last.index);
@@ -199,27 +199,27 @@ impl Oracle {
                     )),
                 }
             }
-            Note::Ended { group } => {
+            Observation::Deleted { group } => {
                 // A later replica on this node starts with an empty state.
                 self.forget_applied(node, group);
                 Ok(())
             }
-            // The caller passes the tombstone to `buries`.
-            Note::Buried { .. } => Ok(()),
-            Note::Wrong(what) => Err(what),
+            // The caller passes the tombstone to `record_tombstone`.
+            Observation::Tombstoned { .. } => Ok(()),
+            Observation::Violation(what) => Err(what),
         }
     }
 
     /// Checks that a leader is the only one of its term, was elected by a quorum, and has the
     /// committed entries.
-    pub(crate) fn leads(
+    pub(crate) fn check_leader(
         &mut self,
         node: usize,
         group: GroupId,
         term: Term,
         conf: &ConfState,
         term_at: impl Fn(Index) -> Option<Term>,
-    ) -> Broken {
+    ) -> CheckResult {
         if let Some(leader) = self.leaders.get(&(group, term)) {
             if *leader == node {
                 return Ok(());
@@ -231,7 +231,7 @@ impl Oracle {
         }
         self.leaders.insert((group, term), node);
         self.elections += 1;
-        self.elected(node, group, term, conf)?;
+        self.check_elected(node, group, term, conf)?;
         let top = self.top(group);
         if top.term < term && top.index > Index(0) && term_at(top.index) != Some(top.term) {
             return Err(format!(
@@ -245,7 +245,7 @@ impl Oracle {
 
     /// Checks a replica's commit index against those of the others. Returns whether it is the first
     /// to commit that far.
-    pub(crate) fn commits(
+    pub(crate) fn check_commit(
         &mut self,
         node: usize,
         group: GroupId,
@@ -280,14 +280,14 @@ impl Oracle {
     }
 
     /// Checks that a replica whose commit index advances still has its last committed entry.
-    pub(crate) fn stays(
+    pub(crate) fn check_commit_kept(
         &mut self,
         node: usize,
         group: GroupId,
         commit: Index,
         term_at: impl Fn(Index) -> Option<Term>,
-    ) -> Broken {
-        let known = self.finals.entry((group, node)).or_default();
+    ) -> CheckResult {
+        let known = self.known_commits.entry((group, node)).or_default();
         if commit > known.index {
             let before = term_at(known.index).filter(|_| known.index > Index(0));
             if let Some(before) = before.filter(|term| *term != known.term) {
@@ -303,34 +303,34 @@ impl Oracle {
     }
 
     /// After a crash, lowers the known commit index of each replica to the durable one.
-    pub(crate) fn died(
+    pub(crate) fn record_crash(
         &mut self,
         node: usize,
         ours: impl Fn(GroupId) -> bool,
         known: impl Fn(GroupId, Index) -> Option<LogId>,
     ) {
         let ours = |((group, n), _): &(&(GroupId, usize), &mut LogId)| *n == node && ours(*group);
-        let finals = self.finals.iter_mut().filter(ours);
-        for ((group, _), id) in finals {
+        let known_commits = self.known_commits.iter_mut().filter(ours);
+        for ((group, _), id) in known_commits {
             *id = known(*group, id.index).unwrap_or_default();
         }
     }
 
-    /// Like [`Self::forgot`], and also forgets the tombstones of these groups.
-    pub(crate) fn lost_shard(&mut self, node: usize, is_here: impl Fn(GroupId) -> bool) {
-        self.graves.retain(|(other, _), grave| *other != node || !is_here(grave.group));
-        self.forgot(node, is_here);
+    /// Like [`Self::record_data_loss`], and also forgets the tombstones of these groups.
+    pub(crate) fn record_lost_shard(&mut self, node: usize, is_here: impl Fn(GroupId) -> bool) {
+        self.tombstones.retain(|(other, _), tombstone| *other != node || !is_here(tombstone.group));
+        self.record_data_loss(node, is_here);
     }
 
     /// Records that a node has lost the votes and commit indexes of these groups. Its earlier votes
     /// still count in elections, but it may vote again in those terms.
-    pub(crate) fn forgot(&mut self, node: usize, is_lost: impl Fn(GroupId) -> bool) {
+    pub(crate) fn record_data_loss(&mut self, node: usize, is_lost: impl Fn(GroupId) -> bool) {
         let is_kept = |other: usize, group| other != node || !is_lost(group);
-        self.finals.retain(|(group, other), _| is_kept(*other, *group));
+        self.known_commits.retain(|(group, other), _| is_kept(*other, *group));
         let votes = std::mem::take(&mut self.votes).into_iter();
         let (kept, gone): (Vec<_>, Vec<_>) = votes.partition(|((n, g, _), _)| is_kept(*n, *g));
         self.votes = kept.into_iter().collect();
-        self.forgotten.extend(gone);
+        self.lost_votes.extend(gone);
     }
 
     pub(crate) fn forget_applied(&mut self, node: usize, group: GroupId) {
@@ -338,7 +338,7 @@ impl Oracle {
     }
 
     /// Checks an applied entry: its order, its data, and the digest of the resulting state.
-    pub(crate) fn applies(&mut self, node: usize, entry: AppliedEntry) -> Broken {
+    pub(crate) fn check_applied(&mut self, node: usize, entry: AppliedEntry) -> CheckResult {
         self.checked += 1;
         let AppliedEntry { group, id, data, digest, .. } = entry;
         let last = self.applied.entry((group, node)).or_default();
@@ -370,10 +370,15 @@ impl Oracle {
     }
 
     /// Resets the applied index of each restarting replica to that of its snapshot.
-    pub(crate) fn restarted(&mut self, node: usize, ours: impl Fn(GroupId) -> bool, shelf: &Shelf) {
+    pub(crate) fn record_restart(
+        &mut self,
+        node: usize,
+        ours: impl Fn(GroupId) -> bool,
+        store: &SnapshotStore,
+    ) {
         let ours = |((group, n), _): &(&(GroupId, usize), &mut Index)| *n == node && ours(*group);
         for ((group, _), applied) in self.applied.iter_mut().filter(ours) {
-            *applied = shelf.last(*group).index;
+            *applied = store.last(*group).index;
         }
     }
 }

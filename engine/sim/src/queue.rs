@@ -7,7 +7,7 @@ use engine::{AdminOp, GroupId, Outcome};
 use wal::op::OpId;
 
 use crate::Nanos;
-use crate::faults::Ending;
+use crate::faults::ActiveFault;
 use crate::network::Side;
 use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
@@ -21,33 +21,33 @@ pub(crate) enum Event {
     /// A shard runs one loop iteration, called a *turn*.
     Turn { node: usize },
     /// A connection request reaches its target.
-    Knock { conn: u64 },
+    Accept { conn: u64 },
     /// The dialer learns that its connection was accepted.
     Connected { conn: u64 },
     /// A packet reaches one side of a connection.
     Arrive { conn: u64, to: Side, bytes: Vec<u8> },
     /// One side of a connection resumes transmitting its buffered bytes.
-    Carry { conn: u64, side: Side },
+    Transmit { conn: u64, side: Side },
     /// The dialer sends a TCP keepalive probe.
-    Probe { conn: u64 },
+    Keepalive { conn: u64 },
     /// One side of a connection learns that it is closed.
     Closed { conn: u64, side: Side },
     /// A WAL write or flush completes.
-    DiskDone { node: usize, life: u64, op: OpId },
+    DiskDone { node: usize, starts: u64, op: OpId },
     /// A segment file is created, unless the disk is full.
-    Segment { node: usize, life: u64 },
+    Segment { node: usize, starts: u64 },
     /// The oldest queued snapshot job of a shard completes.
-    Work { node: usize, life: u64 },
+    SnapshotJob { node: usize, starts: u64 },
     /// A second of the state machine faults has passed.
     MachineFaults,
     /// An on-disk state machine runs its task.
-    DiskTask { node: usize, life: u64, group: GroupId },
+    DiskTask { node: usize, starts: u64, group: GroupId },
     /// A client's request reaches a node.
     Request { node: usize, client: usize, ticket: u64, group: GroupId, action: Action },
     /// A reply reaches a client. `outcome` is `None` if the connection was closed.
     Reply { client: usize, ticket: u64, outcome: Option<Outcome> },
     /// A client's request times out.
-    GiveUp { client: usize, ticket: u64 },
+    Timeout { client: usize, ticket: u64 },
     /// A client's think time ends, and it starts its next operation.
     Think { client: usize },
     /// A pipelining client sends its next requests. With `repeat`, it schedules the next burst.
@@ -59,19 +59,19 @@ pub(crate) enum Event {
     /// An event of the resharding workload.
     Reshard(ReshardEvent),
     /// The operator chooses a membership change.
-    Wish,
+    ChangeMembers,
     /// The operator submits its next steps, and polls the nodes.
     Operate,
     /// An admin request reaches a shard.
-    Order { node: usize, ticket: u64, group: GroupId, order: AdminOp },
+    AdminRequest { node: usize, ticket: u64, group: GroupId, op: AdminOp },
     /// The reply to an admin request reaches the operator.
-    Told { ticket: u64, outcome: Outcome },
+    AdminReply { ticket: u64, outcome: Outcome },
     /// A random fault is injected.
     Fault,
     /// The disks are copied for a later rollback.
-    Image,
+    CopyDisks,
     /// A majority of the disks is corrupted, rolled back or wiped.
-    Beyond,
+    FailMajority,
     /// Some nodes fall behind, and then another one loses its disk.
     Lag,
     /// A node loses its disk.
@@ -87,15 +87,15 @@ pub(crate) enum Event {
     /// Each node writes to each group during that fault.
     ProbeRound,
     /// A temporary fault ends.
-    Mend(Ending),
+    EndFault(ActiveFault),
     /// A node starts.
     Start { node: usize },
     /// The faults end.
     Heal,
     /// The clients and the operator stop.
-    Quiet,
+    StopClients,
     /// The final checks run.
-    Judge,
+    FinalChecks,
 }
 
 /// The scheduled events.

@@ -19,7 +19,7 @@ pub use self::plant::RepairPlant;
 use crate::disk::Disk;
 use crate::faults::{Fault, Plan};
 use crate::rng::Rng;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 use crate::{NANOS_PER_MS, Scenario};
 
 /// The invariants that `checks` adds.
@@ -66,7 +66,7 @@ struct Backup {
     incarnation: u64,
     file: Option<String>,
     cluster_file: Option<String>,
-    shards: Vec<(Disk, Shelf)>,
+    shards: Vec<(Disk, SnapshotStore)>,
 }
 
 /// The state of the repair scenario.
@@ -107,8 +107,9 @@ impl Repair {
         let is_alone = plan.reshard.is_none();
         if is_alone {
             plan.nodes = plan.nodes.max(3);
-            plan.wish_ms = plan.wish_ms.filter(|_| scenario.options.members || rng.one_in(2));
-            plan.replicas = if plan.wish_ms.is_some() { 3 } else { plan.nodes };
+            plan.member_change_ms =
+                plan.member_change_ms.filter(|_| scenario.options.members || rng.one_in(2));
+            plan.replicas = if plan.member_change_ms.is_some() { 3 } else { plan.nodes };
             // Allow time for several losses, and keep the load light.
             plan.faults_for = 25_000 * NANOS_PER_MS;
             plan.think_ms = 100;
@@ -123,7 +124,7 @@ impl Repair {
             is_enabled: true,
             is_automatic: is_wanted || rng.one_in(2),
             plant: scenario.repair_plant,
-            loses_majority: is_alone && plan.wish_ms.is_none() && rng.one_in(3),
+            loses_majority: is_alone && plan.member_change_ms.is_none() && rng.one_in(3),
             nodes: (0..plan.nodes).map(|_| NodeState::default()).collect(),
             ..Self::default()
         }

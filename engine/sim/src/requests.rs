@@ -5,7 +5,7 @@ use engine::Op;
 use flaredb::kv::entry::{self, ExpireIf, HashSet, Life, Presence, SetAnswer, Step};
 use flaredb::kv::{Answer, Query, Write, query};
 
-use crate::workload::{Action, Deed, Once, Said, Watched};
+use crate::workload::{Action, Command, Once, Reply, Watched};
 
 /// The maximum length of a value.
 const VALUE_BYTES_MAX: u64 = 1 << 20;
@@ -36,17 +36,17 @@ impl Action {
         let set = |pairs: &[(usize, Bytes)], how| {
             Op::Write(entry::hash_set(stamp_ms, key, flat(&fields, pairs), how))
         };
-        match &self.deed {
-            Deed::GetMany => {
+        match &self.command {
+            Command::GetMany => {
                 Op::Read(query::hash_many(stamp_ms, key, fields.iter().map(|field| &field[..])))
             }
-            Deed::Count => Op::Read(Query::HashSize(key).encode(stamp_ms)),
-            Deed::SetAbsent(value) => set(&[(self.key, value.clone())], HashSet::Absent),
-            Deed::SetMany(pairs) => set(pairs, HashSet::Status),
-            Deed::Add(delta) => {
+            Command::Count => Op::Read(Query::HashSize(key).encode(stamp_ms)),
+            Command::SetAbsent(value) => set(&[(self.key, value.clone())], HashSet::Absent),
+            Command::SetMany(pairs) => set(pairs, HashSet::Status),
+            Command::Add(delta) => {
                 Op::Write(Write::HashAdd { key, field: own, delta: *delta }.encode(stamp_ms))
             }
-            Deed::Delete(which) => {
+            Command::Delete(which) => {
                 let gone = which.iter().map(|n| &fields[*n][..]);
                 Op::Write(entry::hash_remove(stamp_ms, key, gone))
             }
@@ -57,16 +57,16 @@ impl Action {
     /// Encodes a `Watch` or an `Exec` as a transaction whose last step reads all keys.
     fn transaction(&self, stamp_ms: u64, names: &[Bytes]) -> Bytes {
         let all = names.iter().map(|name| &name[..]);
-        let look = Step::Read(&query::many(stamp_ms, all.clone())).encode();
-        let (watched, first) = match &self.deed {
-            Deed::Exec(exec) => {
+        let read_all = Step::Read(&query::many(stamp_ms, all.clone())).encode();
+        let (watched, first) = match &self.command {
+            Command::Exec(exec) => {
                 let entry = set_many(stamp_ms, names, &exec.pairs, false);
                 (&exec.watched.versions[..], Step::Write(&entry).encode())
             }
             _ => (&[][..], Step::Read(&query::versions(stamp_ms, all)).encode()),
         };
         let watched = names.iter().zip(watched).flat_map(|(name, version)| [&name[..], version]);
-        entry::transaction(stamp_ms, watched, [&first[..], &look].into_iter())
+        entry::transaction(stamp_ms, watched, [&first[..], &read_all].into_iter())
     }
 
     fn op_on_keys(&self, stamp_ms: u64) -> Op {
@@ -75,36 +75,36 @@ impl Action {
         let names: Vec<Bytes> = (0..self.keys).map(|key| self.name(key)).collect();
         let (forever, always, status) = (Life::Forever, Presence::Any, SetAnswer::Status);
         let set = |value, life, presence, answer| Write::Set { key, value, life, presence, answer };
-        let write = match &self.deed {
-            Deed::Get => return Op::Read(Query::Get(key).encode(stamp_ms)),
-            Deed::GetMany => {
+        let write = match &self.command {
+            Command::Get => return Op::Read(Query::Get(key).encode(stamp_ms)),
+            Command::GetMany => {
                 return Op::Read(query::many(stamp_ms, names.iter().map(|name| &name[..])));
             }
-            Deed::Count => {
+            Command::Count => {
                 return Op::Read(query::count(stamp_ms, names.iter().map(|name| &name[..])));
             }
-            Deed::SetMany(pairs) => return Op::Write(set_many(stamp_ms, &names, pairs, false)),
-            Deed::SetManyAbsent(pairs) => {
+            Command::SetMany(pairs) => return Op::Write(set_many(stamp_ms, &names, pairs, false)),
+            Command::SetManyAbsent(pairs) => {
                 return Op::Write(set_many(stamp_ms, &names, pairs, true));
             }
-            Deed::Delete(keys) => {
+            Command::Delete(keys) => {
                 return Op::Write(entry::delete(stamp_ms, keys.iter().map(|key| &names[*key][..])));
             }
-            Deed::Watch | Deed::Exec(_) => {
+            Command::Watch | Command::Exec(_) => {
                 return Op::Write(self.transaction(stamp_ms, &names));
             }
-            Deed::Set(value) => set(value, forever, always, status),
-            Deed::SetAbsent(value) => set(value, forever, Presence::Absent, SetAnswer::Flag),
-            Deed::Swap(value) => set(value, forever, Presence::Present, SetAnswer::Old),
-            Deed::SetFor(value, ms) => set(value, Life::In(*ms), always, status),
-            Deed::Expire(ms) => {
+            Command::Set(value) => set(value, forever, always, status),
+            Command::SetAbsent(value) => set(value, forever, Presence::Absent, SetAnswer::Flag),
+            Command::Swap(value) => set(value, forever, Presence::Present, SetAnswer::Old),
+            Command::SetFor(value, ms) => set(value, Life::In(*ms), always, status),
+            Command::Expire(ms) => {
                 Write::Expire { key, life: Life::In(*ms), when: ExpireIf::default() }
             }
-            Deed::Persist => Write::Persist(key),
-            Deed::Take => Write::Take(key),
-            Deed::Append(tail) => Write::Append { key, tail, bytes_max: VALUE_BYTES_MAX },
-            Deed::Add(delta) => Write::Add { key, delta: *delta },
-            Deed::DeleteAll => Write::Take(key),
+            Command::Persist => Write::Persist(key),
+            Command::Take => Write::Take(key),
+            Command::Append(tail) => Write::Append { key, tail, bytes_max: VALUE_BYTES_MAX },
+            Command::Add(delta) => Write::Add { key, delta: *delta },
+            Command::DeleteAll => Write::Take(key),
         };
         Op::Write(write.encode(stamp_ms))
     }
@@ -123,25 +123,27 @@ fn flat<'a>(
 }
 
 /// Decodes a reply of the state machine.
-pub(crate) fn said(bytes: &[u8]) -> Said {
+pub(crate) fn decode_reply(bytes: &[u8]) -> Reply {
     match Answer::decode(bytes) {
-        Some(Answer::Status(_)) => Said::Done,
-        Some(Answer::Integer(n)) => Said::Number(n),
-        Some(Answer::Bulk(text)) => Said::Text(Bytes::copy_from_slice(text)),
+        Some(Answer::Status(_)) => Reply::Done,
+        Some(Answer::Integer(n)) => Reply::Number(n),
+        Some(Answer::Bulk(text)) => Reply::Text(Bytes::copy_from_slice(text)),
         Some(Answer::Array(items)) => {
-            Said::Texts(items.iter().map(|item| item.map(Bytes::copy_from_slice)).collect())
+            Reply::Texts(items.iter().map(|item| item.map(Bytes::copy_from_slice)).collect())
         }
-        Some(Answer::Nil | Answer::Changed) => Said::Nil,
+        Some(Answer::Nil | Answer::Changed) => Reply::Nil,
         // The model compares only the last step of a transaction, which reads all keys.
-        Some(Answer::Answers(items)) => items.iter().last().flatten().map_or(Said::Wrong, said),
-        _ => Said::Wrong,
+        Some(Answer::Answers(items)) => {
+            items.iter().last().flatten().map_or(Reply::Error, decode_reply)
+        }
+        _ => Reply::Error,
     }
 }
 
-/// Decodes the values and versions in the reply to a [`Deed::Watch`].
+/// Decodes the values and versions in the reply to a [`Command::Watch`].
 pub(crate) fn watched(bytes: &[u8]) -> Option<Watched> {
     let Some(Answer::Answers(items)) = Answer::decode(bytes) else { return None };
-    let Said::Texts(versions) = said(items.iter().next()??) else { return None };
-    let Said::Texts(values) = said(bytes) else { return None };
+    let Reply::Texts(versions) = decode_reply(items.iter().next()??) else { return None };
+    let Reply::Texts(values) = decode_reply(bytes) else { return None };
     Some(Watched { values, versions: versions.into_iter().collect::<Option<_>>()? })
 }

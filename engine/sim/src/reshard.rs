@@ -14,9 +14,9 @@ mod connection;
 mod counts;
 mod crashes;
 mod cuts;
+mod final_checks;
 mod history;
 mod host;
-mod judge;
 mod keyspace;
 mod machine;
 mod model;
@@ -47,10 +47,10 @@ use self::counts::Count;
 pub use self::counts::ReshardCounts;
 use self::crashes::Crashes;
 pub use self::cuts::CutPlant;
+use self::final_checks::Phase;
 use self::history::History;
 use self::host::Servers;
 pub(crate) use self::host::{NodeContext, is_reshard};
-use self::judge::Phase;
 use self::keyspace::KeyspaceClient;
 use self::operator::SlotOperator;
 use self::ownership::OwnershipCheck;
@@ -59,7 +59,7 @@ use self::transactions::{TransactionPlan, Transactions};
 pub(crate) use self::{
     autopilot::INVARIANTS as AUTOPILOT_INVARIANTS,
     collections::INVARIANTS as COLLECTION_INVARIANTS, cuts::INVARIANTS as CUT_INVARIANTS,
-    judge::INVARIANTS, transactions::INVARIANTS as TRANSACTION_INVARIANTS,
+    final_checks::INVARIANTS, transactions::INVARIANTS as TRANSACTION_INVARIANTS,
 };
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
@@ -105,17 +105,17 @@ pub(crate) struct ReshardPlan {
 impl Plan {
     /// Replaces the clients and the cluster size with those of the workload.
     pub(crate) fn use_reshard(&mut self, rng: &mut Rng) {
-        (self.nodes, self.replicas) = ([3, 4, 4, 5][rng.place(4)], 3);
-        (self.shards, self.groups) = ([1, 1, 2][rng.place(3)], rng.between(1, 3));
+        (self.nodes, self.replicas) = ([3, 4, 4, 5][rng.index(4)], 3);
+        (self.shards, self.groups) = ([1, 1, 2][rng.index(3)], rng.between(1, 3));
         (self.clients, self.objects) = (0, Vec::new());
-        let moves_replicas = self.wish_ms.take().is_some();
+        let moves_replicas = self.member_change_ms.take().is_some();
         self.new_disk = false;
         self.leases |= rng.one_in(3);
         self.faults.extend([Fault::Transfer, Fault::Transfer, Fault::Reset]);
         // Most faults come from `crashes`.
-        self.pause_ms = [1000, 2500, 6000][rng.place(3)];
+        self.pause_ms = [1000, 2500, 6000][rng.index(3)];
         self.faults_for = rng.between(10, 16) * 1000 * NANOS_PER_MS;
-        self.snapshot_log_bytes = [1000, 3000, 10_000, 50_000][rng.place(4)];
+        self.snapshot_log_bytes = [1000, 3000, 10_000, 50_000][rng.index(4)];
         if rng.one_in(10) {
             self.faults.clear();
             self.faults_for /= 3;
@@ -124,16 +124,16 @@ impl Plan {
         let has_faults = !self.faults.is_empty();
         self.reshard = Some(ReshardPlan {
             objects: rng.between(16, 100) as usize,
-            favourite_command: requests::FAVOURITES[rng.place(requests::FAVOURITES.len())],
-            requests_max: [3, 1024, 1024][rng.place(3)],
-            hop: [100_000, 400_000, 2_000_000][rng.place(3)],
-            operator_ms: [500, 1000, 2000][rng.place(3)],
-            staleness_ms: [50, 300][rng.place(2)],
-            skew_ms: [2, 2, 100, 2000][rng.place(4)],
+            favourite_command: requests::FAVOURITES[rng.index(requests::FAVOURITES.len())],
+            requests_max: [3, 1024, 1024][rng.index(3)],
+            hop: [100_000, 400_000, 2_000_000][rng.index(3)],
+            operator_ms: [500, 1000, 2000][rng.index(3)],
+            staleness_ms: [50, 300][rng.index(2)],
+            skew_ms: [2, 2, 100, 2000][rng.index(4)],
             has_clock_leap: has_faults && rng.one_in(5),
             has_flushes: rng.one_in(4),
             moves_replicas: has_faults && moves_replicas,
-            entry_bytes: [1024, 8192][rng.place(2)],
+            entry_bytes: [1024, 8192][rng.index(2)],
             has_long_values: false,
             transactions: None,
             has_collections: false,
@@ -143,7 +143,7 @@ impl Plan {
     /// Lowers the entry size limit below the size of many writes.
     pub(crate) fn use_staging(&mut self, rng: &mut Rng) {
         if let Some(plan) = &mut self.reshard {
-            (plan.entry_bytes, plan.has_long_values) = ([128, 256][rng.place(2)], true);
+            (plan.entry_bytes, plan.has_long_values) = ([128, 256][rng.index(2)], true);
         }
     }
 }

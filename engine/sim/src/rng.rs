@@ -27,7 +27,7 @@ impl Rng {
         low + self.below(high.saturating_sub(low) + 1)
     }
 
-    pub(crate) fn place(&mut self, len: usize) -> usize {
+    pub(crate) fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
 

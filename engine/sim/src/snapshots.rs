@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine::bare::{Arrived, SnapshotJob, SnapshotNews};
+use engine::bare::{Arrived, SnapshotEvent, SnapshotJob};
 use engine::{GroupId, Index};
 use net::{Bulk, Piece};
 use raft_core::{LogId, NodeId, SnapshotMeta, Term};
@@ -22,42 +22,42 @@ const PART_BYTES: usize = 50_000;
 
 /// A stored snapshot, in the chunks that the state machine produced.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct Snapshot {
     pub(crate) meta: SnapshotMeta,
-    pub(crate) pieces: Vec<Vec<u8>>,
+    pub(crate) chunks: Vec<Vec<u8>>,
     /// The checksum of the chunks as they were written.
-    sum: u64,
+    checksum: u64,
     /// The chunk index, offset and original value of a corrupted byte.
-    damage: Option<(usize, usize, u8)>,
+    corruption: Option<(usize, usize, u8)>,
 }
 
-impl Kept {
-    fn new(meta: SnapshotMeta, pieces: Vec<Vec<u8>>) -> Self {
-        Self { meta, sum: crate::hash(&pieces.concat()), pieces, damage: None }
+impl Snapshot {
+    fn new(meta: SnapshotMeta, chunks: Vec<Vec<u8>>) -> Self {
+        Self { meta, checksum: crate::hash(&chunks.concat()), chunks, corruption: None }
     }
 
     /// Flips one bit, unless the snapshot is already corrupt. Returns whether it did.
-    fn spoil(&mut self, rng: &mut Rng) -> bool {
-        let piece = rng.place(self.pieces.len());
+    fn flip_bit(&mut self, rng: &mut Rng) -> bool {
+        let piece = rng.index(self.chunks.len());
         let (at, bit) = (rng.next() as usize, rng.below(8));
-        let bytes = self.pieces.get_mut(piece).filter(|bytes| !bytes.is_empty());
-        let Some(bytes) = bytes.filter(|_| self.damage.is_none()) else { return false };
+        let bytes = self.chunks.get_mut(piece).filter(|bytes| !bytes.is_empty());
+        let Some(bytes) = bytes.filter(|_| self.corruption.is_none()) else { return false };
         let at = at % bytes.len();
-        self.damage = Some((piece, at, bytes[at]));
+        self.corruption = Some((piece, at, bytes[at]));
         bytes[at] ^= 1 << bit;
         true
     }
 
     /// Whether its checksum matches.
-    fn is_sound(&self) -> bool {
-        self.damage.is_none() || crate::hash(&self.pieces.concat()) == self.sum
+    fn is_valid(&self) -> bool {
+        self.corruption.is_none() || crate::hash(&self.chunks.concat()) == self.checksum
     }
 }
 
 /// The durable snapshots of a shard, the newest of each group last.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shelf {
-    kept: BTreeMap<GroupId, Vec<Kept>>,
+pub(crate) struct SnapshotStore {
+    kept: BTreeMap<GroupId, Vec<Snapshot>>,
     /// The directories of on-disk state machines.
     pub(crate) states: BTreeMap<GroupId, DurableState>,
     /// For a planted bug: recovery does not fall back to an older snapshot.
@@ -67,11 +67,11 @@ pub(crate) struct Shelf {
 /// The snapshot that the storage of each replica reports to Raft.
 pub(crate) type Newest = Rc<RefCell<BTreeMap<GroupId, SnapshotMeta>>>;
 
-impl Shelf {
+impl SnapshotStore {
     /// Returns the newest readable snapshot of a group.
-    pub(crate) fn newest(&self, group: GroupId) -> Option<&Kept> {
+    pub(crate) fn newest(&self, group: GroupId) -> Option<&Snapshot> {
         let tried = if self.newest_only { 1 } else { usize::MAX };
-        self.kept.get(&group)?.iter().rev().take(tried).find(|kept| kept.is_sound())
+        self.kept.get(&group)?.iter().rev().take(tried).find(|kept| kept.is_valid())
     }
 
     /// Returns the last entry of the newest readable snapshot.
@@ -86,33 +86,33 @@ impl Shelf {
     }
 
     /// Returns the snapshot that ends at `index`, if it is readable.
-    pub(crate) fn find(&self, group: GroupId, index: Index) -> Option<&Kept> {
-        let wanted = |kept: &&Kept| kept.meta.last.index == index && kept.is_sound();
+    pub(crate) fn find(&self, group: GroupId, index: Index) -> Option<&Snapshot> {
+        let wanted = |kept: &&Snapshot| kept.meta.last.index == index && kept.is_valid();
         self.kept.get(&group)?.iter().find(wanted)
     }
 
     /// Corrupts the newest snapshot of every group. Returns whether any changed, and whether a
     /// group now cannot start because no readable snapshot reaches the start of its log.
-    pub(crate) fn damage(
+    pub(crate) fn corrupt(
         &mut self,
         rng: &mut Rng,
         log_begins: impl Fn(GroupId) -> Index,
     ) -> (bool, bool) {
         let newest = self.kept.values_mut().filter_map(|all| all.last_mut());
-        let damaged = newest.fold(false, |any, kept| kept.spoil(rng) | any);
-        let starts = |(group, all): (&GroupId, &Vec<Kept>)| {
-            let sound = all.iter().filter(|kept| kept.is_sound());
-            let reaches = sound.map(|kept| kept.meta.last.index).max().unwrap_or_default();
+        let corrupted = newest.fold(false, |any, kept| kept.flip_bit(rng) | any);
+        let starts = |(group, all): (&GroupId, &Vec<Snapshot>)| {
+            let valid = all.iter().filter(|kept| kept.is_valid());
+            let reaches = valid.map(|kept| kept.meta.last.index).max().unwrap_or_default();
             reaches.next() >= log_begins(*group)
         };
-        (damaged, damaged && !self.kept.iter().all(starts))
+        (corrupted, corrupted && !self.kept.iter().all(starts))
     }
 
     /// Undoes all corruption.
     pub(crate) fn restore(&mut self) {
         for kept in self.kept.values_mut().flatten() {
-            if let Some((piece, at, good)) = kept.damage.take() {
-                kept.pieces[piece][at] = good;
+            if let Some((piece, at, good)) = kept.corruption.take() {
+                kept.chunks[piece][at] = good;
             }
         }
     }
@@ -126,7 +126,7 @@ impl Shelf {
     /// Returns the readable snapshots of a group, newest last.
     pub(crate) fn readable(&self, group: GroupId) -> Vec<SnapshotMeta> {
         let all = self.kept.get(&group).into_iter().flatten();
-        all.filter(|kept| kept.is_sound()).map(|kept| kept.meta.clone()).collect()
+        all.filter(|kept| kept.is_valid()).map(|kept| kept.meta.clone()).collect()
     }
 
     /// Lists the group and last entry of every snapshot.
@@ -151,7 +151,7 @@ impl Shelf {
         self.kept.remove(&group);
     }
 
-    fn keep(&mut self, group: GroupId, kept: Kept) {
+    fn keep(&mut self, group: GroupId, kept: Snapshot) {
         let all = self.kept.entry(group).or_default();
         all.retain(|old| old.meta.last.index != kept.meta.last.index);
         all.push(kept);
@@ -165,40 +165,40 @@ impl Shelf {
 
 /// The state of a shard's snapshot thread, which is lost in a crash.
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
+pub(crate) struct SnapshotWorker {
     pub(crate) queued: VecDeque<SnapshotJob>,
     /// When the last queued job completes.
     pub(crate) free_at: Nanos,
     taking: Option<(GroupId, SnapshotMeta, Vec<Vec<u8>>)>,
-    coming: BTreeMap<(GroupId, NodeId, LogId), Vec<u8>>,
+    receiving: BTreeMap<(GroupId, NodeId, LogId), Vec<u8>>,
     loading: usize,
 }
 
-impl Desk {
+impl SnapshotWorker {
     /// Runs a job, and returns the events for the shard. Jobs must run in submission order.
     pub(crate) fn work(
         &mut self,
         job: SnapshotJob,
-        shelf: &mut Shelf,
+        store: &mut SnapshotStore,
         plant: Option<Plant>,
-    ) -> Vec<SnapshotNews> {
+    ) -> Vec<SnapshotEvent> {
         match job {
             SnapshotJob::Begin { group, meta } => {
                 self.taking = Some((group, meta, Vec::new()));
                 Vec::new()
             }
             SnapshotJob::Piece(piece) => {
-                if let Some((_, _, pieces)) = &mut self.taking {
-                    pieces.push(piece);
+                if let Some((_, _, chunks)) = &mut self.taking {
+                    chunks.push(piece);
                 }
-                vec![SnapshotNews::Wrote]
+                vec![SnapshotEvent::Wrote]
             }
             SnapshotJob::End => match self.taking.take() {
-                Some((group, meta, pieces)) => {
+                Some((group, meta, chunks)) => {
                     if plant != Some(Plant::SnapshotNotKept) {
-                        shelf.keep(group, Kept::new(meta.clone(), pieces));
+                        store.keep(group, Snapshot::new(meta.clone(), chunks));
                     }
-                    vec![SnapshotNews::Taken { group, meta }]
+                    vec![SnapshotEvent::Taken { group, meta }]
                 }
                 None => Vec::new(),
             },
@@ -208,53 +208,58 @@ impl Desk {
             }
             SnapshotJob::Load { group, index, first, .. } => {
                 self.loading = if first { 0 } else { self.loading + 1 };
-                let kept = shelf.find(group, index);
-                let piece = kept.map(|kept| kept.pieces.get(self.loading).cloned());
+                let kept = store.find(group, index);
+                let piece = kept.map(|kept| kept.chunks.get(self.loading).cloned());
                 vec![match piece {
-                    Some(piece) => SnapshotNews::Loaded { group, index, piece },
-                    None => SnapshotNews::NotLoaded { group, index },
+                    Some(piece) => SnapshotEvent::Loaded { group, index, piece },
+                    None => SnapshotEvent::NotLoaded { group, index },
                 }]
             }
-            SnapshotJob::Keep { from, piece } => self.keep(from, piece, shelf),
+            SnapshotJob::Keep { from, piece } => self.keep(from, piece, store),
             SnapshotJob::Reject { group, index } => {
-                shelf.reject(group, index);
+                store.reject(group, index);
                 Vec::new()
             }
             // The store has already deleted older snapshots.
             SnapshotJob::Installed { .. } => Vec::new(),
-            // `pieces_of` sends a whole snapshot at once, without read jobs.
+            // `frames_of` sends a whole snapshot at once, without read jobs.
             SnapshotJob::Read { .. } => Vec::new(),
             SnapshotJob::Forget { group } => {
-                shelf.forget(group);
+                store.forget(group);
                 Vec::new()
             }
         }
     }
 
-    fn keep(&mut self, from: NodeId, piece: Piece, shelf: &mut Shelf) -> Vec<SnapshotNews> {
+    fn keep(
+        &mut self,
+        from: NodeId,
+        piece: Piece,
+        store: &mut SnapshotStore,
+    ) -> Vec<SnapshotEvent> {
         let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
         let key = (group, from, meta.last);
         if offset == 0 {
-            self.coming.insert(key, Vec::new());
+            self.receiving.insert(key, Vec::new());
         }
         // Ignore the rest of a file after a lost chunk.
-        let Some(file) = self.coming.get_mut(&key).filter(|f| f.len() as u64 == offset) else {
+        let Some(file) = self.receiving.get_mut(&key).filter(|f| f.len() as u64 == offset) else {
             return Vec::new();
         };
         file.extend_from_slice(&data);
         if (file.len() as u64) < file_bytes {
             return Vec::new();
         }
-        let pieces = unpack(&self.coming.remove(&key).unwrap_or_default());
-        shelf.keep(group, Kept::new(meta.clone(), pieces));
-        vec![SnapshotNews::Arrived(Arrived { from, term, group, meta, file_bytes })]
+        let chunks = unpack(&self.receiving.remove(&key).unwrap_or_default());
+        store.keep(group, Snapshot::new(meta.clone(), chunks));
+        vec![SnapshotEvent::Arrived(Arrived { from, term, group, meta, file_bytes })]
     }
 }
 
 /// Encodes a snapshot as a file of length-prefixed chunks, and splits that into frames.
-pub(crate) fn pieces_of(group: GroupId, term: Term, kept: &Kept) -> Vec<Bulk> {
+pub(crate) fn frames_of(group: GroupId, term: Term, kept: &Snapshot) -> Vec<Bulk> {
     let mut file = Vec::new();
-    for piece in &kept.pieces {
+    for piece in &kept.chunks {
         file.extend_from_slice(&(piece.len() as u32).to_le_bytes());
         file.extend_from_slice(piece);
     }
@@ -269,12 +274,12 @@ pub(crate) fn pieces_of(group: GroupId, term: Term, kept: &Kept) -> Vec<Bulk> {
 
 /// Splits a received file into the state machine's chunks.
 fn unpack(mut file: &[u8]) -> Vec<Vec<u8>> {
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     while let Some((length, rest)) = file.split_first_chunk::<4>() {
         let length = u32::from_le_bytes(*length) as usize;
         let Some((piece, rest)) = rest.split_at_checked(length) else { break };
-        pieces.push(piece.to_vec());
+        chunks.push(piece.to_vec());
         file = rest;
     }
-    pieces
+    chunks
 }

@@ -88,7 +88,7 @@ pub(crate) enum StallEvent {
         node: usize,
     },
     /// The hung shard must have lost its leaders.
-    Judge {
+    CheckHung {
         place: usize,
     },
 }
@@ -115,7 +115,7 @@ impl Stalls {
         let is_calm = is_plain && rng.one_in(2);
         if is_calm {
             plan.faults.clear();
-            (plan.wish_ms, plan.new_disk) = (None, false);
+            (plan.member_change_ms, plan.new_disk) = (None, false);
             plan.faults_for = HANG_FROM + 3 * STALL_MS_MAX * NANOS_PER_MS + HANG;
             plan.think_ms = 200;
         }
@@ -126,8 +126,8 @@ impl Stalls {
 
 impl Host {
     /// Counts `node`, or every peer, as busy at tick `at`. A disconnected peer is never busy.
-    pub(crate) fn excuse_peers(&mut self, node: Option<NodeId>, at: Tick, clock: Nanos) {
-        for peer in self.lanes.extend_timeouts(node, clock, GRACE) {
+    pub(crate) fn mark_peers_busy(&mut self, node: Option<NodeId>, at: Tick, clock: Nanos) {
+        for peer in self.links.extend_timeouts(node, clock, GRACE) {
             self.shard.peer_busy(peer, at);
         }
     }
@@ -204,10 +204,10 @@ impl Cluster {
                 self.queue.push(at, Event::Stall(StallEvent::Notice { from, node }));
             }
             StallEvent::Notice { from, node } => self.tell_busy(node, Some(from)),
-            StallEvent::Judge { place } => {
+            StallEvent::CheckHung { place } => {
                 // Slower clients might send some group no request after the faults end.
                 self.plan.think_ms = 20;
-                self.judge_hung(place);
+                self.check_hung(place);
             }
         }
     }
@@ -218,10 +218,10 @@ impl Cluster {
         let (now, is_calm) = (self.now, stalls.is_calm);
         stalls.has_hung = is_calm && now >= HANG_FROM;
         let has_hung = stalls.has_hung;
-        let first = self.rng.place(self.plan.nodes);
+        let first = self.rng.index(self.plan.nodes);
         let place = self.any_place(first);
         if has_hung {
-            self.queue.push(now + HANG, Event::Stall(StallEvent::Judge { place }));
+            self.queue.push(now + HANG, Event::Stall(StallEvent::CheckHung { place }));
             return self.begin_stall(place, self.plan.faults_for);
         }
         let lasts = self.rng.between(20, STALL_MS_MAX) * NANOS_PER_MS;
@@ -233,7 +233,7 @@ impl Cluster {
             }
         } else if !is_calm {
             // Without notices the others elect a leader, which the stalled one does not hear of.
-            self.disturb_ways(Fault::Isolate, first, first, lasts + SECOND / 2);
+            self.disturb_network(Fault::Isolate, first, first, lasts + SECOND / 2);
             if self.plan.leases {
                 self.clients.iter_mut().step_by(2).for_each(|client| client.home = Some(first));
             }
@@ -286,18 +286,19 @@ impl Cluster {
 
     fn tell_busy(&mut self, node: usize, peer: Option<NodeId>) {
         for place in self.plan.places(node) {
-            self.give(place, Input::PeerBusy(peer));
+            self.push_input(place, Input::PeerBusy(peer));
         }
     }
 
     /// Checks that the groups of a hung shard have other leaders, if they have a quorum without it.
-    fn judge_hung(&mut self, hung: usize) {
+    fn check_hung(&mut self, hung: usize) {
         for group in self.groups().into_iter().filter(|_| self.plan.replicas >= 3) {
             let places = (0..self.plan.nodes).map(|node| self.plan.place_of(node, group));
             let mut hosts = places.filter(|p| *p != hung).flat_map(|p| &self.nodes[p].host);
             let is_elsewhere = self.plan.place_of(hung % self.plan.nodes, group) != hung;
             if !is_elsewhere && !hosts.any(|host| host.leads(group)) {
-                return self.fail(format!("Hung Shards Lose Leaders: group {group} has no other"));
+                return self
+                    .fail(format!("Hung Shards Lose Leaders: group {group} has no new leader"));
             }
         }
     }

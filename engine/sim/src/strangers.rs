@@ -150,7 +150,7 @@ impl Cluster {
     }
 
     fn admit_stranger(&mut self) {
-        let node = self.rng.place(self.plan.nodes);
+        let node = self.rng.index(self.plan.nodes);
         self.kill(node, false);
         // An empty node cannot tell its cluster from one that had the same addresses.
         let may_share_addresses = !self.repair.loses_disks() && self.is_witnessed();
@@ -158,7 +158,7 @@ impl Cluster {
         let is_upgrading = strangers.is_upgrading();
         // Two nodes of the earlier release know each other only by the cluster ID.
         let kinds = if is_upgrading { &Kind::ALL[1..] } else { &Kind::ALL[..] };
-        let kind = kinds[strangers.rng.place(kinds.len())];
+        let kind = kinds[strangers.rng.index(kinds.len())];
         let shares_addresses =
             may_share_addresses && kind != Kind::Founding && strangers.rng.one_in(2);
         let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
@@ -213,6 +213,6 @@ impl Cluster {
         let strangers = self.strangers.iter().filter(|_| self.repair.counts.majorities == 0);
         let members = strangers.flat_map(|strangers| strangers.members.iter().enumerate());
         let lacking = members.filter(|(_, member)| member.uuid().is_none());
-        lacking.map(|(node, _)| format!("One UUID: node {} has none", node + 1)).collect()
+        lacking.map(|(node, _)| format!("One UUID: node {} has no UUID", node + 1)).collect()
     }
 }

@@ -15,9 +15,9 @@ use net::{Bulk, FORWARDING_TAG};
 use crate::boot::learn_versions;
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
-use crate::disk::{Flying, Stage};
+use crate::disk::{PendingWrite, Stage};
 use crate::faults::Step;
-use crate::lanes::Wire;
+use crate::links::Wire;
 use crate::messaging::{MessagingPlant, Submission};
 use crate::node::{Host, Input, TICK};
 use crate::plant::Plant;
@@ -38,14 +38,14 @@ impl Cluster {
         host.clock_ms.set(self.nodes[place].wall_ms(self.now));
         host.shard.set_unix_ms(host.clock_ms.get());
         let of_log = |input: &Input| matches!(input, Input::Done { .. } | Input::Segment { .. });
-        let learnt = host.inputs.iter().any(of_log);
-        let poisoned = self.take_in(place, &mut host, clock);
+        let has_wal_completion = host.inputs.iter().any(of_log);
+        let poisoned = self.process_inputs(place, &mut host, clock);
         self.move_time(&mut host, clock, self.nodes[place].suspended);
-        let down = host.lanes.advance_to(clock, &mut self.wire());
+        let down = host.links.advance_to(clock, &mut self.wire());
         for peer in down {
-            host.lane_down(peer);
+            host.link_down(peer);
         }
-        host.look_after_sending(clock);
+        host.check_snapshot_timeouts(clock);
         self.watch_health(&mut host, clock);
         let busy = host.with_shard(|shard, io| {
             if poisoned {
@@ -54,7 +54,7 @@ impl Cluster {
             shard.turn(io)
         });
         if self.has_planted(MessagingPlant::EarlierBeatReplyConfirms) {
-            let replies = host.lanes.repeated_replies();
+            let replies = host.links.repeated_replies();
             replies.for_each(|(peer, reply)| host.shard.step_peer_shard(peer, reply));
         }
         self.broadcast_node_changes(&mut host);
@@ -62,21 +62,23 @@ impl Cluster {
         let stopped = host.shard.has_failed();
         let output = std::mem::take(&mut host.output);
         self.nodes[place].host = Some(host);
-        self.look(place, output);
+        self.finish_turn(place, output);
         self.flush_messaging(place);
         self.start_disk_tasks(place);
-        if self.passes(place, Step::BeforeSubmit) {
+        if self.crashes_at(place, Step::BeforeSubmit) {
             return;
         }
         let began = self.submit(place, clock);
-        if self.passes(place, Step::BeforeSend) || began && self.passes_operation(place) {
+        if self.crashes_at(place, Step::BeforeSend) || began && self.crashes_at_wal_op(place) {
             return;
         }
         let wire = &mut Wire { now: self.now, network: &mut self.network, queue: &mut self.queue };
         if let Some(host) = &mut self.nodes[place].host {
-            host.lanes.flush(clock, wire);
+            host.links.flush(clock, wire);
         }
-        if self.passes(place, Step::AfterSend) || learnt && self.passes_operation(place) {
+        if self.crashes_at(place, Step::AfterSend)
+            || has_wal_completion && self.crashes_at_wal_op(place)
+        {
             return;
         }
         if stopped {
@@ -91,13 +93,13 @@ impl Cluster {
     }
 
     /// Processes the queued inputs. Returns whether the WAL has failed.
-    fn take_in(&mut self, place: usize, host: &mut Host, clock: Nanos) -> bool {
+    fn process_inputs(&mut self, place: usize, host: &mut Host, clock: Nanos) -> bool {
         for input in std::mem::take(&mut host.inputs) {
             match input {
                 Input::Done { op, failed } => {
                     let log = Rc::clone(&host.log);
                     let failed = failed && self.plant != Some(Plant::FailedWriteIgnored);
-                    log.done(&mut host.flying, op, failed);
+                    log.done(&mut host.writes, op, failed);
                 }
                 Input::Segment { id, recycled } => {
                     host.ordered -= 1;
@@ -108,39 +110,39 @@ impl Cluster {
                         log.offer(id, salt, 0);
                     }
                 }
-                Input::Knock { conn } => host.lanes.knocked(conn),
-                Input::Connected { conn } => host.lanes.connected(conn, clock, &mut self.wire()),
+                Input::Accepted { conn } => host.links.accepted(conn),
+                Input::Connected { conn } => host.links.connected(conn, clock, &mut self.wire()),
                 Input::Closed { conn } => {
-                    if let Some(peer) = host.lanes.closed(conn, clock) {
-                        host.lane_down(peer);
+                    if let Some(peer) = host.links.closed(conn, clock) {
+                        host.link_down(peer);
                     }
                 }
                 Input::Bytes { conn, bytes } => {
-                    self.lane_bytes(host, conn, &bytes, clock);
+                    self.receive_bytes(host, conn, &bytes, clock);
                 }
-                Input::News(news) => {
-                    host.with_shard(|shard, io| shard.snapshot_news(news, io));
+                Input::Snapshot(event) => {
+                    host.with_shard(|shard, io| shard.snapshot_news(event, io));
                 }
                 Input::DiskReport(report) => {
                     host.with_shard(|shard, io| shard.finish_disk_task(report, io));
                 }
-                Input::PeerBusy(node) => host.excuse_peers(node, host.shard.now(), clock),
+                Input::PeerBusy(node) => host.mark_peers_busy(node, host.shard.now(), clock),
                 Input::Request { ticket, group, action } => {
-                    self.ask(place, host, ticket, group, &action);
+                    self.receive_request(place, host, ticket, group, &action);
                 }
-                Input::Order { ticket, group, order } => {
-                    host.asked.insert(ticket, false);
+                Input::Admin { ticket, group, op } => {
+                    host.pending.insert(ticket, false);
                     host.with_shard(|shard, io| {
-                        shard.request(group, Op::Admin(Box::new(order)), ticket, io)
+                        shard.request(group, Op::Admin(Box::new(op)), ticket, io)
                     });
                 }
                 Input::Submit(Submission { ticket, group, op, options }) => {
-                    host.asked.insert(ticket, false);
+                    host.pending.insert(ticket, false);
                     host.with_shard(|shard, io| shard.submit(group, op, ticket, options, io));
                 }
                 Input::MailOutcome { ticket, outcome } => host.shard.mail_outcome(ticket, &outcome),
-                Input::GoOn { ticket, group, op } => {
-                    host.asked.insert(ticket, false);
+                Input::ContinueRead { ticket, group, op } => {
+                    host.pending.insert(ticket, false);
                     self.submit_request(host, group, op, ticket);
                 }
             }
@@ -168,26 +170,26 @@ impl Cluster {
         }
     }
 
-    fn lane_bytes(&mut self, host: &mut Host, conn: u64, bytes: &[u8], clock: Nanos) {
-        let Some((peer, came_up)) = host.lanes.received(conn, bytes, clock, &mut self.wire())
+    fn receive_bytes(&mut self, host: &mut Host, conn: u64, bytes: &[u8], clock: Nanos) {
+        let Some((peer, came_up)) = host.links.received(conn, bytes, clock, &mut self.wire())
         else {
             return;
         };
         if came_up {
             let own = host.view.node();
             self.check_connection(own.0 as usize - 1, conn);
-            for former in host.lanes.take_replaced() {
-                host.lane_down(former);
+            for former in host.links.take_replaced() {
+                host.link_down(former);
             }
-            host.lane_lost(peer);
+            host.report_lost_messages(peer);
             host.note_connected(peer, true);
             learn_versions(&host.view);
             host.shard.peer_shard_up(peer, self.plan.has_forwarding());
             host.shard.enable_read_terms(peer);
             let (reports, is_relayed) = (self.degraded.is_some(), self.network.is_relayed(conn));
             host.shard.monitor().connected((peer.node(), peer.shard()), reports, is_relayed);
-            let lanes = &host.lanes;
-            host.shard.campaign_where_preferred(|node| node == own || lanes.is_up(node));
+            let links = &host.links;
+            host.shard.campaign_where_preferred(|node| node == own || links.is_up(node));
             if peer.shard() == 0 {
                 host.shard.send_node_updates(peer.node());
             }
@@ -195,10 +197,11 @@ impl Cluster {
             host.shard.open_repair(peer.node(), true);
         }
         loop {
-            match host.lanes.next_message(peer) {
+            match host.links.next_message(peer) {
                 Ok(Some((group, message))) => {
-                    let letter = (peer.node(), group, message);
-                    for (from, group, message) in host.shuffle.pass(self.now, letter, &mut self.rng)
+                    let envelope = (peer.node(), group, message);
+                    for (from, group, message) in
+                        host.shuffle.pass(self.now, envelope, &mut self.rng)
                     {
                         self.step(host, from, group, message);
                         self.maybe_short_turn(host);
@@ -211,12 +214,12 @@ impl Cluster {
                 }
             }
         }
-        while let Some(message) = host.lanes.next_node_message(peer) {
+        while let Some(message) = host.links.next_node_message(peer) {
             let is_planted = self.has_cores_plant(CoresPlant::BeatOnOtherConnection);
-            let from = if is_planted { host.lanes.first_of(peer) } else { peer };
+            let from = if is_planted { host.links.first_of(peer) } else { peer };
             host.shard.step_peer_shard(from, message);
         }
-        while let Some(bulk) = host.lanes.next_bulk(peer) {
+        while let Some(bulk) = host.links.next_bulk(peer) {
             match bulk {
                 // Drop the chunks of a group that has no replica here.
                 Bulk::Piece(piece) if host.shard.machine(piece.group).is_none() => {}
@@ -287,7 +290,7 @@ impl Cluster {
     /// submitted a write or a flush.
     fn submit(&mut self, place: usize, clock: Nanos) -> bool {
         let node = &mut self.nodes[place];
-        let (life, slowness) = (node.life, node.disk_slowness);
+        let (starts, slowness) = (node.starts, node.disk_slowness);
         let Some(host) = &mut node.host else { return false };
         let (shared, mut began) = (Rc::clone(&host.log), false);
         let mut log = shared.log.borrow_mut();
@@ -309,7 +312,7 @@ impl Cluster {
         for _ in log.writer().spares() + host.ordered..target {
             host.ordered += 1;
             let at = self.now + self.rng.between(1, 20) * NANOS_PER_MS * slowness;
-            self.queue.push(at, Event::Segment { node: place, life });
+            self.queue.push(at, Event::Segment { node: place, starts });
         }
         if !log.writer().wants_beacon() {
             host.beacon_at = None;
@@ -327,10 +330,10 @@ impl Cluster {
         let (now, rng) = (self.now, &mut self.rng);
         for job in host.jobs.drain(..) {
             // One thread runs the snapshot jobs, so they complete in order.
-            let at = host.desk.free_at.max(now) + rng.between(20, 5_000) * 1000 * slowness;
-            host.desk.free_at = at;
-            host.desk.queued.push_back(job);
-            self.queue.push(at, Event::Work { node: place, life });
+            let at = host.worker.free_at.max(now) + rng.between(20, 5_000) * 1000 * slowness;
+            host.worker.free_at = at;
+            host.worker.queued.push_back(job);
+            self.queue.push(at, Event::SnapshotJob { node: place, starts });
         }
         while let Some(op) = log.next_op() {
             let bytes = log.writer().op_bytes(&op).to_vec();
@@ -339,19 +342,19 @@ impl Cluster {
                 let name = self.plan.name(place);
                 format!("node {name} writes {} bytes at {}", bytes.len(), op.offset)
             });
-            host.flying.push(Flying { op, bytes, stage: Stage::Begun });
+            host.writes.push(PendingWrite { op, bytes, stage: Stage::Submitted });
             began = true;
             let nanos = self.plan.write_nanos * slowness;
             let at = self.now + nanos / 2 + self.rng.below(nanos);
-            self.queue.push(at, Event::DiskDone { node: place, life, op: op.id });
+            self.queue.push(at, Event::DiskDone { node: place, starts, op: op.id });
         }
         if let Some(sync) = log.next_sync() {
-            for write in host.flying.iter_mut().filter(|write| write.stage == Stage::Cached) {
+            for write in host.writes.iter_mut().filter(|write| write.stage == Stage::Cached) {
                 write.stage = Stage::Flushing;
             }
             let nanos = self.plan.write_nanos * slowness;
             let at = self.now + nanos / 2 + self.rng.below(nanos);
-            self.queue.push(at, Event::DiskDone { node: place, life, op: sync.id });
+            self.queue.push(at, Event::DiskDone { node: place, starts, op: sync.id });
             began = true;
         }
         began
@@ -368,7 +371,7 @@ impl Cluster {
         let is_planted = has_stalled && self.has_stall_plant(StallPlant::StallTakesNoTime);
         let now = Tick(host.shard.now().0 + if is_planted { 0 } else { step });
         if passed >= STALL_TICKS && self.stalls.is_some() {
-            host.excuse_peers(None, now, clock);
+            host.mark_peers_busy(None, now, clock);
         }
         host.shard.advance_to(now);
     }
@@ -393,7 +396,7 @@ impl Cluster {
         let ticks = |at: Tick| at.0.saturating_sub(host.shard.now().0).min(asleep);
         let raft = host.shard.next_deadline().map(|at| host.ticked + TICK * ticks(at));
         let due =
-            [raft, host.lanes.next_deadline(), host.beacon_at, check].into_iter().flatten().min();
+            [raft, host.links.next_deadline(), host.beacon_at, check].into_iter().flatten().min();
         if let Some(due) = due {
             let at = node.when(due).max(self.now + 1000);
             self.wake(place, at);
@@ -403,7 +406,7 @@ impl Cluster {
 
 impl Host {
     fn receive_control(&mut self, from: PeerShard, bytes: &[u8]) {
-        match engine::bare::Note::decode(bytes) {
+        match engine::bare::ControlMessage::decode(bytes) {
             Some(message) => self.with_shard(|shard, io| shard.receive_control(from, message, io)),
             None => self.output.fail("Whole Frames: malformed control message"),
         }

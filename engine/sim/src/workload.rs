@@ -7,7 +7,7 @@ use crate::Nanos;
 use crate::rng::Rng;
 
 /// The number of keys in a multi-key object, and of fields in a hash.
-pub(crate) const FAMILY: usize = 3;
+pub(crate) const KEYS_MAX: usize = 3;
 
 /// The type of an object, which determines the commands that clients send to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,19 +18,26 @@ pub(crate) enum Kind {
     /// Set if absent, replaced if present.
     Lock,
     /// Several keys of one slot.
-    Family,
+    MultiKey,
     /// One key with several fields. The model treats each field as a key.
     Hash,
     /// A key with a TTL.
-    Mortal,
+    Expiring,
 }
 
-pub(crate) const KINDS: [Kind; 7] =
-    [Kind::Register, Kind::Counter, Kind::List, Kind::Lock, Kind::Family, Kind::Mortal, Kind::Hash];
+pub(crate) const KINDS: [Kind; 7] = [
+    Kind::Register,
+    Kind::Counter,
+    Kind::List,
+    Kind::Lock,
+    Kind::MultiKey,
+    Kind::Expiring,
+    Kind::Hash,
+];
 
 /// A command on an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Deed {
+pub(crate) enum Command {
     Get,
     Set(Bytes),
     /// Sets the key if it is absent. Returns 1 if it was set, otherwise 0.
@@ -93,7 +100,7 @@ pub(crate) struct Action {
     pub(crate) object: String,
     pub(crate) keys: usize,
     pub(crate) key: usize,
-    pub(crate) deed: Deed,
+    pub(crate) command: Command,
     /// The keys are fields of a hash.
     pub(crate) hash: bool,
     pub(crate) once: Option<Once>,
@@ -101,68 +108,68 @@ pub(crate) struct Action {
 
 impl Action {
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.deed, Deed::Get | Deed::GetMany | Deed::Count)
+        matches!(self.command, Command::Get | Command::GetMany | Command::Count)
     }
 }
 
 /// A decoded reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum Reply {
     Done,
     Number(i64),
     Text(Bytes),
     Texts(Vec<Option<Bytes>>),
     Nil,
-    Wrong,
+    Error,
 }
 
 impl Kind {
     pub(crate) fn keys(self) -> usize {
-        if matches!(self, Self::Family | Self::Hash) { FAMILY } else { 1 }
+        if matches!(self, Self::MultiKey | Self::Hash) { KEYS_MAX } else { 1 }
     }
 
     /// Draws a command for this kind of object. `value` is unique to the operation.
-    pub(crate) fn deed(self, value: Bytes, rng: &mut Rng) -> Deed {
+    pub(crate) fn command(self, value: Bytes, rng: &mut Rng) -> Command {
         let roll = rng.below(10);
         match (self, roll) {
-            (Self::Family, 0 | 1) => Deed::GetMany,
-            (Self::Family, 2 | 3) => Deed::Watch,
-            (Self::Family, 4) => Deed::Count,
-            (Self::Family, 5) => Deed::Set(value),
-            (Self::Family, 6..=7) => Deed::SetMany(some_with(&value, rng)),
-            (Self::Family, 8) => Deed::SetManyAbsent(some_with(&value, rng)),
-            (Self::Family, _) => Deed::Delete(some(rng)),
-            (Self::Hash, 0..=2) => Deed::GetMany,
-            (Self::Hash, 3) => Deed::Count,
-            (Self::Hash, 4) => Deed::SetAbsent(value),
-            (Self::Hash, 5..=6) => Deed::SetMany(some_with(&value, rng)),
-            (Self::Hash, 7) => Deed::Add(1),
-            (Self::Hash, 8) => Deed::Delete(some(rng)),
-            (Self::Hash, _) => Deed::DeleteAll,
-            (_, 0..=2) => Deed::Get,
-            (Self::Register, 3..=7) => Deed::Set(value),
-            (Self::Counter, 3..=8) => Deed::Add(1),
-            (Self::List, 3..=8) => Deed::Append([&value[..], b","].concat().into()),
-            (Self::Lock, 3..=5) => Deed::SetAbsent(value),
-            (Self::Lock, 6..=7) => Deed::Swap(value),
-            (Self::Mortal, 3..=4) => Deed::SetFor(value, rng.between(1, 400) as i64),
-            (Self::Mortal, 5) => Deed::Expire(rng.between(1, 200) as i64),
-            (Self::Mortal, 6) if rng.one_in(2) => Deed::Persist,
-            (Self::Mortal, 6) => Deed::SetAbsent(value),
-            (Self::Mortal, 7..=8) => Deed::Get,
-            _ => Deed::Take,
+            (Self::MultiKey, 0 | 1) => Command::GetMany,
+            (Self::MultiKey, 2 | 3) => Command::Watch,
+            (Self::MultiKey, 4) => Command::Count,
+            (Self::MultiKey, 5) => Command::Set(value),
+            (Self::MultiKey, 6..=7) => Command::SetMany(draw_pairs(&value, rng)),
+            (Self::MultiKey, 8) => Command::SetManyAbsent(draw_pairs(&value, rng)),
+            (Self::MultiKey, _) => Command::Delete(draw_keys(rng)),
+            (Self::Hash, 0..=2) => Command::GetMany,
+            (Self::Hash, 3) => Command::Count,
+            (Self::Hash, 4) => Command::SetAbsent(value),
+            (Self::Hash, 5..=6) => Command::SetMany(draw_pairs(&value, rng)),
+            (Self::Hash, 7) => Command::Add(1),
+            (Self::Hash, 8) => Command::Delete(draw_keys(rng)),
+            (Self::Hash, _) => Command::DeleteAll,
+            (_, 0..=2) => Command::Get,
+            (Self::Register, 3..=7) => Command::Set(value),
+            (Self::Counter, 3..=8) => Command::Add(1),
+            (Self::List, 3..=8) => Command::Append([&value[..], b","].concat().into()),
+            (Self::Lock, 3..=5) => Command::SetAbsent(value),
+            (Self::Lock, 6..=7) => Command::Swap(value),
+            (Self::Expiring, 3..=4) => Command::SetFor(value, rng.between(1, 400) as i64),
+            (Self::Expiring, 5) => Command::Expire(rng.between(1, 200) as i64),
+            (Self::Expiring, 6) if rng.one_in(2) => Command::Persist,
+            (Self::Expiring, 6) => Command::SetAbsent(value),
+            (Self::Expiring, 7..=8) => Command::Get,
+            _ => Command::Take,
         }
     }
 }
 
 /// Draws a non-empty subset of an object's keys.
-fn some(rng: &mut Rng) -> Vec<usize> {
-    let which = 1 + rng.below((1 << FAMILY) - 1);
-    (0..FAMILY).filter(|key| which >> key & 1 == 1).collect()
+fn draw_keys(rng: &mut Rng) -> Vec<usize> {
+    let which = 1 + rng.below((1 << KEYS_MAX) - 1);
+    (0..KEYS_MAX).filter(|key| which >> key & 1 == 1).collect()
 }
 
-pub(crate) fn some_with(value: &Bytes, rng: &mut Rng) -> Vec<(usize, Bytes)> {
-    some(rng).into_iter().map(|key| (key, value.clone())).collect()
+pub(crate) fn draw_pairs(value: &Bytes, rng: &mut Rng) -> Vec<(usize, Bytes)> {
+    draw_keys(rng).into_iter().map(|key| (key, value.clone())).collect()
 }
 
 /// The state of a sequential client.

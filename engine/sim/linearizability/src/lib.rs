@@ -52,12 +52,12 @@ pub enum Verdict {
 
 /// A point of the search: the set of linearized operations, and the number of the resulting state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct Point {
     done: Box<[u64]>,
     state: usize,
 }
 
-impl Place {
+impl Point {
     fn has(&self, n: usize) -> bool {
         self.done[n / 64] >> (n % 64) & 1 == 1
     }
@@ -104,17 +104,17 @@ pub fn check_from<O: Operation>(
     let mut states = States { numbers: HashMap::new(), states: Vec::new() };
     let done: Box<[u64]> = vec![0; history.len().div_ceil(64)].into();
     let start =
-        |first: &O::State| Place { done: done.clone(), state: states.number(first.clone()) };
-    let mut open: Vec<Place> = firsts.iter().map(start).collect();
-    let mut seen: HashSet<Place> = open.iter().cloned().collect();
-    while let Some(place) = open.pop() {
-        let Some(next) = successors(&history, &place, &mut states) else {
+        |first: &O::State| Point { done: done.clone(), state: states.number(first.clone()) };
+    let mut open: Vec<Point> = firsts.iter().map(start).collect();
+    let mut seen: HashSet<Point> = open.iter().cloned().collect();
+    while let Some(point) = open.pop() {
+        let Some(next) = successors(&history, &point, &mut states) else {
             return (Verdict::Linearizable, states.states);
         };
-        for place in next {
-            if !seen.contains(&place) {
-                seen.insert(place.clone());
-                open.push(place);
+        for point in next {
+            if !seen.contains(&point) {
+                seen.insert(point.clone());
+                open.push(point);
             }
         }
         if seen.len() > places_max.saturating_add(firsts.len()) {
@@ -128,43 +128,43 @@ pub fn check_from<O: Operation>(
 /// `None` if every operation with a reply is already linearized.
 fn successors<O: Operation>(
     history: &[&O],
-    place: &Place,
+    point: &Point,
     states: &mut States<O::State>,
-) -> Option<Vec<Place>> {
-    let left = || (0..history.len()).filter(|&n| !place.has(n));
-    let soonest = left().filter_map(|n| history[n].ended()).min()?;
+) -> Option<Vec<Point>> {
+    let left = || (0..history.len()).filter(|&n| !point.has(n));
+    let first_end = left().filter_map(|n| history[n].ended()).min()?;
     let mut next = Vec::new();
-    let mut forgotten: Vec<&O> = Vec::new();
+    let mut tried_unknown: Vec<&O> = Vec::new();
     let mut after = Vec::new();
-    for n in left().take_while(|&n| history[n].started() <= soonest) {
+    for n in left().take_while(|&n| history[n].started() <= first_end) {
         let operation = history[n];
         after.clear();
-        operation.outcomes(&states.states[place.state], &mut after);
+        operation.outcomes(&states.states[point.state], &mut after);
         let after = after.drain(..).map(|state| states.number(state));
         match operation.ended() {
             Some(ended) => {
                 let after: Vec<usize> = after.collect();
                 // A read-only operation that is valid now can be linearized at once, because that
                 // rules out no later choice.
-                if after == [place.state] && operation.changes_nothing() {
-                    return Some(vec![place.with(n, place.state)]);
+                if after == [point.state] && operation.changes_nothing() {
+                    return Some(vec![point.with(n, point.state)]);
                 }
-                next.extend(after.iter().map(|&state| (ended, place.with(n, state))));
+                next.extend(after.iter().map(|&state| (ended, point.with(n, state))));
             }
             // An operation with an unknown outcome matters only if it changes the state. Among
             // identical ones, it is enough to try the earliest.
             None => {
-                let after: Vec<usize> = after.filter(|&state| state != place.state).collect();
-                let twin = forgotten.iter().any(|other| other.does_the_same(operation));
-                if !after.is_empty() && !twin {
-                    forgotten.push(operation);
-                    next.extend(after.iter().map(|&state| (u64::MAX, place.with(n, state))));
+                let after: Vec<usize> = after.filter(|&state| state != point.state).collect();
+                let is_duplicate = tried_unknown.iter().any(|other| other.does_the_same(operation));
+                if !after.is_empty() && !is_duplicate {
+                    tried_unknown.push(operation);
+                    next.extend(after.iter().map(|&state| (u64::MAX, point.with(n, state))));
                 }
             }
         }
     }
     next.sort_by_key(|(ended, _)| std::cmp::Reverse(*ended));
-    Some(next.into_iter().map(|(_, place)| place).collect())
+    Some(next.into_iter().map(|(_, point)| point).collect())
 }
 
 #[cfg(test)]

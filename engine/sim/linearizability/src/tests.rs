@@ -1,33 +1,33 @@
 use super::*;
 
-const MOST: usize = 10_000;
+const SEARCH_LIMIT: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Deed {
+enum Command {
     Get(Option<u32>),
     Set(u32),
     Add(Option<u32>),
     SetAbsent(bool),
     /// Sets a value that may expire at any later time.
-    Lend(u32),
+    SetExpiring(u32),
 }
 
 #[derive(Clone, Debug)]
 struct Step {
     started: u64,
     ended: Option<u64>,
-    deed: Deed,
+    command: Command,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Register {
     value: Option<u32>,
-    lent: bool,
+    may_expire: bool,
 }
 
 impl Register {
     fn of(value: Option<u32>) -> Self {
-        Self { value, lent: false }
+        Self { value, may_expire: false }
     }
 }
 
@@ -44,98 +44,103 @@ impl Operation for Step {
 
     fn outcomes(&self, state: &Register, next: &mut Vec<Register>) {
         let known = self.ended.is_some();
-        match &self.deed {
-            Deed::Get(None) if state.lent => next.push(Register::of(None)),
-            Deed::Get(said) if !known || *said == state.value => next.push(state.clone()),
-            Deed::Set(new) => next.push(Register::of(Some(*new))),
-            Deed::Lend(new) => next.push(Register { value: Some(*new), lent: true }),
-            Deed::Add(said) => {
+        match &self.command {
+            Command::Get(None) if state.may_expire => next.push(Register::of(None)),
+            Command::Get(reply) if !known || *reply == state.value => next.push(state.clone()),
+            Command::Set(new) => next.push(Register::of(Some(*new))),
+            Command::SetExpiring(new) => {
+                next.push(Register { value: Some(*new), may_expire: true })
+            }
+            Command::Add(reply) => {
                 let sum = state.value.unwrap_or(0) + 1;
-                if !known || *said == Some(sum) {
+                if !known || *reply == Some(sum) {
                     next.push(Register::of(Some(sum)));
                 }
             }
-            Deed::SetAbsent(done) if !known || *done == state.value.is_none() => {
+            Command::SetAbsent(done) if !known || *done == state.value.is_none() => {
                 next.push(Register::of(state.value.or(Some(77))));
             }
-            Deed::Get(_) | Deed::SetAbsent(_) => {}
+            Command::Get(_) | Command::SetAbsent(_) => {}
         }
     }
 
     fn changes_nothing(&self) -> bool {
-        matches!(self.deed, Deed::Get(_) | Deed::SetAbsent(false))
+        matches!(self.command, Command::Get(_) | Command::SetAbsent(false))
     }
 
     fn does_the_same(&self, other: &Self) -> bool {
-        self.deed == other.deed
+        self.command == other.command
     }
 }
 
-fn step(started: u64, ended: u64, deed: Deed) -> Step {
-    Step { started, ended: Some(ended), deed }
+fn step(started: u64, ended: u64, command: Command) -> Step {
+    Step { started, ended: Some(ended), command }
 }
 
-fn lost(started: u64, deed: Deed) -> Step {
-    Step { started, ended: None, deed }
+fn unknown(started: u64, command: Command) -> Step {
+    Step { started, ended: None, command }
 }
 
 fn set(started: u64, ended: u64, value: u32) -> Step {
-    step(started, ended, Deed::Set(value))
+    step(started, ended, Command::Set(value))
 }
 
 fn get(started: u64, ended: u64, value: u32) -> Step {
-    step(started, ended, Deed::Get(Some(value)))
+    step(started, ended, Command::Get(Some(value)))
 }
 
 fn add(at: u64, sum: u32) -> Step {
-    step(at, at + 1, Deed::Add(Some(sum)))
+    step(at, at + 1, Command::Add(Some(sum)))
 }
 
-fn judge(history: &[Step]) -> Verdict {
-    check(history, Register::of(None), MOST)
+fn verdict_of(history: &[Step]) -> Verdict {
+    check(history, Register::of(None), SEARCH_LIMIT)
 }
 
 #[test]
 fn orders_that_exist_are_found() {
-    assert_eq!(judge(&[set(0, 10, 1), set(1, 9, 2), get(11, 12, 1)]), Verdict::Linearizable);
-    let late = [set(0, 1, 1), lost(2, Deed::Set(2)), get(3, 4, 1), get(90, 91, 2)];
-    assert_eq!(judge(&late), Verdict::Linearizable);
-    let counted = [add(0, 1), lost(3, Deed::Add(None)), add(5, 3)];
-    assert_eq!(judge(&counted), Verdict::Linearizable);
-    let never = [lost(0, Deed::Set(1)), step(1, 2, Deed::Get(None))];
-    assert_eq!(judge(&never), Verdict::Linearizable);
+    assert_eq!(verdict_of(&[set(0, 10, 1), set(1, 9, 2), get(11, 12, 1)]), Verdict::Linearizable);
+    let late = [set(0, 1, 1), unknown(2, Command::Set(2)), get(3, 4, 1), get(90, 91, 2)];
+    assert_eq!(verdict_of(&late), Verdict::Linearizable);
+    let counted = [add(0, 1), unknown(3, Command::Add(None)), add(5, 3)];
+    assert_eq!(verdict_of(&counted), Verdict::Linearizable);
+    let never = [unknown(0, Command::Set(1)), step(1, 2, Command::Get(None))];
+    assert_eq!(verdict_of(&never), Verdict::Linearizable);
 }
 
 #[test]
 fn a_write_that_changes_nothing_at_first_may_be_needed_later() {
     let again = [set(0, 1, 1), set(2, 9, 1), set(3, 8, 2), get(10, 11, 1)];
-    assert_eq!(judge(&again), Verdict::Linearizable);
+    assert_eq!(verdict_of(&again), Verdict::Linearizable);
 }
 
 #[test]
 fn planted_violations_are_found() {
-    assert_eq!(judge(&[set(0, 1, 1), set(2, 3, 2), get(4, 5, 1)]), Verdict::Violation);
-    let flips = [set(0, 1, 1), lost(2, Deed::Set(2)), get(3, 4, 2), get(5, 6, 1)];
-    assert_eq!(judge(&flips), Verdict::Violation);
-    assert_eq!(judge(&[add(0, 1), add(2, 3)]), Verdict::Violation);
-    assert_eq!(judge(&[add(0, 1), lost(1, Deed::Add(None)), add(3, 4)]), Verdict::Violation);
-    assert_eq!(judge(&[set(0, 1, 1), step(2, 3, Deed::Get(None))]), Verdict::Violation);
-    assert_eq!(judge(&[get(0, 1, 5), set(2, 3, 5)]), Verdict::Violation);
-    let both = |at| step(at, at + 1, Deed::SetAbsent(true));
-    assert_eq!(judge(&[both(0), both(2)]), Verdict::Violation);
+    assert_eq!(verdict_of(&[set(0, 1, 1), set(2, 3, 2), get(4, 5, 1)]), Verdict::Violation);
+    let flips = [set(0, 1, 1), unknown(2, Command::Set(2)), get(3, 4, 2), get(5, 6, 1)];
+    assert_eq!(verdict_of(&flips), Verdict::Violation);
+    assert_eq!(verdict_of(&[add(0, 1), add(2, 3)]), Verdict::Violation);
+    assert_eq!(
+        verdict_of(&[add(0, 1), unknown(1, Command::Add(None)), add(3, 4)]),
+        Verdict::Violation
+    );
+    assert_eq!(verdict_of(&[set(0, 1, 1), step(2, 3, Command::Get(None))]), Verdict::Violation);
+    assert_eq!(verdict_of(&[get(0, 1, 5), set(2, 3, 5)]), Verdict::Violation);
+    let both = |at| step(at, at + 1, Command::SetAbsent(true));
+    assert_eq!(verdict_of(&[both(0), both(2)]), Verdict::Violation);
 }
 
 #[test]
 fn one_operation_may_have_several_outcomes() {
-    let lend = step(0, 1, Deed::Lend(1));
-    let gone = |at| step(at, at + 1, Deed::Get(None));
-    assert_eq!(judge(&[lend.clone(), get(2, 3, 1), gone(4)]), Verdict::Linearizable);
-    assert_eq!(judge(&[lend, gone(2), get(4, 5, 1)]), Verdict::Violation);
+    let expiring = step(0, 1, Command::SetExpiring(1));
+    let gone = |at| step(at, at + 1, Command::Get(None));
+    assert_eq!(verdict_of(&[expiring.clone(), get(2, 3, 1), gone(4)]), Verdict::Linearizable);
+    assert_eq!(verdict_of(&[expiring, gone(2), get(4, 5, 1)]), Verdict::Violation);
 }
 
 #[test]
 fn too_much_to_look_at_is_said() {
-    let mut history: Vec<_> = (0..40).map(|n| lost(n, Deed::Set(n as u32))).collect();
+    let mut history: Vec<_> = (0..40).map(|n| unknown(n, Command::Set(n as u32))).collect();
     history.push(get(100, 101, 99));
     assert_eq!(check(&history, Register::of(None), 1000), Verdict::Undecided);
 }
@@ -143,9 +148,10 @@ fn too_much_to_look_at_is_said() {
 #[test]
 fn a_history_may_begin_in_one_of_several_states() {
     let firsts = [Register::of(Some(3)), Register::of(Some(4))];
-    let (verdict, states) = check_from(&[get(0, 1, 4), set(2, 3, 5), get(4, 5, 5)], &firsts, MOST);
+    let (verdict, states) =
+        check_from(&[get(0, 1, 4), set(2, 3, 5), get(4, 5, 5)], &firsts, SEARCH_LIMIT);
     assert_eq!(verdict, Verdict::Linearizable);
     assert!(states.contains(&Register::of(Some(5))), "{states:?}");
-    let (verdict, _) = check_from(&[get(0, 1, 5)], &firsts, MOST);
+    let (verdict, _) = check_from(&[get(0, 1, 5)], &firsts, SEARCH_LIMIT);
     assert_eq!(verdict, Verdict::Violation);
 }

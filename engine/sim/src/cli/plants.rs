@@ -9,20 +9,20 @@ use clap::ValueEnum;
 use sim::{Failure, Options, Plant, RepairPlant, Scenario};
 
 use super::{Bug, name, planted};
-use crate::Hunt;
+use crate::PlantsArgs;
 
-pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
-    let plants: Vec<Bug> = match hunt.plant {
+pub(crate) fn search(args: &PlantsArgs) -> ExitCode {
+    let plants: Vec<Bug> = match args.plant {
         Some(plant) => vec![plant],
         None => Bug::value_variants().to_vec(),
     };
     let next = AtomicUsize::new(0);
     let missed = AtomicUsize::new(0);
     thread::scope(|scope| {
-        for _ in 0..hunt.jobs.max(1) {
+        for _ in 0..args.jobs.max(1) {
             scope.spawn(|| {
                 while let Some(plant) = plants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let (line, found) = match &hunt.count {
+                    let (line, found) = match &args.count {
                         Some(seeds) => count(*plant, seeds),
                         None => first(*plant),
                     };
@@ -40,35 +40,36 @@ pub(crate) fn hunt(hunt: &Hunt) -> ExitCode {
 /// Returns the scenario in which a bug is searched for, without the bug.
 pub(super) fn scenario(plant: Bug) -> Scenario {
     let leases = matches!(plant, Bug::Base(Plant::LeaseOutlivesStall) | Bug::Stall(_));
-    let mut sound = Scenario::from(Options { leases, ..Options::default() })
+    let mut baseline = Scenario::from(Options { leases, ..Options::default() })
         .with_repair(matches!(plant, Bug::Repair(_)))
         .with_messaging(matches!(plant, Bug::Messaging(_)))
         .with_reshard(matches!(plant, Bug::Reshard(_) | Bug::Cut(_) | Bug::Collection(_)))
         .with_cores(matches!(plant, Bug::Cores(_)))
         .with_cuts(matches!(plant, Bug::Cut(_)))
         .with_transactions(plant.needs_transactions());
-    sound.collections = matches!(plant, Bug::Collection(_));
-    sound.autopilot = matches!(plant, Bug::Autopilot(_));
-    sound.degraded = matches!(plant, Bug::Degraded(_));
-    sound.strangers = matches!(plant, Bug::Stranger(_));
-    sound.stalls = matches!(plant, Bug::Stall(_));
-    sound.on_disk = matches!(plant, Bug::Disk(_));
-    sound.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());
-    sound.follower_reads = matches!(plant, Bug::Messaging(it) if it.in_follower_reads().is_some());
-    sound.staging = plant.needs_staging();
-    sound.scripts = matches!(plant, Bug::Script(_));
+    baseline.collections = matches!(plant, Bug::Collection(_));
+    baseline.autopilot = matches!(plant, Bug::Autopilot(_));
+    baseline.degraded = matches!(plant, Bug::Degraded(_));
+    baseline.strangers = matches!(plant, Bug::Stranger(_));
+    baseline.stalls = matches!(plant, Bug::Stall(_));
+    baseline.on_disk = matches!(plant, Bug::Disk(_));
+    baseline.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());
+    baseline.follower_reads =
+        matches!(plant, Bug::Messaging(it) if it.in_follower_reads().is_some());
+    baseline.staging = plant.needs_staging();
+    baseline.scripts = matches!(plant, Bug::Script(_));
     if plant == Bug::Repair(RepairPlant::RebuildNotPublished) {
         // It needs a group that the configuration does not list.
-        sound = sound.combined();
+        baseline = baseline.combined();
     }
-    sound
+    baseline
 }
 
 /// Returns the violation that a planted bug causes with this seed. A seed that also fails without
 /// the bug does not count.
-fn finds(plant: Bug, seed: u64) -> Option<Failure> {
-    let sound = scenario(plant);
-    let faulty = planted(sound, Some(plant));
+fn detect(plant: Bug, seed: u64) -> Option<Failure> {
+    let baseline = scenario(plant);
+    let faulty = planted(baseline, Some(plant));
     let found = faulty.run(seed).report;
     let failure = match found.failure {
         None if faulty.options.plant.is_some_and(Plant::is_seen_by_repeating) => {
@@ -78,12 +79,12 @@ fn finds(plant: Bug, seed: u64) -> Option<Failure> {
         }
         failure => failure,
     };
-    failure.filter(|_| sound.run(seed).report.failure.is_none())
+    failure.filter(|_| baseline.run(seed).report.failure.is_none())
 }
 
 /// Searches the seed budget for the bug. Returns a line of output, and whether it was detected.
 fn first(plant: Bug) -> (String, bool) {
-    let found = (0..plant.seeds()).find_map(|seed| Some((seed, finds(plant, seed)?)));
+    let found = (0..plant.seeds()).find_map(|seed| Some((seed, detect(plant, seed)?)));
     let line = |what| format!("{:<26} {what} (budget: {} seeds)", name(plant), plant.seeds());
     match found {
         Some((seed, failure)) => (line(format!("seed {seed:<4} {}", failure.law())), true),
@@ -94,11 +95,12 @@ fn first(plant: Bug) -> (String, bool) {
 /// Counts the seeds that detect the bug. Returns a line of output, and whether any did.
 fn count(plant: Bug, seeds: &Range<u64>) -> (String, bool) {
     let found: Vec<String> =
-        seeds.clone().filter_map(|seed| finds(plant, seed)).map(|f| f.law()).collect();
-    let mut laws = found.clone();
-    laws.sort();
-    laws.dedup();
+        seeds.clone().filter_map(|seed| detect(plant, seed)).map(|f| f.law()).collect();
+    let mut invariants = found.clone();
+    invariants.sort();
+    invariants.dedup();
     let all = seeds.end - seeds.start;
-    let line = format!("{:<26} {:>4} of {all}  {}", name(plant), found.len(), laws.join(", "));
+    let line =
+        format!("{:<26} {:>4} of {all}  {}", name(plant), found.len(), invariants.join(", "));
     (line, !found.is_empty())
 }

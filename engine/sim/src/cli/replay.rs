@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use sim::{NANOS_PER_MS, Nanos, Report, Scenario};
 
 use super::{Bug, name};
-use crate::Again;
+use crate::ReplayArgs;
 
 /// How much of the trace is printed before a violation.
 const TRACE_BEFORE: Nanos = 300 * NANOS_PER_MS;
@@ -13,12 +13,12 @@ const TRACE_LINES: usize = 80;
 /// The trace lines that are printed before the first difference between two runs.
 const LINES_BEFORE_DIFFERENCE: usize = 20;
 
-pub(crate) fn replay(again: &Again) -> ExitCode {
-    let mut scenario = again.one.scenario();
+pub(crate) fn replay(args: &ReplayArgs) -> ExitCode {
+    let mut scenario = args.run.scenario();
     scenario.options.trace_from = 0;
-    scenario.options.until = again.until.unwrap_or(Nanos::MAX);
-    let report = scenario.run(again.one.seed).report;
-    show(&report.trace, if again.verbose { usize::MAX } else { TRACE_LINES });
+    scenario.options.until = args.until.unwrap_or(Nanos::MAX);
+    let report = scenario.run(args.run.seed).report;
+    show(&report.trace, if args.verbose { usize::MAX } else { TRACE_LINES });
     match &report.failure {
         None => ExitCode::SUCCESS,
         Some(failure) => {
@@ -29,7 +29,7 @@ pub(crate) fn replay(again: &Again) -> ExitCode {
 }
 
 /// Prints the violation, the command that reproduces it, and the trace that precedes it.
-pub(super) fn tell_failure(report: &Report, mut scenario: Scenario) -> ExitCode {
+pub(super) fn print_failure(report: &Report, mut scenario: Scenario) -> ExitCode {
     let Some(failure) = &report.failure else { return ExitCode::SUCCESS };
     let ms = failure.at as f64 / NANOS_PER_MS as f64;
     println!("\nBROKEN by seed {} at {ms:.3} ms: {}", report.seed, failure.what);
@@ -71,7 +71,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
 }
 
 /// Prints the first difference between the traces of two runs of a seed.
-pub(super) fn tell_difference(seed: u64, mut scenario: Scenario) -> ExitCode {
+pub(super) fn print_difference(seed: u64, mut scenario: Scenario) -> ExitCode {
     println!("\nBROKEN by seed {seed}: Determinism: two runs of the seed differ");
     scenario.options.trace_from = 0;
     let (one, two) = (scenario.run(seed).report.trace, scenario.run_elsewhere(seed).report.trace);

@@ -10,25 +10,25 @@ use std::thread;
 use sim::{Options, Report, Scenario, ScenarioReport};
 
 use super::Bug;
-use super::replay::{tell_difference, tell_failure};
+use super::replay::{print_difference, print_failure};
 use super::total::Total;
-use crate::{Many, One, Sweep};
+use crate::{DeathsArgs, RunArgs, SwarmArgs};
 
 /// The maximum number of failed seeds that are listed.
 const LISTED_MAX: usize = 10;
 
-pub(crate) fn one(one: &One) -> ExitCode {
-    let given = one.scenario();
-    let ran = given.run(one.seed);
-    println!("seed {} ended with hash {:016x}", one.seed, ran.report.hash);
+pub(crate) fn run_seed(args: &RunArgs) -> ExitCode {
+    let scenario = args.scenario();
+    let ran = scenario.run(args.seed);
+    println!("seed {} ended with hash {:016x}", args.seed, ran.report.hash);
     let mut total = Total::default();
     total.add(&ran);
     print!("{total}");
-    tell_failure(&ran.report, given)
+    print_failure(&ran.report, scenario)
 }
 
-pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
-    let flags = &many.flags;
+pub(crate) fn run_seeds(args: &SwarmArgs, beyond: bool) -> ExitCode {
+    let flags = &args.flags;
     let repairs = flags.repair || flags.combined || flags.strangers;
     if beyond && (repairs || matches!(flags.plant, Some(Bug::Repair(_)))) {
         eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
@@ -40,51 +40,51 @@ pub(crate) fn many(many: &Many, beyond: bool) -> ExitCode {
         eprintln!("error: `sim beyond` does not support the resharding workload; use `sim swarm`");
         return ExitCode::from(2);
     }
-    let mut given = flags.scenario();
-    given.options.beyond = beyond;
-    given.cores &= !beyond;
-    let wanted: Vec<Wanted> = many.seeds.clone().map(|seed| (seed, given)).collect();
-    all(&wanted, many.jobs, many.once)
+    let mut scenario = flags.scenario();
+    scenario.options.beyond = beyond;
+    scenario.cores &= !beyond;
+    let runs: Vec<Job> = args.seeds.clone().map(|seed| (seed, scenario)).collect();
+    run_all(&runs, args.jobs, args.once)
 }
 
 /// Runs each seed once per WAL operation, with a crash at that operation.
-pub(crate) fn deaths(sweep: &Sweep) -> ExitCode {
-    let dies = |dies_at| {
+pub(crate) fn deaths(args: &DeathsArgs) -> ExitCode {
+    let crash_at = |dies_at| {
         Scenario::from(Options { dies_at: Some(dies_at), ..Options::default() })
-            .with_messaging(sweep.messaging)
+            .with_messaging(args.messaging)
     };
     // A run without a crash counts the operations.
     let at_each =
-        |seed| (1..=dies(0).run(seed).report.log_operations).map(move |n| (seed, dies(n)));
-    let wanted: Vec<Wanted> = sweep.seeds.clone().flat_map(at_each).collect();
-    all(&wanted, sweep.jobs, true)
+        |seed| (1..=crash_at(0).run(seed).report.log_operations).map(move |n| (seed, crash_at(n)));
+    let runs: Vec<Job> = args.seeds.clone().flat_map(at_each).collect();
+    run_all(&runs, args.jobs, true)
 }
 
 /// The seed and scenario of one run.
-type Wanted = (u64, Scenario);
+type Job = (u64, Scenario);
 
 /// The report of a run and, if it was repeated, whether the traces were equal.
-type Ran = (ScenarioReport, Option<bool>);
+type JobResult = (ScenarioReport, Option<bool>);
 
-fn run_once_or_twice((seed, given): Wanted, once: bool) -> Ran {
-    let ran = given.run(seed);
+fn run_once_or_twice((seed, scenario): Job, once: bool) -> JobResult {
+    let ran = scenario.run(seed);
     if once || ran.report.failure.is_some() {
         return (ran, None);
     }
-    let again = given.run_elsewhere(seed).report;
+    let again = scenario.run_elsewhere(seed).report;
     let equal = (ran.report.hash, ran.report.events) == (again.hash, again.events);
     (ran, Some(equal))
 }
 
-fn all(wanted: &[Wanted], jobs: usize, once: bool) -> ExitCode {
+fn run_all(runs: &[Job], jobs: usize, once: bool) -> ExitCode {
     let next = AtomicUsize::new(0);
-    let (reports, arrivals) = mpsc::channel();
+    let (reports, results) = mpsc::channel();
     let (mut total, mut failed, mut unequal) = (Total::default(), Vec::new(), Vec::new());
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let (reports, next) = (reports.clone(), &next);
             scope.spawn(move || {
-                while let Some(this) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
+                while let Some(this) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
                     if reports.send((this.1, run_once_or_twice(*this, once))).is_err() {
                         return;
                     }
@@ -92,18 +92,18 @@ fn all(wanted: &[Wanted], jobs: usize, once: bool) -> ExitCode {
             });
         }
         drop(reports);
-        for (given, (ran, equal)) in arrivals {
+        for (scenario, (ran, equal)) in results {
             total.add(&ran);
             let report = ran.report;
             match equal {
                 Some(true) => total.repeated += 1,
-                Some(false) => unequal.push((report.seed, given)),
+                Some(false) => unequal.push((report.seed, scenario)),
                 None => {}
             }
             if report.failure.is_some() {
-                failed.push((report, given));
+                failed.push((report, scenario));
             }
-            progress(&total, failed.len() + unequal.len(), wanted.len() as u64);
+            progress(&total, failed.len() + unequal.len(), runs.len() as u64);
         }
     });
     eprintln!();
@@ -111,11 +111,13 @@ fn all(wanted: &[Wanted], jobs: usize, once: bool) -> ExitCode {
     conclude(failed, unequal)
 }
 
-fn conclude(mut failed: Vec<(Report, Scenario)>, mut unequal: Vec<Wanted>) -> ExitCode {
-    failed.sort_by_key(|(report, given)| (report.seed, given.options.dies_at));
+fn conclude(mut failed: Vec<(Report, Scenario)>, mut unequal: Vec<Job>) -> ExitCode {
+    failed.sort_by_key(|(report, scenario)| (report.seed, scenario.options.dies_at));
     unequal.sort_by_key(|(seed, _)| *seed);
     println!("failed      {} runs", failed.len() + unequal.len());
-    laws(&failed).iter().for_each(|(law, runs)| println!("  {law}: {runs}"));
+    count_by_invariant(&failed)
+        .iter()
+        .for_each(|(invariant, runs)| println!("  {invariant}: {runs}"));
     for (report, _) in failed.iter().take(LISTED_MAX) {
         let what = report.failure.as_ref().map(|f| f.what.lines().next().unwrap_or_default());
         println!("  seed {}: {}", report.seed, what.unwrap_or_default());
@@ -124,19 +126,19 @@ fn conclude(mut failed: Vec<(Report, Scenario)>, mut unequal: Vec<Wanted>) -> Ex
         println!("  seed {seed}: Determinism: two runs of the seed differ");
     }
     match (failed.first(), unequal.first()) {
-        (Some((first, given)), _) => tell_failure(first, *given),
-        (None, Some((seed, given))) => tell_difference(*seed, *given),
+        (Some((first, scenario)), _) => print_failure(first, *scenario),
+        (None, Some((seed, scenario))) => print_difference(*seed, *scenario),
         (None, None) => ExitCode::SUCCESS,
     }
 }
 
 /// Counts the failed runs by invariant.
-fn laws(failed: &[(Report, Scenario)]) -> BTreeMap<String, u64> {
-    let mut laws = BTreeMap::new();
+fn count_by_invariant(failed: &[(Report, Scenario)]) -> BTreeMap<String, u64> {
+    let mut counts = BTreeMap::new();
     for failure in failed.iter().filter_map(|(report, _)| report.failure.as_ref()) {
-        *laws.entry(failure.law()).or_default() += 1;
+        *counts.entry(failure.law()).or_default() += 1;
     }
-    laws
+    counts
 }
 
 /// Prints the progress: in place on a terminal, and otherwise after each tenth of the runs.

@@ -10,7 +10,7 @@ use raft_core::{Entry, GroupId, HardState, Index, LogId, Term};
 use super::files::{Files, open_log};
 use crate::disk::Disk;
 use crate::node::Node;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 
 /// The catalogue record that every shard has.
 pub(super) const BEGUN: &[u8] = &[1];
@@ -37,7 +37,7 @@ impl Contents {
     pub(super) fn of(shards: &[&Node]) -> Option<Self> {
         let mut all = Self::default();
         for node in shards {
-            all.add(node.shard, shards.len(), &node.disk.borrow(), &node.shelf.borrow()).ok()?;
+            all.add(node.shard, shards.len(), &node.disk.borrow(), &node.store.borrow()).ok()?;
         }
         Some(all)
     }
@@ -48,8 +48,8 @@ impl Contents {
         if files.layout().staged || files.has_staged() || files.shards().count() != count {
             return Err("has directories left from the change".to_owned());
         }
-        for (shard, (disk, shelf)) in files.shards().enumerate() {
-            after.add(shard, count, disk, shelf)?;
+        for (shard, (disk, store)) in files.shards().enumerate() {
+            after.add(shard, count, disk, store)?;
         }
         for group in self.groups.keys().chain(after.groups.keys()) {
             let (was, is) = (self.groups.get(group), after.groups.get(group));
@@ -70,9 +70,9 @@ impl Contents {
         shard: usize,
         shards: usize,
         disk: &Disk,
-        shelf: &Shelf,
+        store: &SnapshotStore,
     ) -> Result<(), String> {
-        let log = open_log(disk.sound(), shard).map_err(|error| error.to_string())?;
+        let log = open_log(disk.without_corruption(), shard).map_err(|error| error.to_string())?;
         for group in log.groups() {
             let entries = log.all_entries(group).map_err(|error| error.to_string())?;
             if group == CATALOGUE {
@@ -83,7 +83,7 @@ impl Contents {
                 stored.base_term = log.term(group, log.first(group).prev());
             }
         }
-        for (group, last) in shelf.list().filter(|(group, _)| shard_of(*group, shards) == shard) {
+        for (group, last) in store.list().filter(|(group, _)| shard_of(*group, shards) == shard) {
             self.groups.entry(group).or_default().snapshots.push(last);
         }
         self.records.sort();

@@ -20,7 +20,7 @@ use super::checks::BEGUN;
 use crate::disk::{Disk, NodeLog};
 use crate::faults::Plan;
 use crate::node::{Node, STORE};
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 
 /// The first bytes of the catalogue records of tombstones and of marks.
 const TOMBSTONES: &[u8] = &[4];
@@ -54,15 +54,15 @@ fn wal_failure(error: impl fmt::Display) -> Failure {
 #[derive(Clone)]
 struct Durable {
     layout: Layout,
-    current: BTreeMap<usize, (Disk, Shelf)>,
-    staged: BTreeMap<usize, (Disk, Shelf)>,
+    current: BTreeMap<usize, (Disk, SnapshotStore)>,
+    staged: BTreeMap<usize, (Disk, SnapshotStore)>,
     is_rewritten: bool,
 }
 
 pub(super) struct Files {
     durable: Durable,
     opened: Vec<NodeLog>,
-    unsynced: Vec<(NodeLog, Shelf)>,
+    unsynced: Vec<(NodeLog, SnapshotStore)>,
     /// The steps left until the crash.
     crash_in: Option<u64>,
     has_crashed: bool,
@@ -90,12 +90,12 @@ fn open_with(mut disk: Disk, shard: usize, segment_bytes: u64) -> Result<NodeLog
         tail_cache_bytes_max: 0,
     };
     let log = RefCell::new(Log::new(setup, survey));
-    Ok(NodeLog { log, disk: Rc::new(RefCell::new(disk)), believes: false })
+    Ok(NodeLog { log, disk: Rc::new(RefCell::new(disk)), skips_checksums: false })
 }
 
 impl Files {
     pub(super) fn new(plan: &Plan, shards: &[&Node], plant: Option<CoresPlant>) -> Self {
-        let store = |n: &&Node| (n.shard, (n.disk.borrow().clone(), n.shelf.borrow().clone()));
+        let store = |n: &&Node| (n.shard, (n.disk.borrow().clone(), n.store.borrow().clone()));
         let durable = Durable {
             layout: Layout::new(shards.len()),
             current: shards.iter().map(store).collect(),
@@ -141,11 +141,11 @@ impl Files {
         self.durable.is_rewritten
     }
 
-    pub(super) fn shards(&self) -> impl Iterator<Item = &(Disk, Shelf)> {
+    pub(super) fn shards(&self) -> impl Iterator<Item = &(Disk, SnapshotStore)> {
         self.durable.current.values()
     }
 
-    pub(super) fn into_shards(self) -> impl Iterator<Item = (Disk, Shelf)> {
+    pub(super) fn into_shards(self) -> impl Iterator<Item = (Disk, SnapshotStore)> {
         self.durable.current.into_values()
     }
 
@@ -156,7 +156,7 @@ impl Files {
     }
 
     fn sync(&mut self) -> Result<(), Failure> {
-        for (shard, (wal, shelf)) in std::mem::take(&mut self.unsynced).into_iter().enumerate() {
+        for (shard, (wal, store)) in std::mem::take(&mut self.unsynced).into_iter().enumerate() {
             self.step()?;
             let (mut log, mut disk) = (wal.log.into_inner(), wal.disk.take());
             log.writer_mut().close();
@@ -174,7 +174,7 @@ impl Files {
                 }
                 log.complete(Completion { id: op.id, result: op.len as i32 });
             }
-            self.durable.staged.insert(shard, (disk, shelf));
+            self.durable.staged.insert(shard, (disk, store));
         }
         Ok(())
     }
@@ -206,7 +206,7 @@ impl ShardFiles for Files {
             self.step()?;
             self.durable.staged.entry(shard).or_default();
             let wal = open_with(Disk::default(), shard, self.segment_bytes)?;
-            self.unsynced.push((wal, Shelf::default()));
+            self.unsynced.push((wal, SnapshotStore::default()));
         }
         if self.is_full { Err(Failure::Full) } else { Ok(()) }
     }
@@ -247,8 +247,8 @@ impl ShardFiles for Files {
         target: impl Fn(GroupId) -> usize,
     ) -> Result<(), Failure> {
         self.step()?;
-        for (index, (_, shelf)) in self.unsynced.iter_mut().enumerate() {
-            shelf.link(&self.durable.current[&shard].1, |group| target(group) == index);
+        for (index, (_, store)) in self.unsynced.iter_mut().enumerate() {
+            store.link(&self.durable.current[&shard].1, |group| target(group) == index);
         }
         Ok(())
     }

@@ -6,8 +6,8 @@ use net::Bulk;
 use super::LastingFault;
 use crate::cluster::Cluster;
 use crate::node::Host;
-use crate::operator::Asked;
-use crate::oracle::Broken;
+use crate::operator::Purpose;
+use crate::oracle::CheckResult;
 
 impl Cluster {
     /// Adds, changes or removes a few records, each through one node. Some of them conflict.
@@ -21,8 +21,8 @@ impl Cluster {
             let id = NodeId(self.rng.between(101, 108));
             let spec = NodeSpec { id, peer_addr: ([127, 0, 0, 1], port).into(), client_addr: None };
             let record = NodeRecord { spec, version: self.now, removed: self.rng.one_in(4) };
-            let node = self.nodes[healthy[self.rng.place(healthy.len())]].id();
-            self.order_at(node, GroupId(0), AdminOp::Node(record), Asked::Step);
+            let node = self.nodes[healthy[self.rng.index(healthy.len())]].id();
+            self.send_admin(node, GroupId(0), AdminOp::Node(record), Purpose::Step);
         }
     }
 
@@ -34,13 +34,13 @@ impl Cluster {
             let has_room = !self.rng.one_in(4);
             if has_room {
                 let message = Bulk::Note(update.encode());
-                host.lanes.push_bulk(|peer| peer.node() == to && update.is_for(peer), &message);
+                host.links.push_bulk(|peer| peer.node() == to && update.is_for(peer), &message);
             }
             has_room
         });
     }
 
-    pub(crate) fn check_node_tables(&self) -> Broken {
+    pub(crate) fn check_node_tables(&self) -> CheckResult {
         let table =
             |node: usize| Some((node, self.nodes[node].host.as_ref()?.shard.node_records()));
         let tables = Vec::from_iter(self.healthy_nodes().into_iter().filter_map(table));

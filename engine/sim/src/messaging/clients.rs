@@ -23,7 +23,7 @@ const CLOSE_INTERVAL: Nanos = 500 * NANOS_PER_MS;
 pub(super) struct PipelineClient {
     node: usize,
     /// The run of the node that has the connection.
-    life: u64,
+    starts: u64,
     id: PipelineId,
     /// Unique within a run.
     pipeline: u64,
@@ -66,7 +66,7 @@ impl Cluster {
         }
         let c = self.messaging.clients[client];
         let node = &self.nodes[c.node];
-        if node.host.is_none() || node.life != c.life || c.unsent + c.in_flight == 0 {
+        if node.host.is_none() || node.starts != c.starts || c.unsent + c.in_flight == 0 {
             self.begin_pipeline(client);
         }
         for _ in 0..self.rng.between(1, 4).min(self.messaging.clients[client].unsent) {
@@ -83,7 +83,7 @@ impl Cluster {
 
     fn begin_pipeline(&mut self, client: usize) {
         let (groups, forward) = ([self.any_group(), self.any_group()], self.rng.one_in(2));
-        let mut node = self.rng.place(self.plan.nodes);
+        let mut node = self.rng.index(self.plan.nodes);
         if !forward && !self.rng.one_in(4) {
             let host = self.nodes[self.plan.place_of(node, groups[0])].host.as_ref();
             let leader = host.and_then(|host| host.view.leader(groups[0]));
@@ -94,7 +94,7 @@ impl Cluster {
         self.messaging.counts.add_if(is_up, if forward { Count::Forwarded } else { Count::Direct });
         self.messaging.clients[client] = PipelineClient {
             node,
-            life: self.nodes[node].life,
+            starts: self.nodes[node].starts,
             id: self.messaging.clients[client].id.next(),
             pipeline: self.next_request(),
             groups,
@@ -103,15 +103,15 @@ impl Cluster {
             recovered: self.healed.is_some_and(|at| self.now > at + recovery),
             unsent: if is_up { self.rng.between(2, 24) } else { 0 },
             in_flight: 0,
-            pause: [1, 10, 100, 400][self.rng.place(4)] * NANOS_PER_MS,
+            pause: [1, 10, 100, 400][self.rng.index(4)] * NANOS_PER_MS,
         };
     }
 
     /// Chooses a group. While its number is unused, that is the destroyed or the next generation.
     fn any_group(&mut self) -> GroupId {
-        self.messaging.generations.extend(&self.lives.living);
+        self.messaging.generations.extend(&self.lifecycle.active);
         let last = self.messaging.generations[&self.rng.between(1, self.plan.groups)];
-        let next = last.reborn().filter(|_| !self.lives.has(last) && self.rng.one_in(2));
+        let next = last.reborn().filter(|_| !self.lifecycle.has(last) && self.rng.one_in(2));
         next.unwrap_or(last)
     }
 
@@ -187,7 +187,7 @@ impl Cluster {
             format!("pipeline {}: request {request} -> {outcome:?}", c.pipeline)
         });
         let checked = self.messaging.pipelines.completed(request, outcome);
-        self.hold(checked);
+        self.require(checked);
         let has_replica = self.replica_at(c.node, group).is_some();
         let counts = &mut self.messaging.counts;
         match outcome {
@@ -222,9 +222,12 @@ impl Cluster {
             return;
         }
         for (group, peer) in Vec::from_iter(self.messaging.mail.open_streams()) {
-            let is_replaced = self.lives.living.get(&peer.number()).is_some_and(|new| *new > peer);
-            if self.lives.has(group) && (is_replaced || self.lives.ending.contains_key(&peer)) {
-                let node = self.rng.place(self.plan.nodes);
+            let is_replaced =
+                self.lifecycle.active.get(&peer.number()).is_some_and(|new| *new > peer);
+            if self.lifecycle.has(group)
+                && (is_replaced || self.lifecycle.destroying.contains_key(&peer))
+            {
+                let node = self.rng.index(self.plan.nodes);
                 self.forward(node, group, Command::Close { peer }.op(), Caller::Nobody);
             }
         }

@@ -54,7 +54,7 @@ pub(crate) type StaleReplies = BTreeMap<(NodeId, Vec<u8>), Vec<u8>>;
 impl Host {
     fn push_forwarding(&mut self, peer: PeerShard, bytes: &[u8]) {
         for chunk in bytes.chunks(NOTE_BYTES_MAX - 1) {
-            self.lanes.push_bulk(
+            self.links.push_bulk(
                 |to| to == peer,
                 &Bulk::Note([&[FORWARDING_TAG], chunk].concat().into()),
             );
@@ -89,7 +89,7 @@ impl Cluster {
         let ticket = TICKET | self.next_request();
         self.messaging.callers.insert(ticket, caller);
         let submission = Submission { ticket, group, op, options };
-        self.give(self.plan.place_of(node, group), Input::Submit(submission));
+        self.push_input(self.plan.place_of(node, group), Input::Submit(submission));
     }
 
     pub(super) fn forward(&mut self, node: usize, group: GroupId, op: Op, caller: Caller) {
@@ -106,11 +106,11 @@ impl Cluster {
                 self.trace.note(self.now, &[34, ticket, outcome.is_ok().into()], || {
                     format!("node {} packet {ticket} -> {outcome:?}", self.plan.name(place))
                 });
-                self.give(place, Input::MailOutcome { ticket, outcome });
+                self.push_input(place, Input::MailOutcome { ticket, outcome });
             }
             Some(Caller::Probe { probe, request }) => {
                 let checked = self.messaging.pipelines.completed(request, &outcome);
-                self.hold(checked);
+                self.require(checked);
                 self.finish_probe(probe, &outcome);
             }
             // `Effects::reply` reports a second outcome.
@@ -122,7 +122,7 @@ impl Cluster {
         let unix_ms = host.clock_ms.get();
         let received = host.with_shard(|shard, io| shard.receive_stream(from, bytes, unix_ms, io));
         let from = from.node();
-        self.hold(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
+        self.require(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
     }
 
     /// Takes the mail packets and forwarding bytes that a turn produced.
@@ -137,7 +137,7 @@ impl Cluster {
         let Some(host) = &mut self.nodes[place].host else { return };
         let mut streams = BTreeMap::<PeerShard, Vec<u8>>::new();
         host.shard.flush_streams(|peer, bytes| {
-            let has_room = host.lanes.has_room(peer, &self.network);
+            let has_room = host.links.has_room(peer, &self.network);
             if has_room {
                 streams.entry(peer).or_default().extend_from_slice(bytes);
             }
@@ -160,7 +160,7 @@ impl Cluster {
                 }
             }
             // A frame may end anywhere in a record.
-            let (first, second) = stream.split_at(self.rng.place(stream.len()));
+            let (first, second) = stream.split_at(self.rng.index(stream.len()));
             host.push_forwarding(peer, first);
             host.push_forwarding(peer, second);
         }
@@ -185,12 +185,12 @@ impl Cluster {
             && offset < self.messaging.mail.length_before((from, to), term);
         if is_withheld || !self.may_forward() {
             let outcome = Err(RequestError::NoLeader);
-            return self.give(place, Input::MailOutcome { ticket, outcome });
+            return self.push_input(place, Input::MailOutcome { ticket, outcome });
         }
         let mut caller = Caller::Mail { place, ticket };
         if self.has_planted(MessagingPlant::TrimOnSend) && !data.is_empty() {
             let outcome = Ok(encode_words(MAIL_PREFIX, &[end]).into());
-            self.give(place, Input::MailOutcome { ticket, outcome });
+            self.push_input(place, Input::MailOutcome { ticket, outcome });
             caller = Caller::Nobody;
         }
         if self.healed.is_none() {
@@ -202,7 +202,7 @@ impl Cluster {
     /// Occasionally sends a part of a packet ahead of it, or a late copy. The format allows both,
     /// but a sender with one packet in flight never leaves a gap.
     fn disturb_packet(&mut self, node: usize, packet: Packet<'_>) {
-        let cut = self.rng.place(packet.data.len());
+        let cut = self.rng.index(packet.data.len());
         let (head, tail) = packet.data.split_at(cut);
         let part = match self.rng.below(32) {
             0 => Packet { data: head, ..packet },

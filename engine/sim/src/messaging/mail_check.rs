@@ -6,7 +6,7 @@ use engine::{GroupId, Term};
 
 use super::codec::Message;
 use super::machine::Change;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 
 /// A sending and a receiving group.
 type Pair = (GroupId, GroupId);
@@ -28,7 +28,7 @@ pub(super) struct MailCheck {
 }
 
 impl MailCheck {
-    pub(super) fn applied(&mut self, group: GroupId, term: Term, change: &Change) -> Broken {
+    pub(super) fn applied(&mut self, group: GroupId, term: Term, change: &Change) -> CheckResult {
         match *change {
             Change::Sent { to: peer, .. } | Change::Delivered { from: peer, .. }
                 if self.closed.contains(&(group, peer)) =>
@@ -50,7 +50,7 @@ impl MailCheck {
         Ok(())
     }
 
-    fn deliver(&mut self, from: GroupId, to: GroupId, message: Option<Message>) -> Broken {
+    fn deliver(&mut self, from: GroupId, to: GroupId, message: Option<Message>) -> CheckResult {
         let Some(message) = message else {
             return Err(format!("Mail Order: group {to} received corrupt bytes from {from}"));
         };
@@ -90,7 +90,7 @@ impl MailCheck {
         self.streams.keys().copied().filter(|pair| !self.closed.contains(pair))
     }
 
-    pub(super) fn all_delivered(&self, exists: impl Fn(GroupId) -> bool) -> Broken {
+    pub(super) fn all_delivered(&self, exists: impl Fn(GroupId) -> bool) -> CheckResult {
         for (&(from, to), Stream { sent, delivered, .. }) in &self.streams {
             if exists(from) && exists(to) && *delivered < sent.len() {
                 return Err(format!(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use engine::{GroupId, Outcome, RequestError};
 
 use super::codec::Position;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 
 #[derive(Debug)]
 struct Request {
@@ -45,7 +45,7 @@ impl PipelineCheck {
         requests.push(Request { id, is_write, floor, applied: None, outcome: None });
     }
 
-    pub(super) fn applied(&mut self, id: u64, position: Position) -> Broken {
+    pub(super) fn applied(&mut self, id: u64, position: Position) -> CheckResult {
         self.ends.insert(position.group, position);
         self.update(id, |request| match request.applied.replace(position) {
             None => Ok(()),
@@ -55,7 +55,7 @@ impl PipelineCheck {
         })
     }
 
-    pub(super) fn completed(&mut self, id: u64, outcome: &Outcome) -> Broken {
+    pub(super) fn completed(&mut self, id: u64, outcome: &Outcome) -> CheckResult {
         let outcome = match outcome {
             Ok(reply) => Ok(Position::from_reply(reply, id).ok_or_else(|| {
                 format!("True Outcome: request {id} got another request's reply")
@@ -75,7 +75,7 @@ impl PipelineCheck {
     }
 
     /// Changes a request, then checks it alone and against the others of its sequence.
-    fn update(&mut self, id: u64, change: impl FnOnce(&mut Request) -> Broken) -> Broken {
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut Request) -> CheckResult) -> CheckResult {
         let (sequence, index) = self.requests[&id];
         let requests = self.sequences.entry(sequence).or_default();
         change(&mut requests[index])?;
@@ -86,7 +86,7 @@ impl PipelineCheck {
     }
 }
 
-fn check_outcome(request: &Request) -> Broken {
+fn check_outcome(request: &Request) -> CheckResult {
     let problem = match request.outcome {
         None | Some(Err(RequestError::Uncertain { .. })) => return Ok(()),
         Some(Err(_)) if request.applied.is_some() => "a refused write was applied",
@@ -99,7 +99,7 @@ fn check_outcome(request: &Request) -> Broken {
     Err(format!("True Outcome: {problem}: {request:?}"))
 }
 
-fn check_order(sequence: Sequence, earlier: &Request, later: &Request) -> Broken {
+fn check_order(sequence: Sequence, earlier: &Request, later: &Request) -> CheckResult {
     // A forwarded read may be retried after a later read was served.
     let orders_reads = earlier.is_write || !sequence.forward;
     let (invariant, problem) = match (earlier.outcome, later.applied, later.outcome) {
@@ -127,7 +127,7 @@ mod tests {
     /// Whether it is a write, the length at which it is applied, and its outcome.
     type Step = (bool, Option<u64>, Result<u64, RequestError>);
 
-    fn check(steps: [Step; 2]) -> Broken {
+    fn check(steps: [Step; 2]) -> CheckResult {
         let (mut check, group) = (PipelineCheck::default(), GroupId(1));
         for (id, (is_write, ..)) in (0..).zip(steps) {
             check.submitted(

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use multi_raft::Tombstone;
 use raft_core::{ConfState, GroupId, NodeId, Term};
 
-use super::{Broken, Oracle};
+use super::{CheckResult, Oracle};
 
 /// Whether these nodes are a quorum. A joint configuration needs a majority of both halves.
-fn decide(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
+fn is_quorum(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
     let most = |voters: &Vec<NodeId>| {
         let inside = voters.iter().filter(|id| nodes.contains(id)).count();
         voters.is_empty() || 2 * inside > voters.len()
@@ -20,25 +20,25 @@ fn decide(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
 impl Oracle {
     /// Records a newly committed entry, and checks that `holders`, on which it is durable, are a
     /// quorum of one of `confs`. The newest configuration is first.
-    pub(crate) fn settles(
+    pub(crate) fn record_commit(
         &mut self,
         group: GroupId,
         mut confs: Vec<ConfState>,
         holders: &BTreeSet<NodeId>,
-    ) -> Broken {
+    ) -> CheckResult {
         if let Some(conf) = confs.first() {
             let before = self.newest.insert(group, conf.clone());
             self.configurations += u64::from(before.is_some_and(|before| before != *conf));
         }
-        confs.retain(|conf| decide(conf, holders));
+        confs.retain(|conf| is_quorum(conf, holders));
         self.in_force.insert(group, confs);
-        self.held(group, holders)
+        self.check_durable(group, holders)
     }
 
     /// Checks that the nodes on which the newest committed entry is durable are a quorum.
-    pub(crate) fn held(&self, group: GroupId, holders: &BTreeSet<NodeId>) -> Broken {
+    pub(crate) fn check_durable(&self, group: GroupId, holders: &BTreeSet<NodeId>) -> CheckResult {
         let Some(confs) = self.in_force.get(&group) else { return Ok(()) };
-        if confs.iter().any(|conf| decide(conf, holders)) {
+        if confs.iter().any(|conf| is_quorum(conf, holders)) {
             return Ok(());
         }
         Err(format!(
@@ -49,22 +49,22 @@ impl Oracle {
     }
 
     /// Checks that a new leader has the votes of a quorum of its configuration.
-    pub(super) fn elected(
+    pub(super) fn check_elected(
         &self,
         node: usize,
         group: GroupId,
         term: Term,
         conf: &ConfState,
-    ) -> Broken {
+    ) -> CheckResult {
         let own = NodeId(node as u64 + 1);
         let voted = |id: &NodeId| {
             let vote = (id.0 as usize - 1, group, term);
-            [&self.votes, &self.forgotten].iter().any(|votes| votes.get(&vote) == Some(&own))
+            [&self.votes, &self.lost_votes].iter().any(|votes| votes.get(&vote) == Some(&own))
                 || *id == own
         };
         let members = conf.voters.iter().chain(&conf.voters_outgoing);
         let grants = members.copied().filter(voted).collect();
-        if decide(conf, &grants) {
+        if is_quorum(conf, &grants) {
             return Ok(());
         }
         Err(format!(
@@ -74,21 +74,21 @@ impl Oracle {
     }
 
     /// Records a durable tombstone.
-    pub(crate) fn buries(&mut self, node: usize, tombstone: Tombstone) {
+    pub(crate) fn record_tombstone(&mut self, node: usize, tombstone: Tombstone) {
         self.buried += 1;
-        self.graves.insert((node, tombstone.group.number()), tombstone);
+        self.tombstones.insert((node, tombstone.group.number()), tombstone);
     }
 
     /// Checks that no tombstone of the node covers its replica in this term.
-    pub(crate) fn lives(&self, node: usize, group: GroupId, term: Term) -> Broken {
-        let Some(grave) = self.graves.get(&(node, group.number())) else { return Ok(()) };
-        let again = grave.group == group && (grave.gone || term <= grave.term);
-        if grave.group < group || grave.group == group && !again {
+    pub(crate) fn check_not_removed(&self, node: usize, group: GroupId, term: Term) -> CheckResult {
+        let Some(tombstone) = self.tombstones.get(&(node, group.number())) else { return Ok(()) };
+        let again = tombstone.group == group && (tombstone.gone || term <= tombstone.term);
+        if tombstone.group < group || tombstone.group == group && !again {
             return Ok(());
         }
         Err(format!(
             "The Dead Stay Dead: node {} has a replica of group {group} in term {term} despite \
-             {grave:?}",
+             {tombstone:?}",
             node + 1
         ))
     }

@@ -5,7 +5,7 @@ use raft_core::{GroupId, LogId, NodeId, RaftCore, Role};
 use super::Repair;
 use crate::cluster::Cluster;
 use crate::disk::GroupStorage;
-use crate::oracle::{Broken, Note};
+use crate::oracle::{CheckResult, Observation};
 
 impl Repair {
     /// Whether a node has a reason to stop its replica of a group.
@@ -15,18 +15,18 @@ impl Repair {
     }
 
     /// A replica that has lost data neither votes nor acknowledges until it is replaced.
-    pub(crate) fn note(&mut self, node: usize, note: &Note) -> Broken {
-        match note {
-            Note::Buried { group } => {
+    pub(crate) fn observe(&mut self, node: usize, observation: &Observation) -> CheckResult {
+        match observation {
+            Observation::Tombstoned { group } => {
                 self.tainted.remove(&(node, *group));
             }
             // Asking for votes is harmless, and precedes the check of the peers' replies.
-            Note::Voted { candidate, .. } if candidate.0 == node as u64 + 1 => {}
-            Note::Voted { group, .. } | Note::Promised { group, .. } => {
+            Observation::Voted { candidate, .. } if candidate.0 == node as u64 + 1 => {}
+            Observation::Voted { group, .. } | Observation::Acked { group, .. } => {
                 if self.tainted.contains(&(node, *group)) {
                     return Err(format!(
                         "Lost Replicas Are Silent: node {} took part in group {group} with a \
-                         replica that has lost data: {note:?}",
+                         replica that has lost data: {observation:?}",
                         node + 1
                     ));
                 }
@@ -66,7 +66,7 @@ impl Cluster {
             let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
             replicas.all(|replica| !(1..3).contains(&replica.conf().voters.len()))
         };
-        let is_stable = self.lives.coming.is_empty() && self.lives.ending.is_empty();
+        let is_stable = self.lifecycle.creating.is_empty() && self.lifecycle.destroying.is_empty();
         is_stable && self.groups().into_iter().all(is_large) && self.new_groups_tolerate_loss()
     }
 
@@ -84,14 +84,15 @@ impl Cluster {
         // A state machine that opens slowly also keeps a founding member without entries, and so
         // does a stranger at its address.
         self.plan.reshard.is_none() && !self.is_on_disk && self.strangers.is_none()
-            || hosted.all(|group| self.lives.has(group))
+            || hosted.all(|group| self.lifecycle.has(group))
                 && self.groups().into_iter().all(is_replicated)
     }
 
     /// Whether a group must recover. It need not if it has lost a quorum, to the loss of a majority
     /// of the nodes or because the operator has made it small.
     pub(crate) fn must_recover(&self, group: GroupId) -> bool {
-        let may_lose_quorum = self.repair.counts.majorities > 0 || self.plan.wish_ms.is_some();
+        let may_lose_quorum =
+            self.repair.counts.majorities > 0 || self.plan.member_change_ms.is_some();
         if !self.repair.is_automatic || !may_lose_quorum {
             return true;
         }

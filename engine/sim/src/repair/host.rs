@@ -64,7 +64,7 @@ impl Host {
     pub(crate) fn flush_repair(&mut self) {
         self.shard.flush_repair(|to, group, bytes| {
             let is_for = |peer: PeerShard| peer.node() == to && group.is_none_or(|g| peer.holds(g));
-            self.lanes.push_bulk(is_for, &Bulk::Note(bytes));
+            self.links.push_bulk(is_for, &Bulk::Note(bytes));
             true
         });
     }

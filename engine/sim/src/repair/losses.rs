@@ -8,15 +8,15 @@ use super::{Backup, RepairPlant};
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
 use crate::disk::Disk;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::queue::Event;
-use crate::snapshots::Shelf;
+use crate::snapshots::SnapshotStore;
 
 /// How long some nodes lag before a loss, and are then alone with the node that had it.
 const LAG_MS: u64 = 1200;
 const ALONE_MS: u64 = 3000;
 /// Attempts to find WAL bytes whose corruption recovery notices.
-const DAMAGE_TRIES: usize = 8;
+const CORRUPTION_TRIES: usize = 8;
 
 /// A step of the repair scenario.
 #[derive(Clone, Copy, Debug)]
@@ -65,15 +65,15 @@ impl Cluster {
             return self.lose_majority();
         }
         let backed_up = self.repair.backup.as_ref().map(|backup| backup.node);
-        let node = backed_up.unwrap_or_else(|| self.rng.place(self.plan.nodes));
+        let node = backed_up.unwrap_or_else(|| self.rng.index(self.plan.nodes));
         // A restored sole voter serves before it can hear of the rollback, which is a known limit.
-        if backed_up.is_none() && self.plan.wish_ms.is_none() && self.rng.one_in(2) {
+        if backed_up.is_none() && self.plan.member_change_ms.is_none() && self.rng.one_in(2) {
             self.back_up(node);
             return self.repair_after(300, RepairEvent::Plan);
         }
         let is_worst_case = self.rng.one_in(2);
         if is_worst_case {
-            self.keep_apart(node, false, LAG_MS);
+            self.partition_lagging(node, false, LAG_MS);
         }
         let delay = if is_worst_case { LAG_MS + 1 } else { 0 };
         self.repair_after(delay, RepairEvent::Lose { node, is_worst_case });
@@ -81,12 +81,12 @@ impl Cluster {
 
     /// Empties one more node. Most earlier losses precede the first split, and so affect only
     /// groups that the configuration lists.
-    pub(crate) fn empty_after_healing(&mut self) -> Broken {
+    pub(crate) fn empty_after_healing(&mut self) -> CheckResult {
         self.repair.backup = None;
         if !self.is_witnessed() || !self.tolerates_loss() {
             return Err("Repaired: the cluster does not tolerate another loss".to_owned());
         }
-        let node = self.rng.place(self.plan.nodes);
+        let node = self.rng.index(self.plan.nodes);
         self.kill(node, false);
         self.empty(node);
         Ok(())
@@ -105,7 +105,7 @@ impl Cluster {
     fn back_up(&mut self, node: usize) {
         self.kill(node, false);
         let copy = |place: usize| {
-            (self.nodes[place].disk.borrow().clone(), self.nodes[place].shelf.borrow().clone())
+            (self.nodes[place].disk.borrow().clone(), self.nodes[place].store.borrow().clone())
         };
         let (state, shards) =
             (&self.repair.nodes[node], self.plan.places(node).map(copy).collect());
@@ -128,7 +128,7 @@ impl Cluster {
             self.empty(node);
         }
         if is_worst_case {
-            self.keep_apart(node, true, ALONE_MS);
+            self.partition_lagging(node, true, ALONE_MS);
         }
     }
 
@@ -137,7 +137,7 @@ impl Cluster {
     fn lose_majority(&mut self) {
         let all = self.plan.nodes;
         let (first, count) =
-            (self.rng.place(all), self.rng.between(all as u64 / 2 + 1, all as u64));
+            (self.rng.index(all), self.rng.between(all as u64 / 2 + 1, all as u64));
         let victims: Vec<usize> = (0..count as usize).map(|far| (first + far) % all).collect();
         self.repair.counts.majorities += 1;
         victims.iter().for_each(|node| self.kill(*node, true));
@@ -149,7 +149,7 @@ impl Cluster {
                 self.corrupt(node);
             }
         }
-        self.keep_apart(first, true, 2 * ALONE_MS);
+        self.partition_lagging(first, true, 2 * ALONE_MS);
     }
 
     /// Corrupts the WAL of one shard. The host moves it into the quarantine at the next start.
@@ -157,8 +157,8 @@ impl Cluster {
         let place = self.any_place(node);
         let shard = &self.nodes[place];
         let mut is_noticed =
-            || shard.disk.borrow_mut().damage(&mut self.rng) && shard.survey().is_err();
-        if !(0..DAMAGE_TRIES).any(|_| is_noticed()) {
+            || shard.disk.borrow_mut().corrupt(&mut self.rng) && shard.survey().is_err();
+        if !(0..CORRUPTION_TRIES).any(|_| is_noticed()) {
             return shard.disk.borrow_mut().restore();
         }
         self.repair.counts.corrupted += 1;
@@ -166,7 +166,7 @@ impl Cluster {
         self.repair.nodes[node].witnessed.clear();
         let is_quarantined = self.repair.plant != Some(RepairPlant::QuarantineRestartsEmpty);
         let disk = Disk { is_quarantined, ..Disk::default() };
-        self.replace_shard(place, "is corrupt", (disk, Shelf::default()));
+        self.replace_shard(place, "is corrupt", (disk, SnapshotStore::default()));
     }
 
     fn empty(&mut self, node: usize) {
@@ -183,13 +183,13 @@ impl Cluster {
     }
 
     /// Replaces all shards of a node, possibly with another number of them.
-    fn replace_directory(&mut self, node: usize, what: &str, shards: Vec<(Disk, Shelf)>) {
+    fn replace_directory(&mut self, node: usize, what: &str, shards: Vec<(Disk, SnapshotStore)>) {
         for (index, place) in self.plan.places(node).enumerate() {
             self.replace_shard(place, what, shards.get(index).cloned().unwrap_or_default());
         }
         if shards.len() != self.plan.shards_of(node) {
-            let law = self.replace_shards(node, shards);
-            self.hold(law);
+            let checked = self.replace_shards(node, shards);
+            self.require(checked);
         }
     }
 
@@ -200,18 +200,18 @@ impl Cluster {
         state.witnessed.clear();
     }
 
-    fn replace_shard(&mut self, place: usize, what: &str, (disk, shelf): (Disk, Shelf)) {
+    fn replace_shard(&mut self, place: usize, what: &str, (disk, store): (Disk, SnapshotStore)) {
         self.trace.note(self.now, &[60, place as u64], || {
             format!("FAULT the disk of node {} {what}", self.plan.name(place))
         });
         let node = place % self.plan.nodes;
         let is_here = |group: GroupId| self.plan.place_of(node, group) == place;
-        self.oracle.lost_shard(node, is_here);
+        self.oracle.record_lost_shard(node, is_here);
         let configured = (1..=self.plan.groups).map(GroupId);
         for group in configured.chain(self.groups()).filter(|group| is_here(*group)) {
             self.repair.tainted.insert((node, group));
             self.repair.missing.insert((node, group));
         }
-        self.swap_disk(place, disk, shelf);
+        self.swap_disk(place, disk, store);
     }
 }

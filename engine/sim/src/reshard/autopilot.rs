@@ -15,8 +15,8 @@ use flaredb::autopilot::{Autopilot, Record};
 use super::host::Caller;
 use super::{Count, ReshardEvent, STARTUP};
 use crate::cluster::Cluster;
-use crate::operator::Asked;
-use crate::oracle::Broken;
+use crate::operator::Purpose;
+use crate::oracle::CheckResult;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// The invariants that `checks` adds.
@@ -88,7 +88,7 @@ impl Cluster {
         let (least, most) = if self.has_transactions() { (14, 20) } else { (20, 30) };
         self.plan.faults_for = STARTUP + self.rng.between(least, most) * SECOND;
         self.plan.pause_ms = self.plan.pause_ms.max(2500);
-        let outage = (self.rng.place(self.plan.nodes), self.rng.between(8, 20) * SECOND);
+        let outage = (self.rng.index(self.plan.nodes), self.rng.between(8, 20) * SECOND);
         self.reshard.autopilot = Some(Workload {
             has_zones: self.rng.one_in(2),
             outage: (self.plan.nodes > 3 && !self.plan.faults.is_empty()).then_some(outage),
@@ -199,11 +199,11 @@ impl Cluster {
         }
         let coordinator = self.leader_of(GroupId(1)).filter(|_| self.rng.one_in(3));
         let (node, lasts) = (coordinator.unwrap_or(target as usize - 1), self.rng.between(3, 7));
-        self.disturb_ways(crate::Fault::Isolate, node, node, lasts * SECOND);
+        self.disturb_network(crate::Fault::Isolate, node, node, lasts * SECOND);
     }
 
     /// Moves on to the next stage once the current one has ended. Succeeds after the last.
-    pub(super) fn advance_autopilot(&mut self) -> Broken {
+    pub(super) fn advance_autopilot(&mut self) -> CheckResult {
         let Some(workload) = &self.reshard.autopilot else { return Ok(()) };
         let (stage, now) = (workload.stage, self.now);
         let victim = workload.outage.map(|(node, _)| node).filter(|_| workload.is_down);
@@ -238,16 +238,16 @@ impl Cluster {
     /// creates one on a node that is not a member.
     fn delete_replica(&mut self) {
         let groups = self.groups();
-        let group = groups[self.rng.place(groups.len())];
+        let group = groups[self.rng.index(groups.len())];
         let (leader, replicas) = (self.leader_of(group), self.replicas_of(group));
         let last = |node: &usize| self.replica_at(*node, group).map(|raft| raft.status().last);
         let is_idle = replicas.iter().all(|node| last(node) == last(&replicas[0]));
         if let Some(node) = replicas.iter().find(|node| is_idle && Some(**node) != leader) {
-            let order = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
-            self.order_at(NodeId(*node as u64 + 1), group, order, Asked::Step);
+            let op = AdminOp::Drop { epoch: Index(u64::MAX), gone: false };
+            self.send_admin(NodeId(*node as u64 + 1), group, op, Purpose::Step);
         }
         if let Some(node) = (0..self.plan.nodes).find(|node| !replicas.contains(node)) {
-            self.order_at(NodeId(node as u64 + 1), group, AdminOp::Join, Asked::Step);
+            self.send_admin(NodeId(node as u64 + 1), group, AdminOp::Join, Purpose::Step);
         }
     }
 }

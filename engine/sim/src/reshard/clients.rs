@@ -7,8 +7,8 @@ use flaredb::kv::session_number;
 use flaredb::resp::reply::Reply;
 
 use super::connection::{Peer, Replies, Words, words};
+use super::final_checks::Phase;
 use super::history::{Action, CLIENTS, Operation, Order, display};
-use super::judge::Phase;
 use super::model::{KEYS, NO_SUCH_KEY, key_name};
 use super::{Count, ReshardEvent, STARTUP};
 use crate::cluster::Cluster;
@@ -76,7 +76,7 @@ struct Sent {
 }
 
 /// What the replies to a request mean.
-pub(super) enum Fate {
+pub(super) enum Status {
     Done(Nanos, Reply),
     /// It had no effect. MOVED names a node.
     Refused(Option<usize>),
@@ -86,7 +86,7 @@ pub(super) enum Fate {
     Unexpected,
 }
 
-impl Fate {
+impl Status {
     pub(super) fn of(at: Nanos, reply: &Reply) -> Self {
         let Reply::Error(text) = reply else { return Self::Done(at, reply.clone()) };
         let text = String::from_utf8_lossy(text);
@@ -165,16 +165,16 @@ impl Cluster {
     fn generate(&mut self, client: usize) {
         let objects = [self.any_object(), self.any_object()];
         if client != READONLY_CLIENT && self.rng.one_in(12) {
-            let watch = Action::Watch { id: self.reshard.next_id(), key: self.rng.place(KEYS) };
+            let watch = Action::Watch { id: self.reshard.next_id(), key: self.rng.index(KEYS) };
             return self.enqueue(client, objects[0], watch);
         }
         let c = &mut self.reshard.clients[client];
         if self.rng.one_in(3) {
-            c.backlog.extend(c.replays.get(self.rng.place(c.replays.len())).cloned());
+            c.backlog.extend(c.replays.get(self.rng.index(c.replays.len())).cloned());
         }
         let length = if self.rng.one_in(3) { 1 } else { self.rng.between(2, 6) };
         for _ in 0..length {
-            let (object, key) = (objects[usize::from(self.rng.one_in(4))], self.rng.place(KEYS));
+            let (object, key) = (objects[usize::from(self.rng.one_in(4))], self.rng.index(KEYS));
             let action = match client {
                 READONLY_CLIENT => Action::Command(self.read_of(object, key)),
                 _ => self.any_action(object),
@@ -191,7 +191,7 @@ impl Cluster {
         let leader = owner.filter(|_| is_informed).and_then(|group| self.leader_of(group));
         match request.action {
             Action::Transaction { watch: Some(_), .. } => self.reshard.clients[client].node,
-            _ => request.node.or(leader).unwrap_or_else(|| self.rng.place(self.plan.nodes)),
+            _ => request.node.or(leader).unwrap_or_else(|| self.rng.index(self.plan.nodes)),
         }
     }
 
@@ -266,26 +266,26 @@ impl Cluster {
         }
     }
 
-    /// The fate of one request. Within a transaction, the first refusal decides.
-    fn fate(&mut self, sent: &Sent, replies: &Replies) -> Fate {
-        let mut fate = Fate::Unknown;
+    /// The status of one request. Within a transaction, the first refusal decides.
+    fn classify_replies(&mut self, sent: &Sent, replies: &Replies) -> Status {
+        let mut status = Status::Unknown;
         for (at, reply) in replies.iter().take(sent.replies.end).skip(sent.replies.start) {
-            let is_refused = matches!(fate, Fate::Refused(_));
+            let is_refused = matches!(status, Status::Refused(_));
             if is_refused && matches!(reply, Reply::Error(_)) {
                 continue;
             }
-            let next = Fate::of(*at, reply);
+            let next = Status::of(*at, reply);
             let is_calm = self.plan.faults.is_empty();
-            let is_error = matches!(next, Fate::Refused(None) | Fate::Unknown);
-            if matches!(next, Fate::Unexpected) || is_calm && is_error {
+            let is_error = matches!(next, Status::Refused(None) | Status::Unknown);
+            if matches!(next, Status::Unexpected) || is_calm && is_error {
                 let action = &sent.request.action;
                 self.fail(format!("Client Errors: {action:?} got {}", display(reply)));
             }
             let is_queued = *reply == Reply::Status(b"QUEUED".to_vec());
-            fate = if is_refused && is_queued { fate } else { next };
+            status = if is_refused && is_queued { status } else { next };
         }
         let is_complete = replies.len() >= sent.replies.end;
-        if is_complete || matches!(fate, Fate::Refused(_)) { fate } else { Fate::Unknown }
+        if is_complete || matches!(status, Status::Refused(_)) { status } else { Status::Unknown }
     }
 
     pub(super) fn requests_answered(&mut self, client: usize, replies: &Replies) {
@@ -294,13 +294,13 @@ impl Cluster {
         let (mut fences, mut writes) = (BTreeSet::new(), BTreeMap::new());
         let started = self.reshard.clients[client].sent_at;
         for sent in std::mem::take(&mut self.reshard.clients[client].in_flight) {
-            let fate = self.fate(&sent, replies);
+            let status = self.classify_replies(&sent, replies);
             let Sent { mut request, segment, .. } = sent;
             let fence = (segment, self.reshard.history.objects[request.object].slot);
             let is_write =
                 !request.action.is_read() && !matches!(request.action, Action::Watch { .. });
-            match fate {
-                Fate::Done(at, reply) => {
+            match status {
+                Status::Done(at, reply) => {
                     if is_write && fences.contains(&fence) {
                         self.fail(format!(
                             "Pipeline Fence: {:?} of client {client} took effect after a refusal \
@@ -312,23 +312,23 @@ impl Cluster {
                     pause_ms = pause_ms.max(if is_watch { 300 } else { 0 });
                     self.complete(client, request, (at, reply), &mut writes);
                 }
-                Fate::Refused(node) => {
+                Status::Refused(node) => {
                     fences.insert(fence);
                     self.reshard.counts.add(node.map_or(Count::Refused, |_| Count::Moved));
                     pause_ms = pause_ms.max(node.map_or(150, |_| 1 << request.tries.min(7)));
                     retries.push(Request { node, ..request });
                 }
-                Fate::Overtaken => self.check_overtaken(client, fence.1),
+                Status::Overtaken => self.check_overtaken(client, fence.1),
                 // A fenced write must have no effect, whatever its reply.
-                Fate::Unknown if !is_write || fences.contains(&fence) => {
+                Status::Unknown if !is_write || fences.contains(&fence) => {
                     retries.push(Request { node: None, ..request });
                 }
-                Fate::Unknown if request.once.is_some() => {
+                Status::Unknown if request.once.is_some() => {
                     self.reshard.counts.add(Count::Uncertain);
                     request.uncertain_since.get_or_insert(started);
                     retries.push(Request { node: None, ..request });
                 }
-                Fate::Unknown | Fate::Unexpected => {
+                Status::Unknown | Status::Unexpected => {
                     self.reshard.counts.add(Count::Uncertain);
                     self.record_unknown(request, started);
                 }

@@ -2,7 +2,7 @@
 
 use super::ReshardEvent;
 use crate::cluster::Cluster;
-use crate::faults::Ending;
+use crate::faults::ActiveFault;
 use crate::node::WALL_START_MS;
 use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos};
@@ -86,7 +86,7 @@ impl Cluster {
     /// Sets the clock of a leader far ahead for a moment.
     pub(super) fn leap_clock(&mut self) {
         let groups = self.groups();
-        let group = groups[self.rng.place(groups.len())];
+        let group = groups[self.rng.index(groups.len())];
         let node = self.leader_of(group).unwrap_or_default();
         let (skew_ms, leap_ms) = (self.nodes[node].wall_skew_ms, self.rng.between(80_000, 200_000));
         self.trace.note(self.now, &[40, node as u64], || {
@@ -94,6 +94,6 @@ impl Cluster {
         });
         self.plan.places(node).for_each(|place| self.nodes[place].wall_skew_ms = leap_ms);
         let at = self.within_ms(1000);
-        self.queue.push(at, Event::Mend(Ending::Clock { node, skew_ms }));
+        self.queue.push(at, Event::EndFault(ActiveFault::Clock { node, skew_ms }));
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! It replaces the clients of `--reshard`. An *object* is two keys of one type, usually in
 //! different slots. Every element is unique, and can only move from the first key to the second.
-//! `requests` generates the commands, `clients` sends them, and `checks` judges each object's
-//! history at the end. `messages` carries the wake-ups between the nodes.
+//! `requests` generates the commands, `clients` sends them, and `checks` verifies each object's
+//! history at the end. `node_messages` carries the wake-ups between the nodes.
 
 mod checks;
 mod clients;
@@ -19,7 +19,7 @@ use crate::Nanos;
 use crate::cluster::Cluster;
 use crate::counts::counts;
 use crate::faults::Plan;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::rng::Rng;
 
 /// The invariants that `checks` adds.
@@ -158,7 +158,7 @@ impl Cluster {
         (0..CLIENTS).for_each(|client| self.pause_collection_client(client, self.now, 0));
     }
 
-    pub(super) fn judge_collections(&self) -> Broken {
+    pub(super) fn check_collections(&self) -> CheckResult {
         let state = &self.reshard.collections;
         let timing = self.plan.faults.is_empty().then_some(&state.handoff_steps[..]);
         state.objects.iter().try_for_each(|object| checks::check(object, timing))

@@ -102,7 +102,7 @@ impl Cluster {
             return Some(*id);
         }
         let server = Arc::clone(&self.reshard.context(node)?.server);
-        let (id, shard) = (self.reshard.next_id(), self.rng.place(self.plan.shards_of(node)));
+        let (id, shard) = (self.reshard.next_id(), self.rng.index(self.plan.shards_of(node)));
         let shard = if self.shares_batches() { 0 } else { shard };
         let info = ConnectionInfo { id, peer: client_addr(NodeId(0)), shard };
         let protocol = match peer {
@@ -235,7 +235,7 @@ impl Cluster {
         let Some(socket) = self.reshard.connections.socket(connection) else { return };
         let order = socket.order.answered(ticket, outcome.is_ok());
         socket.outcomes.push((ticket, outcome));
-        self.hold(order);
+        self.require(order);
         self.follow_reader(self.reshard.connections.0[&connection].peer);
         self.resume_soon(connection);
     }

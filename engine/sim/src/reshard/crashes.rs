@@ -96,8 +96,8 @@ impl Cluster {
             0..=2 => {
                 // In this very turn, before or after its messages leave.
                 let step =
-                    [Step::BeforeSubmit, Step::BeforeSend, Step::AfterSend][self.rng.place(3)];
-                self.nodes[place].dies = Some((step, 0));
+                    [Step::BeforeSubmit, Step::BeforeSend, Step::AfterSend][self.rng.index(3)];
+                self.nodes[place].crash_at = Some((step, 0));
                 return true;
             }
             3 | 4 => (Fault::Kill, Vec::from_iter(self.leader_of(peer))),
@@ -107,7 +107,7 @@ impl Cluster {
             8 => (Fault::Transfer, vec![node]),
             9 => (Fault::Isolate, vec![node]),
             // A follower misses the step.
-            10 => (Fault::Isolate, vec![self.rng.place(self.plan.nodes)]),
+            10 => (Fault::Isolate, vec![self.rng.index(self.plan.nodes)]),
             _ => (Fault::Pause, Vec::from_iter(self.leader_of(peer))),
         };
         let is_crash = matches!(fault, Fault::Kill | Fault::Power) && !victims.is_empty();

@@ -152,7 +152,7 @@ impl Cluster {
 
     pub(super) fn take_cut(&mut self) {
         self.schedule_cut();
-        let node = self.rng.place(self.plan.nodes);
+        let node = self.rng.index(self.plan.nodes);
         if self.reshard.context(node).is_some() {
             let (address, request) = Cut::request(self.rng.between(0, 2));
             let requested = self.reshard.ownership.borrow().cuts.applied;

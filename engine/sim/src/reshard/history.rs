@@ -17,8 +17,8 @@ use crate::Nanos;
 /// The number of clients that send commands on keys.
 pub(super) const CLIENTS: usize = 5;
 /// The search limit for one object.
-const PLACES_MAX: usize = 20_000;
-/// The operations of a broken history that are printed.
+const SEARCH_LIMIT: usize = 20_000;
+/// The operations of an invalid history that are printed.
 const PRINTED_MAX: usize = 30;
 
 /// An atomic request.
@@ -331,7 +331,7 @@ impl History {
 }
 
 fn verdict(history: &[Operation]) -> Verdict {
-    check(history, State::default(), PLACES_MAX)
+    check(history, State::default(), SEARCH_LIMIT)
 }
 
 /// The history as it was known at `end`.

@@ -152,7 +152,7 @@ impl Cluster {
 
     pub(super) fn reach_shard(&mut self, place: usize, process: u64, submission: Submission) {
         if self.runs(place % self.plan.nodes, process) {
-            self.give(place, Input::Submit(submission));
+            self.push_input(place, Input::Submit(submission));
         }
     }
 
@@ -160,7 +160,7 @@ impl Cluster {
     pub(super) fn forward_from(&mut self, node: usize, group: GroupId, op: Op, caller: Caller) {
         let options = RequestOptions::default().forward(true);
         let submission = self.reshard.submission(group, op, options, caller);
-        self.give(self.plan.place_of(node, group), Input::Submit(submission));
+        self.push_input(self.plan.place_of(node, group), Input::Submit(submission));
     }
 
     pub(crate) fn send_handoff_mail(&mut self, place: usize, packet: MailPacket) {
@@ -208,7 +208,7 @@ impl Cluster {
                 self.return_outcome(connection, group, ticket, outcome);
             }
             Caller::Mail { place, ticket } => {
-                self.give(place, Input::MailOutcome { ticket, outcome });
+                self.push_input(place, Input::MailOutcome { ticket, outcome });
             }
             Caller::Maintenance { node, ticket } => {
                 if let Some(context) = self.reshard.servers.running.get_mut(&node) {

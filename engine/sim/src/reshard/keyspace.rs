@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use flaredb::resp::reply::Reply;
 use flaredb::slots::{SlotRange, SlotSet};
 
-use super::clients::Fate;
+use super::clients::Status;
 use super::connection::{Peer, Replies, words};
 use super::history::{KeyspaceOperation, display};
 use super::{Count, ReshardEvent};
@@ -70,9 +70,9 @@ impl Cluster {
 
     fn new_run(&mut self) -> Run {
         let groups = self.groups();
-        let group = groups[self.rng.place(groups.len())];
+        let group = groups[self.rng.index(groups.len())];
         Run {
-            node: self.leader_of(group).unwrap_or_else(|| self.rng.place(self.plan.nodes)),
+            node: self.leader_of(group).unwrap_or_else(|| self.rng.index(self.plan.nodes)),
             started: self.now,
             is_flush: self.reshard_plan().has_flushes && self.rng.one_in(6),
             cursor: None,
@@ -95,22 +95,24 @@ impl Cluster {
         }
         let reply = replies.get(usize::from(run.cursor.is_none()));
         let mut pause_ms = 600;
-        match reply.map_or(Fate::Unknown, |(at, reply)| Fate::of(*at, reply)) {
-            Fate::Done(at, _) if run.is_flush => self.finish_run(run, Some(at)),
-            Fate::Unknown if run.is_flush => self.finish_run(run, None),
-            Fate::Done(at, page) => {
-                self.hold(run.add_page(&page));
+        match reply.map_or(Status::Unknown, |(at, reply)| Status::of(*at, reply)) {
+            Status::Done(at, _) if run.is_flush => self.finish_run(run, Some(at)),
+            Status::Unknown if run.is_flush => self.finish_run(run, None),
+            Status::Done(at, page) => {
+                self.require(run.add_page(&page));
                 if run.cursor.as_deref() == Some("0") {
                     self.finish_run(run, Some(at));
                 } else {
                     (self.reshard.keyspace.run, pause_ms) = (Some(run), 40);
                 }
             }
-            Fate::Unknown | Fate::Refused(_) if run.cursor.is_some() && run.tries < TRIES_MAX => {
+            Status::Unknown | Status::Refused(_)
+                if run.cursor.is_some() && run.tries < TRIES_MAX =>
+            {
                 self.reshard.keyspace.run = Some(Run { tries: run.tries + 1, ..run });
             }
-            Fate::Unknown | Fate::Refused(_) => {}
-            Fate::Unexpected | Fate::Overtaken => {
+            Status::Unknown | Status::Refused(_) => {}
+            Status::Unexpected | Status::Overtaken => {
                 let text = reply.map(|(_, reply)| display(reply)).unwrap_or_default();
                 // A node forgets its scans when it restarts, and may fail to reach a new leader.
                 if !text.contains("cursor") || self.plan.faults.is_empty() {

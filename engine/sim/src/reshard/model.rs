@@ -224,18 +224,18 @@ fn drop_empty_hash(key: &mut Key) {
 }
 
 /// Whether something with this deadline may be alive, and whether it may have expired.
-fn fates(deadline: Option<Bounds>, clock: Bounds) -> (bool, bool) {
+fn possible_liveness(deadline: Option<Bounds>, clock: Bounds) -> (bool, bool) {
     deadline.map_or((true, false), |(earliest, latest)| (latest >= clock.0, earliest < clock.1))
 }
 
 /// The contents that `key` may have after expiry at a clock within these bounds.
 pub(super) fn after_expiry(key: &Key, clock: Bounds) -> Vec<Key> {
     let Some(Expiring { value, deadline }) = key else { return vec![None] };
-    let (may_live, may_expire) = fates(*deadline, clock);
+    let (may_live, may_expire) = possible_liveness(*deadline, clock);
     let mut all = Vec::from_iter(may_live.then(|| key.clone()));
     if let Value::Hash(hash) = value {
         for (name, field) in hash {
-            let (may_live, may_expire) = fates(field.deadline, clock);
+            let (may_live, may_expire) = possible_liveness(field.deadline, clock);
             let mut without = if may_expire { all.clone() } else { Vec::new() };
             for key in &mut without {
                 if let Some(Expiring { value: Value::Hash(hash), .. }) = key {

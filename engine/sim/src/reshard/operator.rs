@@ -55,10 +55,10 @@ impl Cluster {
                 self.reshard.counts.add(Count::Cancels);
                 self.control(group, &Control::Cancel, &format!("CANCEL {}", group.0));
             }
-            (Count::Retire, ..) if self.lives.has(group) => {
-                self.lives.living.remove(&group.number());
-                self.lives.destroyed += 1;
-                self.operator.wants_nothing_of(group);
+            (Count::Retire, ..) if self.lifecycle.has(group) => {
+                self.lifecycle.active.remove(&group.number());
+                self.lifecycle.destroyed += 1;
+                self.operator.remove_goal(group);
                 self.reshard.operator.retired = Some(group);
             }
             _ => {}
@@ -68,12 +68,12 @@ impl Cluster {
     fn groups_where(&self, fits: impl Fn(&Ownership) -> bool) -> Vec<GroupId> {
         let check = self.reshard.ownership.borrow();
         let groups =
-            check.groups().filter(|(id, ownership)| self.lives.has(*id) && fits(ownership));
+            check.groups().filter(|(id, ownership)| self.lifecycle.has(*id) && fits(ownership));
         groups.map(|(id, _)| id).collect()
     }
 
     fn choose_from<T: Copy>(&mut self, all: &[T]) -> Option<T> {
-        all.get(self.rng.place(all.len())).copied()
+        all.get(self.rng.index(all.len())).copied()
     }
 
     /// Changes the autopilot's settings through any node, until it is on after healing.
@@ -89,7 +89,7 @@ impl Cluster {
             self.schedule(at, ReshardEvent::Send(Peer::Operator));
         }
         let Some(command) = command.filter(|_| !self.reshard.operator.awaits_reply) else { return };
-        let node = self.rng.place(self.plan.nodes);
+        let node = self.rng.index(self.plan.nodes);
         self.send_admin_command(node, &command);
     }
 
@@ -103,7 +103,10 @@ impl Cluster {
         let at = self.within_ms(self.reshard_plan().operator_ms);
         self.schedule(at, ReshardEvent::Send(Peer::Operator));
         let empty = self.groups_where(|group| group.partitions.is_empty() && !group.retiring);
-        if empty.is_empty() && self.lives.coming.is_empty() && self.groups().len() < GROUPS_MAX {
+        if empty.is_empty()
+            && self.lifecycle.creating.is_empty()
+            && self.groups().len() < GROUPS_MAX
+        {
             self.create_group();
         }
         if self.reshard_plan().moves_replicas && self.rng.one_in(8) {
@@ -111,7 +114,7 @@ impl Cluster {
             self.stats.wishes += 1;
             self.choose_from(&groups)
                 .into_iter()
-                .for_each(|group| self.want(group, voters.clone()));
+                .for_each(|group| self.set_goal(group, voters.clone()));
         }
         let busy = self.groups_where(|group| group.outgoing.is_some());
         match self.choose_from(&busy) {
@@ -125,7 +128,7 @@ impl Cluster {
     }
 
     fn any_voters(&mut self) -> BTreeSet<NodeId> {
-        let (size, mut voters) = ([1, 2, 3, 3, 3, 3, 3, 3][self.rng.place(8)], BTreeSet::new());
+        let (size, mut voters) = ([1, 2, 3, 3, 3, 3, 3, 3][self.rng.index(8)], BTreeSet::new());
         // A smaller group does not survive the loss of a disk.
         while voters.len() < if self.repair.is_enabled() { 3 } else { size } {
             voters.insert(NodeId(self.rng.between(1, self.plan.nodes as u64)));
@@ -138,7 +141,7 @@ impl Cluster {
         let is_running = self.nodes.iter().all(|n| n.host.is_some() || !self.plan.uses(n));
         let is_reusable = |group: &GroupId| {
             group.number() > self.plan.groups
-                && !self.lives.living.contains_key(&group.number())
+                && !self.lifecycle.active.contains_key(&group.number())
                 && is_running
                 && self.replicas_of(*group).is_empty()
         };
@@ -147,7 +150,7 @@ impl Cluster {
         let number = reused.unwrap_or(self.plan.groups.max(*last_number) + 1);
         *last_number = number.max(*last_number);
         let voters = self.any_voters();
-        self.turn_over(number, voters);
+        self.destroy_or_create(number, voters);
     }
 
     /// A slot of an object in use, or its neighbour.
@@ -156,7 +159,7 @@ impl Cluster {
         let mut slots = self.reshard.transactions.active_slots();
         slots.extend(self.reshard.collections.active_slots());
         slots.extend(history.active.iter().map(|object| history.objects[*object].slot));
-        let slot = slots[self.rng.place(slots.len())];
+        let slot = slots[self.rng.index(slots.len())];
         (slot + self.rng.below(3) as u16).saturating_sub(1).min(SLOTS - 1)
     }
 
@@ -179,7 +182,7 @@ impl Cluster {
                 (4, ..) if may_merge => (Count::Merges, (from, SlotRange::ALL, to)),
                 _ => (Count::Moves, (from, middle, to)),
             };
-        let batch_bytes = [64, 64, 128, 128, 256, 600, 4000][self.rng.place(7)];
+        let batch_bytes = [64, 64, 128, 128, 256, 600, 4000][self.rng.index(7)];
         self.request_job(kind, job, batch_bytes);
     }
 
@@ -199,7 +202,7 @@ impl Cluster {
 
     /// Sends a command through any node: as `control`, which sets the batch size, or over RESP.
     fn control(&mut self, group: GroupId, control: &Control, command: &str) {
-        let node = self.rng.place(self.plan.nodes);
+        let node = self.rng.index(self.plan.nodes);
         self.trace.note(self.now, &[49, group.0, node as u64], || {
             format!("OPERATOR through node {}, group {group}: {control:?}", node + 1)
         });

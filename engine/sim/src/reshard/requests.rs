@@ -21,7 +21,7 @@ pub(super) const FAVOURITES: [Option<u64>; 5] =
 impl Cluster {
     pub(super) fn new_object(&mut self) -> usize {
         let kind =
-            [Kind::Text, Kind::Text, Kind::Counter, Kind::Hash, Kind::Hash][self.rng.place(5)];
+            [Kind::Text, Kind::Text, Kind::Counter, Kind::Hash, Kind::Hash][self.rng.index(5)];
         self.reshard.history.add_object(kind)
     }
 
@@ -36,7 +36,7 @@ impl Cluster {
         }
         // A third of the requests compete for two objects.
         let choices = if self.rng.one_in(3) { places.len().min(2) } else { places.len() };
-        let place = places[self.rng.place(choices)];
+        let place = places[self.rng.index(choices)];
         if history.objects[history.active[place]].uses >= USES_MAX {
             self.reshard.history.active[place] = self.new_object();
         }
@@ -54,7 +54,7 @@ impl Cluster {
         let id = self.reshard.next_id();
         let verb = match self.reshard.history.objects[object].kind {
             Kind::Text if self.reshard_plan().has_long_values && self.rng.one_in(3) => {
-                Verb::Set(format!("{id:.<width$x}", width = self.rng.place(3000)), None)
+                Verb::Set(format!("{id:.<width$x}", width = self.rng.index(3000)), None)
             }
             Kind::Text if self.rng.one_in(8) => Verb::Set(format!("{id:.<120x}"), None),
             Kind::Text => Verb::Set(format!("{id:x}"), None),
@@ -81,9 +81,9 @@ impl Cluster {
     }
 
     fn any_key_command(&mut self, object: usize) -> Command {
-        let (kind, key) = (self.reshard.history.objects[object].kind, self.rng.place(KEYS));
+        let (kind, key) = (self.reshard.history.objects[object].kind, self.rng.index(KEYS));
         let value = format!("{:x}", self.reshard.next_id());
-        let ttl_ms = [10, 40, 150, 600, 5000][self.rng.place(5)];
+        let ttl_ms = [10, 40, 150, 600, 5000][self.rng.index(5)];
         let ttl_ms = self.rng.between(ttl_ms / 2, ttl_ms);
         let name = field(self.rng.below(EXPIRING_FIELDS));
         let favourite = self.reshard_plan().favourite_command.filter(|_| self.rng.one_in(3));

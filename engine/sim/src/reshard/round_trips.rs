@@ -8,7 +8,7 @@ use flaredb::slots::slot_of;
 use super::connection::Peer;
 use super::{ReshardEvent, STARTUP};
 use crate::cluster::Cluster;
-use crate::lives::Lives;
+use crate::lifecycle::Lifecycle;
 use crate::network::Network;
 use crate::node::Node;
 use crate::queue::Event;
@@ -42,7 +42,7 @@ impl Deployment {
         (reshard.hop, reshard.requests_max, reshard.entry_bytes) = (50_000, 1024, 128 << 10);
         let node = |place| Node::new(place % nodes, place / nodes, &mut Rng::new(1));
         cluster.nodes = (0..nodes * CORES).map(node).collect();
-        cluster.lives = Lives::new(groups);
+        cluster.lifecycle = Lifecycle::new(groups);
         cluster.network = Network::new(vec![CORES; nodes], Rng::new(rng.next()));
         for node in 0..nodes {
             (0..nodes).for_each(|to| cluster.network.link(node, to).delay = RTT / 2);
@@ -77,7 +77,7 @@ impl Deployment {
             }
             return Some((connection, bytes));
         }
-        self.cluster.happen(event);
+        self.cluster.handle_event(event);
         None
     }
 

@@ -2,7 +2,7 @@
 //!
 //! It replaces the clients of `--reshard`. An *object* is a few keys that requests use together.
 //! `requests` generates them, `clients` sends them, and `objects` records them. At the end,
-//! `lists`, `cells` and `checks` judge each object's history, to which `cuts` has added reads.
+//! `lists`, `cells` and `checks` verify each object's history, to which `cuts` has added reads.
 //! `locks` observes the groups and aims faults at open transactions.
 
 mod cells;
@@ -31,7 +31,7 @@ use super::{ReshardEvent, STARTUP};
 use crate::Nanos;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::rng::Rng;
 
 /// The invariants that `checks`, `replies` and `locks` add.
@@ -93,7 +93,7 @@ impl Plan {
         }
         self.faults_for = STARTUP + (self.faults_for - STARTUP) * 2 / 3;
         reshard.operator_ms *= 2;
-        let mut kinds = [(); 3].map(|()| KINDS[rng.place(KINDS.len())]);
+        let mut kinds = [(); 3].map(|()| KINDS[rng.index(KINDS.len())]);
         let (has_cuts, shares_batches) = (rng.one_in(2), rng.one_in(4));
         if shares_batches {
             // Most writes to lists can join a batch.
@@ -199,7 +199,7 @@ impl Cluster {
             return;
         }
         let moving = self.reshard.ownership.borrow().moving();
-        let start = self.rng.place(ACTIVE_OBJECTS);
+        let start = self.rng.index(ACTIVE_OBJECTS);
         let is_moving = |slots: &[u16]| slots.iter().any(|slot| moving.contains(*slot));
         let moves = Vec::from_iter(state.objects.active().map(|object| is_moving(object.slots())));
         state.focus =
@@ -208,7 +208,7 @@ impl Cluster {
     }
 
     /// Checks the history of every object.
-    pub(super) fn judge_transactions(&mut self) -> Broken {
+    pub(super) fn check_transactions(&mut self) -> CheckResult {
         self.read_cuts();
         let objects = &self.reshard.transactions.objects;
         for object in objects.all() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use engine::{GroupId, Ticket};
 
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 
 /// The writes of one connection that are not forwarded.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl WriteOrder {
         }
     }
 
-    pub(super) fn answered(&mut self, ticket: Ticket, is_applied: bool) -> Broken {
+    pub(super) fn answered(&mut self, ticket: Ticket, is_applied: bool) -> CheckResult {
         let Some((group, number)) = self.in_flight.remove(&ticket.0).filter(|_| is_applied) else {
             return Ok(());
         };

@@ -115,7 +115,7 @@ impl Cluster {
         let Some(run) = self.repair.run_of(shard.node) else { return };
         let member = &mut strangers.members[shard.node];
         if shard.shard == 0 {
-            let own = host.lanes.own();
+            let own = host.links.own();
             let feature = if member.is_upgraded { FEATURE_IDENTITY } else { 0 };
             let features = own.features | EARLIER_FEATURES | feature;
             let hello = Hello { incarnation: run.incarnation, features, ..own };
@@ -141,7 +141,7 @@ impl Cluster {
         }
         let Some(process) = &member.process else { return };
         let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
-        host.lanes.identify(&process.hello, process.identity.clone().filter(|_| is_checking));
+        host.links.identify(&process.hello, process.identity.clone().filter(|_| is_checking));
     }
 
     /// Returns the run of a node of the cluster, unless it is down or paused.
@@ -191,7 +191,7 @@ impl Cluster {
         if is_foreign || state.needs_restart() {
             self.fail(format!("One UUID: node {name} has joined another cluster: {state:?}"));
         } else if strangers.uuids.len() > 1 && self.repair.counts.majorities == 0 {
-            self.fail(format!("One UUID: node {name} has recorded a second one: {state:?}"));
+            self.fail(format!("One UUID: node {name} has recorded a second UUID: {state:?}"));
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::Nanos;
 use crate::boot::CLUSTER;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
-use crate::lanes::{Lanes, Wire};
+use crate::links::{PeerLinks, Wire};
 use crate::network::Side;
 use crate::node::Input;
 use crate::rng::Rng;
@@ -47,7 +47,7 @@ pub(super) struct Stranger {
     /// Its cluster had the addresses of this one, so it also dials them.
     shares_addresses: bool,
     /// By shard.
-    lanes: Vec<Lanes>,
+    links: Vec<PeerLinks>,
 }
 
 /// Returns a history with a run of each of `peers`, which may be before or after `now`.
@@ -97,14 +97,14 @@ impl Stranger {
         let identity =
             state.map(|state| ClusterIdentity::new(settings, state, Arc::clone(&history)));
         identity.iter().for_each(|identity| identity.set_members(nodes.clone()));
-        let lanes = (0..hello.shards).map(|shard| {
-            let mut lanes = Lanes::new(Hello { shard, ..hello }, plan.nodes, now);
-            lanes.identify(&hello, identity.clone().filter(|_| is_checking));
-            lanes
+        let links = (0..hello.shards).map(|shard| {
+            let mut links = PeerLinks::new(Hello { shard, ..hello }, plan.nodes, now);
+            links.identify(&hello, identity.clone().filter(|_| is_checking));
+            links
         });
-        let lanes = lanes.collect();
+        let links = links.collect();
         let process = Process { hello, identity, started: now };
-        Self { node, process, history, shares_addresses, lanes }
+        Self { node, process, history, shares_addresses, links }
     }
 
     pub(super) fn node(&self) -> usize {
@@ -112,7 +112,7 @@ impl Stranger {
     }
 
     pub(super) fn connections(&self) -> Vec<(u64, Side)> {
-        self.lanes.iter().flat_map(Lanes::connections).collect()
+        self.links.iter().flat_map(PeerLinks::connections).collect()
     }
 }
 
@@ -129,8 +129,8 @@ impl Cluster {
             return;
         };
         let wire = &mut Wire { now: self.now, network: &mut self.network, queue: &mut self.queue };
-        for lanes in stranger.lanes.iter_mut().filter(|_| stranger.shares_addresses) {
-            lanes.advance_to(self.now, wire);
+        for links in stranger.links.iter_mut().filter(|_| stranger.shares_addresses) {
+            links.advance_to(self.now, wire);
         }
         let (node, process, dials) =
             (stranger.node, stranger.process.clone(), stranger.shares_addresses);
@@ -138,7 +138,7 @@ impl Cluster {
         if let Some(state) = identity.advance(now) {
             identity.stored(state, now);
             if state.uuid().is_some() {
-                self.fail(format!("One UUID: a stranger has learned one here: {state:?}"));
+                self.fail(format!("One UUID: a stranger has recorded a UUID: {state:?}"));
             }
         }
         for peer in identity.take_polls(now) {
@@ -153,20 +153,20 @@ impl Cluster {
     pub(crate) fn give_stranger(&mut self, place: usize, input: Input) {
         let Some(strangers) = &mut self.strangers else { return };
         let Some(stranger) = &mut strangers.stranger else { return };
-        let Some(lanes) = stranger.lanes.get_mut(place / self.plan.nodes) else { return };
+        let Some(links) = stranger.links.get_mut(place / self.plan.nodes) else { return };
         let wire = &mut Wire { now: self.now, network: &mut self.network, queue: &mut self.queue };
         let (conn, established) = match input {
-            Input::Knock { conn } => {
-                lanes.knocked(conn);
+            Input::Accepted { conn } => {
+                links.accepted(conn);
                 (conn, None)
             }
             Input::Connected { conn } => {
-                lanes.connected(conn, self.now, wire);
+                links.connected(conn, self.now, wire);
                 (conn, None)
             }
-            Input::Bytes { conn, bytes } => (conn, lanes.received(conn, &bytes, self.now, wire)),
+            Input::Bytes { conn, bytes } => (conn, links.received(conn, &bytes, self.now, wire)),
             Input::Closed { conn } => {
-                lanes.closed(conn, self.now);
+                links.closed(conn, self.now);
                 return;
             }
             _ => return,
@@ -175,8 +175,8 @@ impl Cluster {
         let Some((peer, true)) = established else { return };
         let seen = stranger.history.seen(peer.node()).to_le_bytes();
         let report = Bytes::from([&[REPAIR_TAG, SEEN][..], &seen].concat());
-        lanes.push_bulk(|other| other == peer, &Bulk::Note(report));
-        lanes.flush(self.now, wire);
+        links.push_bulk(|other| other == peer, &Bulk::Note(report));
+        links.flush(self.now, wire);
         if stranger.process.identity.is_some() {
             self.fail(format!(
                 "Strangers Are Refused: a stranger connected to node {}",

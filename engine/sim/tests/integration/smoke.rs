@@ -13,7 +13,7 @@ fn bad_days_break_no_law() {
         let report = run(seed, Options::default());
         let failure = report.failure.map(|f| f.what);
         assert_eq!(failure, None, "`sim run --seed {seed}` shows the trace");
-        assert!(report.answered > 0 && report.elections > 0, "seed {seed} does nothing");
+        assert!(report.answered > 0 && report.elections > 0, "seed {seed} made no progress");
     }
 }
 
@@ -21,7 +21,7 @@ fn bad_days_break_no_law() {
 fn a_node_may_die_at_any_operation_of_its_log() {
     let dies = |dies_at| run(1, Options { dies_at: Some(dies_at), ..Options::default() });
     let all = dies(0).log_operations;
-    assert!(all > 50, "a log has done no more than {all} operations");
+    assert!(all > 50, "the run had only {all} WAL operations");
     for at in 1..=all {
         let failure = dies(at).failure.map(|f| f.what);
         assert_eq!(failure, None, "`sim run --seed 1 --dies-at {at}` shows the trace");
@@ -36,8 +36,8 @@ fn beyond_what_raft_survives_nobody_lies_who_can_know() {
         let failure = report.failure.as_ref().map(|f| &f.what);
         assert_eq!(failure, None, "`sim run --beyond --seed {}` shows the trace", report.seed);
     }
-    assert!(reports.iter().any(|report| report.lost), "no majority forgot anything");
-    assert!(reports.iter().any(|report| report.refusals > 0), "no damage was seen");
+    assert!(reports.iter().any(|report| report.lost), "no majority lost data");
+    assert!(reports.iter().any(|report| report.refusals > 0), "no corruption was detected");
 }
 
 #[test]

@@ -5,11 +5,11 @@ use sim::{Options, Report, Scenario, run};
 /// A group was left with voters that lacked its entries (108). A snapshot was acknowledged before
 /// the log was reset to it (386). An operator's step ran on a membership that had changed since it
 /// was planned (1488).
-const MENDED: [u64; 3] = [108, 386, 1488];
+const PLAIN_SEEDS: [u64; 3] = [108, 386, 1488];
 
 #[test]
 fn what_long_runs_found_stays_mended() {
-    for seed in MENDED {
+    for seed in PLAIN_SEEDS {
         let failure = run(seed, Options::default()).failure.map(|f| f.what);
         assert_eq!(failure, None, "`sim run --seed {seed}` shows the trace");
     }
@@ -18,18 +18,18 @@ fn what_long_runs_found_stays_mended() {
 /// With `--members`, a node acknowledged a repeated request to drop (26) or create (30) a replica,
 /// and crashed before the record was durable. 73 and 122 ended with replicas that no leader heard
 /// from.
-const FOUND: [u64; 4] = [26, 30, 73, 122];
+const MEMBERSHIP_SEEDS: [u64; 4] = [26, 30, 73, 122];
 
 #[test]
 fn members_and_groups_come_and_go_on_bad_days() {
     let members = Options { members: true, ..Options::default() };
-    let reports = FOUND.map(|seed| run(seed, members));
+    let reports = MEMBERSHIP_SEEDS.map(|seed| run(seed, members));
     for report in &reports {
         let failure = report.failure.as_ref().map(|f| &f.what);
         assert_eq!(failure, None, "`sim run --members --seed {}` shows the trace", report.seed);
     }
     let any = |count: fn(&Report) -> u64| reports.iter().any(|report| count(report) > 0);
-    assert!(any(|report| report.configurations), "nobody came or went");
+    assert!(any(|report| report.configurations), "no membership changed");
     assert!(any(|report| report.buried), "no replica was dropped");
     assert!(any(|report| report.destroyed), "no group was destroyed");
 }

@@ -8,7 +8,7 @@ use flaredb::autopilot::{Reason, Record};
 use super::{GRACE, QUIET, SECOND};
 use crate::Nanos;
 use crate::cluster::Cluster;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::reshard::connection::Peer;
 use crate::reshard::{Count, ReshardEvent};
 
@@ -26,22 +26,22 @@ impl Cluster {
         let Some(workload) = &mut self.reshard.autopilot else { return };
         let mut check = self.reshard.ownership.borrow_mut();
         for (group, _) in check.groups().filter(|(group, _)| workload.groups.insert(*group)) {
-            self.lives.living.insert(group.number(), group);
+            self.lifecycle.active.insert(group.number(), group);
         }
         let records = std::mem::take(&mut check.records);
         drop(check);
         for (version, text) in records {
             if version > self.workload().version {
                 self.trace.note(self.now, &[92, version], || format!("RECORD {version}: {text}"));
-                let law = Record::parse(&text).and_then(|new| self.check_record(version, new));
-                self.hold(law);
+                let checked = Record::parse(&text).and_then(|new| self.check_record(version, new));
+                self.require(checked);
             }
         }
-        let law = self.groups().into_iter().try_for_each(|group| self.check_voters(group));
-        self.hold(law);
+        let checked = self.groups().into_iter().try_for_each(|group| self.check_voters(group));
+        self.require(checked);
     }
 
-    fn check_record(&mut self, version: u64, new: Record) -> Broken {
+    fn check_record(&mut self, version: u64, new: Record) -> CheckResult {
         let Some(workload) = &mut self.reshard.autopilot else { return Ok(()) };
         let (old, now) = (std::mem::replace(&mut workload.record, new.clone()), self.now);
         (workload.version, workload.changed_at) = (version, now);
@@ -101,7 +101,7 @@ impl Cluster {
     }
 
     /// Only the rebuilding of a replica in place takes a voter away, and only until it is back.
-    fn check_voters(&self, group: GroupId) -> Broken {
+    fn check_voters(&self, group: GroupId) -> CheckResult {
         let Some(workload) = &self.reshard.autopilot else { return Ok(()) };
         let replicas = (0..self.plan.nodes).filter_map(|node| self.replica_at(node, group));
         let committed = replicas.filter(|raft| raft.conf_index() <= raft.commit());
@@ -123,7 +123,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn is_replaced(&self, node: usize) -> Broken {
+    pub(super) fn is_replaced(&self, node: usize) -> CheckResult {
         let id = NodeId(node as u64 + 1);
         let needs = |group: &GroupId| self.conf_of(*group).is_none_or(|conf| conf.contains(id));
         match self.groups().into_iter().find(needs) {
@@ -132,7 +132,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn is_autopilot_settled(&self) -> Broken {
+    pub(super) fn is_autopilot_settled(&self) -> CheckResult {
         let Some(workload) = &self.reshard.autopilot else { return Ok(()) };
         let record = &workload.record;
         if !record.enabled || record.running() > 0 || self.now < workload.changed_at + QUIET {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::requests::{Kind, Object, Operation, Placed, Verb};
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// Without faults, a client that stays blocked this long while an element is available has missed
@@ -43,8 +43,8 @@ struct Stay {
 type Stays = BTreeMap<Placed, Stay>;
 
 /// `handoff_steps` is `None` if the run had faults, so that delays prove nothing.
-pub(super) fn check(object: &Object, handoff_steps: Option<&[Nanos]>) -> Broken {
-    let judge = || {
+pub(super) fn check(object: &Object, handoff_steps: Option<&[Nanos]>) -> CheckResult {
+    let check_all = || {
         let stays = trace_elements(object)?;
         check_losses(object, &stays)?;
         if object.kind != Kind::Set {
@@ -55,7 +55,7 @@ pub(super) fn check(object: &Object, handoff_steps: Option<&[Nanos]>) -> Broken 
         }
         Ok(())
     };
-    judge().map_err(|what: String| format!("{what}, in {:?} {:?}", object.kind, object.keys))
+    check_all().map_err(|what: String| format!("{what}, in {:?} {:?}", object.kind, object.keys))
 }
 
 fn trace_elements(object: &Object) -> Result<Stays, String> {
@@ -108,7 +108,7 @@ fn unknown(object: &Object, weight: impl Fn(&Verb) -> usize) -> usize {
 }
 
 /// Only a pop with an unknown outcome explains a missing element.
-fn check_losses(object: &Object, stays: &Stays) -> Broken {
+fn check_losses(object: &Object, stays: &Stays) -> CheckResult {
     let lost = stays.iter().filter(|(_, stay)| stay.left.is_none() && stay.entered.to < Nanos::MAX);
     let lost = Vec::from_iter(lost.map(|(placed, _)| placed));
     let allowed = unknown(object, |verb| match verb {
@@ -123,7 +123,7 @@ fn check_losses(object: &Object, stays: &Stays) -> Broken {
 }
 
 /// An element that entered a key before another must not leave it after that one.
-fn check_order(stays: &Stays) -> Broken {
+fn check_order(stays: &Stays) -> CheckResult {
     for ((key, id), stay) in stays {
         for ((_, later_id), later) in stays.range((*key, 0)..(key + 1, 0)) {
             let is_later = stay.entered.to < later.entered.from
@@ -143,7 +143,7 @@ fn check_consumer(
     operation: &Operation,
     stays: &Stays,
     handoff_steps: Option<&[Nanos]>,
-) -> Broken {
+) -> CheckResult {
     let (request, span) = (&operation.request, Span::of(operation));
     let mut is_skipped = !(object.kind == Kind::Set && matches!(request.verb, Verb::Move(_)));
     for &key in request.verb.sources() {
@@ -172,7 +172,7 @@ fn check_consumer(
             if is_calm && request.block_ms.is_some() && to.saturating_sub(from) > WAKE_UP_MAX {
                 let (from, to) = (from / NANOS_PER_MS, to / NANOS_PER_MS);
                 return Err(format!(
-                    "Prompt Wake-up: {request:?} waited beside element {id} from {from} to {to} ms"
+                    "Prompt Wake-up: {request:?} waited despite element {id} from {from} to {to} ms"
                 ));
             }
         }

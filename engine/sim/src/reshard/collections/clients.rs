@@ -10,7 +10,7 @@ use super::{ACTIVE, Count};
 use crate::cluster::Cluster;
 use crate::node::WALL_START_MS;
 use crate::reshard::ReshardEvent;
-use crate::reshard::clients::Fate;
+use crate::reshard::clients::Status;
 use crate::reshard::connection::{Peer, Replies, words};
 use crate::reshard::history::display;
 use crate::{NANOS_PER_MS, Nanos};
@@ -104,7 +104,7 @@ impl Cluster {
             return Some(Request { object, verb: Verb::ReadAll, block_ms: None });
         }
         let blocked = Vec::from_iter(state.clients.iter().filter_map(Client::blocking_request));
-        let awaited = blocked.get(rng.place(blocked.len()));
+        let awaited = blocked.get(rng.index(blocked.len()));
         let awaited = awaited.map(|request| (request.object, request.verb.sources()[0]));
         let fed = awaited.filter(|_| client == FEEDER);
         if fed.is_none() && !has_traffic {
@@ -114,7 +114,7 @@ impl Cluster {
         let moves = state.active_slots().position(|slot| moving.contains(slot));
         let place = match moves.filter(|_| !blocks && rng.one_in(2)) {
             Some(key) => key / 2,
-            None => rng.place(ACTIVE.len()),
+            None => rng.index(ACTIVE.len()),
         };
         // Consumers compete for the same keys.
         let shared = fed.or(awaited.filter(|_| blocks && rng.one_in(2)));
@@ -123,13 +123,13 @@ impl Cluster {
         object.requests += 1;
         let adds = fed.is_some() || !blocks && rng.one_in(if object.has_backlog { 2 } else { 3 });
         let verb = if adds {
-            let key = Some(fed.map_or(rng.place(2), |(_, key)| key)).filter(|_| !rng.one_in(3));
+            let key = Some(fed.map_or(rng.index(2), |(_, key)| key)).filter(|_| !rng.one_in(3));
             object.addition(key, &mut self.reshard.last_id, rng)
         } else {
             object.consumption(rng)
         };
         let can_block = object.kind != Kind::Set && !verb.sources().is_empty();
-        let block_ms = (blocks && can_block).then(|| TIMEOUTS_MS[rng.place(6)]);
+        let block_ms = (blocks && can_block).then(|| TIMEOUTS_MS[rng.index(6)]);
         Some(Request { object: number, verb, block_ms })
     }
 
@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     fn send_collection_attempt(&mut self, client: usize, pending: &mut Pending) {
-        let node = pending.node.take().unwrap_or_else(|| self.rng.place(self.plan.nodes));
+        let node = pending.node.take().unwrap_or_else(|| self.rng.index(self.plan.nodes));
         let Some(connection) = self.connect(Peer::Collections(client), node) else {
             return self.pause_collection_client(client, self.now, 50 * NANOS_PER_MS);
         };
@@ -180,55 +180,60 @@ impl Cluster {
     }
 
     /// The first refusal decides, and otherwise the last reply.
-    fn collection_fate(&mut self, client: usize, request: &Request, replies: &Replies) -> Fate {
+    fn classify_collection_replies(
+        &mut self,
+        client: usize,
+        request: &Request,
+        replies: &Replies,
+    ) -> Status {
         let commands = self.reshard.collections.objects[request.object].commands(request).len();
         for (place, (at, reply)) in replies.iter().enumerate() {
-            let fate = match reply {
-                _ if lacks_versions(reply) => Fate::Refused(None),
-                _ if is_expected(&request.verb, reply) => Fate::Done(*at, Reply::Nil),
-                _ => Fate::of(*at, reply),
+            let status = match reply {
+                _ if lacks_versions(reply) => Status::Refused(None),
+                _ if is_expected(&request.verb, reply) => Status::Done(*at, Reply::Nil),
+                _ => Status::of(*at, reply),
             };
-            let is_wrong = match &fate {
-                Fate::Unexpected => true,
-                Fate::Refused(Some(_)) => is_standalone(client),
-                Fate::Refused(None) | Fate::Unknown => self.plan.faults.is_empty(),
-                Fate::Done(_, Reply::Array(all)) => all
+            let is_wrong = match &status {
+                Status::Unexpected => true,
+                Status::Refused(Some(_)) => is_standalone(client),
+                Status::Refused(None) | Status::Unknown => self.plan.faults.is_empty(),
+                Status::Done(_, Reply::Array(all)) => all
                     .iter()
                     .any(|r| matches!(r, Reply::Error(_)) && !is_expected(&request.verb, r)),
-                Fate::Done(..) | Fate::Overtaken => false,
+                Status::Done(..) | Status::Overtaken => false,
             };
             if is_wrong {
                 self.fail(format!("Client Errors: {request:?} got {}", display(reply)));
             }
-            if place + 1 == commands || !matches!(fate, Fate::Done(..)) {
-                return fate;
+            if place + 1 == commands || !matches!(status, Status::Done(..)) {
+                return status;
             }
         }
-        Fate::Unknown
+        Status::Unknown
     }
 
     pub(in crate::reshard) fn collection_answered(&mut self, client: usize, replies: &Replies) {
         let Some(mut pending) = self.reshard.collections.clients[client].pending.take() else {
             return;
         };
-        let fate = self.collection_fate(client, &pending.operation.request, replies);
+        let status = self.classify_collection_replies(client, &pending.operation.request, replies);
         let (commit_time, state) = (self.commit_time(), &mut self.reshard.collections);
         let is_dense = state.handoff_steps.last().is_some_and(|at| self.now < at + 8 * commit_time);
         let is_hurried = is_dense || !state.unread.is_empty();
         let mut pause = if is_hurried { 4 * commit_time } else { IDLE_PAUSE };
         let is_repeatable = has_session(client) || pending.operation.request.verb.is_idempotent();
-        state.counts.add_if(matches!(fate, Fate::Unknown), Count::Uncertain);
+        state.counts.add_if(matches!(status, Status::Unknown), Count::Uncertain);
         // An EXEC whose steps all failed has used up its number in the session.
         let has_failed = |reply: &Reply| matches!(reply, Reply::Array(_)) && lacks_versions(reply);
         state.clients[client].write += u64::from(replies.iter().any(|(_, r)| has_failed(r)));
-        match fate {
-            Fate::Done(at, reply) => self.record_collection_reply(pending, at, &reply),
-            Fate::Unknown | Fate::Unexpected if !is_repeatable => {
+        match status {
+            Status::Done(at, reply) => self.record_collection_reply(pending, at, &reply),
+            Status::Unknown | Status::Unexpected if !is_repeatable => {
                 state.objects[pending.operation.request.object].history.push(pending.operation);
             }
-            fate => {
-                pending.was_uncertain |= matches!(fate, Fate::Unknown) && has_session(client);
-                pending.node = if let Fate::Refused(node) = fate { node } else { None };
+            status => {
+                pending.was_uncertain |= matches!(status, Status::Unknown) && has_session(client);
+                pending.node = if let Status::Refused(node) = status { node } else { None };
                 pause = if pending.node.is_some() { 10 } else { 150 } * NANOS_PER_MS;
                 state.clients[client].pending = Some(Pending { is_in_flight: false, ..pending });
             }

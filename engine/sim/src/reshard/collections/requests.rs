@@ -125,13 +125,13 @@ impl Object {
     }
 
     pub(super) fn consumption(&self, rng: &mut Rng) -> Verb {
-        let keys = [&[0][..], &[1], &[0, 1], &[1, 0]][rng.place(4)].to_vec();
-        let count = [1, 1, 3][rng.place(3)];
+        let keys = [&[0][..], &[1], &[0, 1], &[1, 0]][rng.index(4)].to_vec();
+        let count = [1, 1, 3][rng.index(3)];
         match self.kind {
             Kind::Stream => Verb::Follow([0, 1].map(|key| self.seen[key].last().map(|s| s.0))),
             Kind::List if rng.one_in(2) => Verb::Move(0),
             Kind::Set if rng.one_in(2) => {
-                Verb::Move(self.movable.get(rng.place(self.movable.len())).copied().unwrap_or(0))
+                Verb::Move(self.movable.get(rng.index(self.movable.len())).copied().unwrap_or(0))
             }
             Kind::Set => Verb::Take { keys: keys[..1].to_vec(), count },
             Kind::Group if !self.has_group => Verb::CreateGroup,
@@ -254,7 +254,7 @@ impl Object {
         if let Some(named) = self.keys.iter().position(|name| *name == text) {
             *key = named;
         } else if let Some(number) = text.strip_prefix('e') {
-            // A damaged element gets a number that was never added.
+            // A corrupt element gets a number that was never added.
             let number = number.trim_end_matches('.').parse().ok().filter(|n| element(*n) == text);
             out.push((*key, number.unwrap_or(0)));
             self.seen[*key].extend(number.filter(|_| !id.is_empty()).map(|n| (n, id.clone())));

@@ -13,8 +13,8 @@ pub(super) const WRONG_TYPE: &[u8] =
 /// The most keys of an object.
 const KEYS: usize = 3;
 /// The search limit for one object.
-const PLACES_MAX: usize = 20_000;
-/// The operations of a broken history that are printed.
+const SEARCH_LIMIT: usize = 20_000;
+/// The operations of an invalid history that are printed.
 const PRINTED_MAX: usize = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -198,7 +198,7 @@ fn steps_until(history: &[Operation], end: Nanos) -> Vec<Step<'_>> {
 /// Returns whether the search decided, or the history up to the first impossible reply.
 pub(super) fn check_history(object: &Object) -> Result<bool, String> {
     let history = object.history();
-    let verdict = |end| check(&steps_until(history, end), State::default(), PLACES_MAX);
+    let verdict = |end| check(&steps_until(history, end), State::default(), SEARCH_LIMIT);
     match verdict(Nanos::MAX) {
         Verdict::Linearizable => return Ok(true),
         Verdict::Undecided => return Ok(false),

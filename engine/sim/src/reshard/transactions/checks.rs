@@ -7,7 +7,7 @@ use flaredb::resp::reply::Reply;
 use super::command::Command;
 use super::objects::{Kind, Object, Operation};
 use super::{cells, lists};
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 
 /// An account holds its balance times this, plus the number of writes to it.
 pub(super) const UNIT: i64 = 10_000;
@@ -78,7 +78,7 @@ fn sees_all_markers(markers: &Object, operation: &Operation) -> bool {
 }
 
 /// DBSIZE must count every key that is never deleted and whose creation was acknowledged earlier.
-pub(super) fn check_sizes(objects: &[Object]) -> Broken {
+pub(super) fn check_sizes(objects: &[Object]) -> CheckResult {
     let mut creations = Vec::new();
     for object in
         objects.iter().filter(|o| matches!(o.kind(), Kind::Lists | Kind::Bank | Kind::Markers))

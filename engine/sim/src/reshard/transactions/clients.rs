@@ -115,11 +115,11 @@ impl Cluster {
     fn generate_requests(&mut self, client: usize) {
         let state = &mut self.reshard.transactions;
         let is_focused = self.now < state.burst_until && !self.rng.one_in(8);
-        let place = if is_focused { state.focus } else { self.rng.place(ACTIVE_OBJECTS) };
+        let place = if is_focused { state.focus } else { self.rng.index(ACTIVE_OBJECTS) };
         let object = state.objects.next_use(place, &mut self.rng);
         let c = &mut state.clients[client];
         if self.rng.one_in(3) {
-            c.backlog.extend(c.replays.get(self.rng.place(c.replays.len())).cloned());
+            c.backlog.extend(c.replays.get(self.rng.index(c.replays.len())).cloned());
         }
         for request in self.generator(client, object).requests() {
             self.add_to_backlog(client, object, request);
@@ -140,7 +140,7 @@ impl Cluster {
         let is_informed = !is_standalone(client) && !self.rng.one_in(5);
         let owner = slot.and_then(|slot| self.reshard.ownership.borrow().last_owner(slot));
         let leader = owner.filter(|_| is_informed).and_then(|group| self.leader_of(group));
-        first.node.or(leader).unwrap_or_else(|| self.rng.place(self.plan.nodes))
+        first.node.or(leader).unwrap_or_else(|| self.rng.index(self.plan.nodes))
     }
 
     pub(in crate::reshard) fn send_transactions(&mut self, client: usize) {

@@ -7,7 +7,7 @@ use flaredb::kv::{Kv, Write};
 
 use super::{Count, TransactionCounts, TransactionPlant};
 use crate::cluster::Cluster;
-use crate::oracle::Broken;
+use crate::oracle::CheckResult;
 use crate::reshard::Reshard;
 
 /// The odds against a fault at one step. Steps are far more frequent than those of a handoff.
@@ -79,7 +79,7 @@ impl LockCheck {
     }
 
     /// Fails while any group has a lock or an open transaction.
-    pub(in crate::reshard) fn ended(&self) -> Broken {
+    pub(in crate::reshard) fn ended(&self) -> CheckResult {
         match self.groups.iter().find(|(_, stats)| is_busy(stats)) {
             Some((group, stats)) => Err(format!("Transactions End: group {group} has {stats:?}")),
             None => Ok(()),
@@ -128,6 +128,6 @@ impl Cluster {
         let check = self.reshard.ownership.borrow();
         let busy = check.locks.groups.iter().filter(|(id, stats)| **id != group && is_busy(stats));
         let busy = Vec::from_iter(busy.map(|(id, _)| *id));
-        busy.get(self.rng.place(busy.len())).copied().unwrap_or(group)
+        busy.get(self.rng.index(busy.len())).copied().unwrap_or(group)
     }
 }

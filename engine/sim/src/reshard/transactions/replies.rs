@@ -9,10 +9,10 @@ use super::clients::{KEY_ORDER_CLIENT, Pending, is_standalone};
 use super::objects::{Kind, Operation, Outcome};
 use super::scripts::Form;
 use crate::cluster::Cluster;
-use crate::reshard::clients::Fate;
+use crate::reshard::clients::Status;
 use crate::reshard::connection::Replies;
+use crate::reshard::final_checks::Phase;
 use crate::reshard::history::display;
-use crate::reshard::judge::Phase;
 use crate::{NANOS_PER_MS, Nanos};
 
 const TRIES_MAX: u32 = 12;
@@ -48,12 +48,12 @@ impl Ordering {
     }
 }
 
-fn fate_of(at: Nanos, reply: &Reply) -> Fate {
+fn classify(at: Nanos, reply: &Reply) -> Status {
     match reply {
-        Reply::Error(text) if text == WRONG_TYPE => Fate::Done(at, reply.clone()),
+        Reply::Error(text) if text == WRONG_TYPE => Status::Done(at, reply.clone()),
         // A node refuses until it has seen that all others support transactions.
-        Reply::Error(text) if text.starts_with(b"CROSSSLOT") => Fate::Refused(None),
-        _ => Fate::of(at, reply),
+        Reply::Error(text) if text.starts_with(b"CROSSSLOT") => Status::Refused(None),
+        _ => Status::of(at, reply),
     }
 }
 
@@ -68,34 +68,35 @@ impl Cluster {
         let (is_pipelined, mut is_fenced) = (all.len() > 1, false);
         for (mut pending, range) in all {
             let received = &replies[range.start.min(replies.len())..range.end.min(replies.len())];
-            let fate = self.request_fate(client, &pending, received, range.len(), is_fenced);
-            is_fenced |= matches!(fate, Fate::Refused(_));
+            let status =
+                self.classify_transaction(client, &pending, received, range.len(), is_fenced);
+            is_fenced |= matches!(status, Status::Refused(_));
             let state = &mut self.reshard.transactions;
             let slot = state.objects.all()[pending.object].slot_of(&pending.request);
             let mut count =
                 |condition, count| state.counts.add_if(condition && slot.is_none(), count);
             count(is_pipelined, Count::Pipelined);
             count(is_standalone, Count::Standalone);
-            count(matches!(fate, Fate::Refused(None)), Count::Refused);
-            count(matches!(fate, Fate::Unknown), Count::Uncertain);
-            if pending.request.is_watching() && !matches!(fate, Fate::Done(..)) {
+            count(matches!(status, Status::Refused(None)), Count::Refused);
+            count(matches!(status, Status::Unknown), Count::Uncertain);
+            if pending.request.is_watching() && !matches!(status, Status::Done(..)) {
                 // The connection may still watch keys.
                 self.disconnect(connection);
             }
             let is_read = pending.request.is_read();
-            match fate {
-                Fate::Done(at, reply) => {
+            match status {
+                Status::Done(at, reply) => {
                     let is_first =
                         pending.uncertain_since.is_none() && pending.known_replies.is_none();
                     let pipeline = is_first.then(|| ordering.select(slot, is_read)).flatten();
                     self.request_done(client, pending, (at, reply), pipeline);
                 }
-                Fate::Refused(node) => {
+                Status::Refused(node) => {
                     pause_ms = pause_ms.max(node.map_or(150, |_| 1 << pending.tries.min(7)));
                     retries.push(Pending { node, ..pending });
                 }
-                Fate::Overtaken => retries.push(Pending { node: None, ..pending }),
-                Fate::Unknown | Fate::Unexpected => {
+                Status::Overtaken => retries.push(Pending { node: None, ..pending }),
+                Status::Unknown | Status::Unexpected => {
                     pending.uncertain_since =
                         pending.uncertain_since.or((!is_read).then_some(started));
                     match is_read || pending.once.is_some() {
@@ -109,30 +110,30 @@ impl Cluster {
         self.pause_client(client, self.think_time(client).max(pause_ms * NANOS_PER_MS));
     }
 
-    /// The fate of a request with `expected` replies. Within MULTI, the first refusal decides.
+    /// The status of a request with `expected` replies. Within MULTI, the first refusal decides.
     /// After a redirect, which `is_fenced` reports, the rest of a pipeline may be refused.
-    fn request_fate(
+    fn classify_transaction(
         &mut self,
         client: usize,
         pending: &Pending,
         replies: &[(Nanos, Reply)],
         expected: usize,
         is_fenced: bool,
-    ) -> Fate {
-        let mut fate = Fate::Unknown;
+    ) -> Status {
+        let mut status = Status::Unknown;
         for (place, (at, reply)) in replies.iter().enumerate() {
-            let (next, is_last) = (fate_of(*at, reply), place + 1 == expected);
-            let is_refused = matches!(fate, Fate::Refused(_));
+            let (next, is_last) = (classify(*at, reply), place + 1 == expected);
+            let is_refused = matches!(status, Status::Refused(_));
             let is_wrong = match next {
                 _ if is_refused => is_last && !matches!(reply, Reply::Error(_)),
-                Fate::Unexpected if pending.form == Form::AfterAbort && !is_last => {
+                Status::Unexpected if pending.form == Form::AfterAbort && !is_last => {
                     !display(reply).contains("exceeded the memory limit")
                 }
-                Fate::Unexpected => true,
-                Fate::Refused(Some(_)) => is_standalone(client),
-                Fate::Refused(None) if is_fenced => false,
-                Fate::Refused(None) | Fate::Unknown => self.plan.faults.is_empty(),
-                Fate::Done(..) | Fate::Overtaken => false,
+                Status::Unexpected => true,
+                Status::Refused(Some(_)) => is_standalone(client),
+                Status::Refused(None) if is_fenced => false,
+                Status::Refused(None) | Status::Unknown => self.plan.faults.is_empty(),
+                Status::Done(..) | Status::Overtaken => false,
             };
             if is_wrong {
                 let (commands, reply) = (&pending.request.commands, display(reply));
@@ -140,11 +141,11 @@ impl Cluster {
             }
             // The two commands of this form succeed or fail separately.
             let is_separate = pending.form == Form::AfterAbort && !is_last;
-            if !is_refused && !is_separate && (is_last || matches!(next, Fate::Refused(_))) {
-                fate = next;
+            if !is_refused && !is_separate && (is_last || matches!(next, Status::Refused(_))) {
+                status = next;
             }
         }
-        fate
+        status
     }
 
     /// Puts requests back at the front of the backlog, unless the client gives up on them.

@@ -89,13 +89,13 @@ impl Generator<'_> {
     }
 
     fn key(&mut self) -> Key {
-        self.rng.place(self.object.names().len())
+        self.rng.index(self.object.names().len())
     }
 
     /// Distinct keys in a random order.
     fn keys(&mut self, count: usize) -> Vec<Key> {
         let mut all = self.object.keys();
-        (0..count).map(|_| all.swap_remove(self.rng.place(all.len()))).collect()
+        (0..count).map(|_| all.swap_remove(self.rng.index(all.len()))).collect()
     }
 
     fn several_keys(&mut self) -> Vec<Key> {
@@ -174,7 +174,7 @@ impl Generator<'_> {
             3 => Command::Get(from),
             4 => Command::GetFields(from),
             5 | 6 => Command::Set(from, value),
-            7 => Command::SetField(from, self.rng.place(FIELDS.len()), value),
+            7 => Command::SetField(from, self.rng.index(FIELDS.len()), value),
             8 => Command::SetMany(pairs),
             9..=11 => Command::SetManyIfAbsent(pairs),
             12 | 13 => Command::Delete(keys),
@@ -189,7 +189,7 @@ impl Generator<'_> {
         let mut writes = self.object.history().iter().filter(|o| !o.request.is_read());
         let Some(last) = writes.next_back().map(|last| &last.request.commands[0]) else {
             let commands = [Command::Set(0, 1), Command::Set(0, 1), Command::SetField(0, 0, 1)];
-            return commands[self.rng.place(commands.len())].clone().into();
+            return commands[self.rng.index(commands.len())].clone().into();
         };
         let from = last.keys().pop().unwrap_or(0);
         let (to, replace) = (1 - from, self.rng.one_in(2));
@@ -213,7 +213,7 @@ impl Generator<'_> {
         });
         let mut commands = vec![Command::Set(CLIENTS, 1)];
         if read.values().any(|(_, value)| Some(value) == written.as_ref()) {
-            commands.insert(self.rng.place(2), Command::Get(self.client));
+            commands.insert(self.rng.index(2), Command::Get(self.client));
         }
         Request::multi(commands)
     }

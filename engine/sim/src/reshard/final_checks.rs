@@ -5,8 +5,8 @@ use flaredb::slots::{SlotRange, SlotSet, slot_of};
 use super::ReshardEvent;
 use super::model::key_names;
 use crate::cluster::Cluster;
-use crate::mishaps::SETTLE_MS;
-use crate::oracle::Broken;
+use crate::injection::SETTLE_MS;
+use crate::oracle::CheckResult;
 use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos};
 
@@ -100,8 +100,8 @@ impl Cluster {
     fn await_outcomes(&mut self) {
         let mut hosts = self.nodes.iter().filter_map(|node| node.host.as_ref());
         let is_overdue = self.healed.is_some_and(|at| self.now > at + 2 * self.settling_max());
-        if is_overdue || hosts.all(|host| host.asked.is_empty()) {
-            self.queue.push(self.now + SETTLE_MS * NANOS_PER_MS, Event::Judge);
+        if is_overdue || hosts.all(|host| host.pending.is_empty()) {
+            self.queue.push(self.now + SETTLE_MS * NANOS_PER_MS, Event::FinalChecks);
         } else {
             self.schedule(self.now + CHECK_INTERVAL, ReshardEvent::CheckSettled);
         }
@@ -109,29 +109,29 @@ impl Cluster {
 
     /// Schedules the end of the run again if replicas differ. Keys still expire without traffic,
     /// and followers learn only from the next heartbeat that such an entry has committed.
-    pub(crate) fn postpone_judgement(&mut self) -> bool {
+    pub(crate) fn postpone_final_checks(&mut self) -> bool {
         let may_wait =
             self.plan.reshard.is_some() && self.reshard.postponements < POSTPONEMENTS_MAX;
-        if !may_wait || self.disagreements().is_empty() {
+        if !may_wait || self.convergence_violations().is_empty() {
             return false;
         }
         self.reshard.postponements += 1;
-        self.queue.push(self.now + CHECK_INTERVAL, Event::Judge);
+        self.queue.push(self.now + CHECK_INTERVAL, Event::FinalChecks);
         true
     }
 
-    pub(crate) fn judge_reshard(&mut self) -> Broken {
+    pub(crate) fn check_reshard(&mut self) -> CheckResult {
         self.settled()?;
         self.swept()?;
         self.stats.undecided += self.reshard.history.check()?;
-        self.judge_collections()?;
-        self.judge_transactions()
+        self.check_collections()?;
+        self.check_transactions()
     }
 
     /// Searches a snapshot of each replica for the keys of slots that it does not own.
-    fn swept(&mut self) -> Broken {
+    fn swept(&mut self) -> CheckResult {
         let check = self.reshard.ownership.borrow();
-        for (group, ownership) in check.groups().filter(|(group, _)| self.lives.has(*group)) {
+        for (group, ownership) in check.groups().filter(|(group, _)| self.lifecycle.has(*group)) {
             let owned = ownership.slots();
             for host in self.nodes.iter_mut().filter_map(|node| node.host.as_mut()) {
                 let Some(machine) = host.shard.machine(group) else { continue };
@@ -148,14 +148,14 @@ impl Cluster {
         Ok(())
     }
 
-    fn settled(&self) -> Broken {
-        if let Some(number) = self.lives.coming.keys().next() {
+    fn settled(&self) -> CheckResult {
+        if let Some(number) = self.lifecycle.creating.keys().next() {
             return Err(format!("Recovery: group {number} was not created"));
         }
         let check = self.reshard.ownership.borrow();
         check.locks.ended()?;
         let mut unowned = SlotSet::from(SlotRange::ALL);
-        for (group, ownership) in check.groups().filter(|(group, _)| self.lives.has(*group)) {
+        for (group, ownership) in check.groups().filter(|(group, _)| self.lifecycle.has(*group)) {
             if !ownership.is_idle() || ownership.retiring {
                 return Err(format!("Handoffs End: group {group} is still at {ownership:?}"));
             }
@@ -167,12 +167,12 @@ impl Cluster {
         if !unowned.is_empty() {
             return Err(format!("One Owner: no group owns slots {unowned}"));
         }
-        self.unwanted().into_iter().next().map_or(Ok(()), Err)?;
+        self.membership_violations().into_iter().next().map_or(Ok(()), Err)?;
         (0..self.plan.nodes).try_for_each(|node| self.node_settled(node))
     }
 
     /// Checks a node's slot table against the replicated ownership.
-    fn node_settled(&self, node: usize) -> Broken {
+    fn node_settled(&self, node: usize) -> CheckResult {
         let (check, name) = (self.reshard.ownership.borrow(), node + 1);
         let Some(context) = self.reshard.context(node) else {
             return Err(format!("Recovery: node {name} is not running"));

@@ -14,7 +14,7 @@ use crate::rng::Rng;
 
 /// A corrupted range of a segment, with its original bytes.
 #[derive(Clone, Debug)]
-pub(crate) struct Damage {
+pub(crate) struct Corruption {
     pub(crate) segment: SegmentId,
     pub(crate) offset: usize,
     good: Vec<u8>,
@@ -62,7 +62,7 @@ impl Disk {
     }
 
     /// Corrupts a proven batch or the header of its segment. Returns whether any byte changed.
-    pub(crate) fn damage(&mut self, rng: &mut Rng) -> bool {
+    pub(crate) fn corrupt(&mut self, rng: &mut Rng) -> bool {
         let batches = self.proven();
         if batches.is_empty() {
             return false;
@@ -70,16 +70,16 @@ impl Disk {
         // Prefer recent batches, whose entries are most likely to be read.
         let newest = &batches[batches.len() - batches.len().min(40)..];
         let from = if rng.one_in(4) { &batches[..] } else { newest };
-        let batch = from[rng.place(from.len())];
-        let other = batches[rng.place(batches.len())];
+        let batch = from[rng.index(from.len())];
+        let other = batches[rng.index(batches.len())];
         let header = rng.one_in(16);
         let (start, len) = if header { (0, SECTOR_BYTES) } else { (batch.offset, batch.len) };
-        let sector = start + rng.place(len / SECTOR_BYTES) * SECTOR_BYTES;
+        let sector = start + rng.index(len / SECTOR_BYTES) * SECTOR_BYTES;
         let Some(file) = self.files.get(&batch.segment) else { return false };
         let (offset, bad) = match rng.below(4) {
             // A flipped bit.
             0 | 1 => {
-                let at = sector + rng.place(SECTOR_BYTES);
+                let at = sector + rng.index(SECTOR_BYTES);
                 (at, vec![file[at] ^ 1 << rng.below(8)])
             }
             // A lost write.
@@ -91,16 +91,16 @@ impl Disk {
                 (block.0, file[block.1..][..BLOCK_BYTES].to_vec())
             }
         };
-        self.put_damage(batch.segment, offset, &bad)
+        self.overwrite(batch.segment, offset, &bad)
     }
 
-    fn put_damage(&mut self, segment: SegmentId, offset: usize, bad: &[u8]) -> bool {
+    fn overwrite(&mut self, segment: SegmentId, offset: usize, bad: &[u8]) -> bool {
         let Some(file) = self.files.get_mut(&segment) else { return false };
         let place = &mut file[offset..][..bad.len()];
         if place == bad {
             return false;
         }
-        self.damage.push(Damage { segment, offset, good: place.to_vec() });
+        self.corruption.push(Corruption { segment, offset, good: place.to_vec() });
         place.copy_from_slice(bad);
         true
     }
@@ -108,26 +108,27 @@ impl Disk {
     /// Undoes all corruption, and cancels pending bad reads.
     pub(crate) fn restore(&mut self) {
         self.misreads = 0;
-        while let Some(damage) = self.damage.pop() {
-            if let Some(file) = self.files.get_mut(&damage.segment) {
-                file[damage.offset..][..damage.good.len()].copy_from_slice(&damage.good);
+        while let Some(corruption) = self.corruption.pop() {
+            if let Some(file) = self.files.get_mut(&corruption.segment) {
+                file[corruption.offset..][..corruption.good.len()]
+                    .copy_from_slice(&corruption.good);
             }
         }
     }
 
     /// Discards the records of corruption in a range that is being overwritten.
-    pub(crate) fn written_over(&mut self, segment: SegmentId, offset: usize, len: usize) {
-        let apart = |d: &Damage| {
+    pub(crate) fn forget_corruption(&mut self, segment: SegmentId, offset: usize, len: usize) {
+        let apart = |d: &Corruption| {
             d.segment != segment || d.offset + d.good.len() <= offset || offset + len <= d.offset
         };
-        self.damage.retain(apart);
+        self.corruption.retain(apart);
     }
 
     /// Returns a copy of the disk without its corruption.
-    pub(crate) fn sound(&self) -> Self {
-        let mut sound = self.clone();
-        sound.restore();
-        sound
+    pub(crate) fn without_corruption(&self) -> Self {
+        let mut copy = self.clone();
+        copy.restore();
+        copy
     }
 
     /// If a bad read is pending, corrupts a proven batch in the read buffer `out`.
@@ -144,24 +145,24 @@ impl Disk {
         }
         self.misreads -= 1;
         let mut rng = Rng::new(self.misreads << 32 ^ end as u64 ^ segment.0 << 16);
-        let batch = batches[rng.place(batches.len())];
+        let batch = batches[rng.index(batches.len())];
         let at = batch.offset - start;
         if rng.one_in(2) {
             // A misdirected read returns the intact first block of a random batch.
-            let other = batches[rng.place(batches.len())].offset - start;
+            let other = batches[rng.index(batches.len())].offset - start;
             return out.copy_within(other..other + BLOCK_BYTES, at);
         }
-        out[at + rng.place(batch.len)] ^= 1 << rng.below(8);
+        out[at + rng.index(batch.len)] ^= 1 << rng.below(8);
     }
 
     /// For a planted bug: truncates the WAL at the first corrupt block.
-    pub(crate) fn cut_at_damage(&mut self) {
-        let first = self.damage.iter().min_by_key(|d| (d.segment, d.offset));
+    pub(crate) fn truncate_at_corruption(&mut self) {
+        let first = self.corruption.iter().min_by_key(|d| (d.segment, d.offset));
         let Some((segment, offset)) = first.map(|d| (d.segment, d.offset)) else { return };
         self.files.retain(|id, _| *id <= segment);
         if let Some(file) = self.files.get_mut(&segment) {
             file[offset / BLOCK_BYTES * BLOCK_BYTES..].fill(0);
         }
-        self.damage.clear();
+        self.corruption.clear();
     }
 }

@@ -6,7 +6,7 @@ use net::identity::{Acceptor, ClusterIdentity, Dialer, HandshakeError};
 use net::{Hello, Session, SessionEvent};
 use raft_core::NodeId;
 
-use super::{Lane, Lanes, Wire};
+use super::{PeerLink, PeerLinks, Wire};
 use crate::Nanos;
 use crate::network::Side;
 
@@ -54,7 +54,7 @@ pub(super) struct Inbound {
     acceptor: Option<Acceptor>,
 }
 
-impl Lanes {
+impl PeerLinks {
     pub(crate) fn own(&self) -> Hello {
         self.own
     }
@@ -69,11 +69,11 @@ impl Lanes {
     /// Returns the open connections.
     pub(crate) fn connections(&self) -> impl Iterator<Item = (u64, Side)> {
         let inbound = self.inbound.iter().map(|inbound| (inbound.conn, 1));
-        self.lanes.iter().filter_map(Lane::conn).chain(inbound)
+        self.links.iter().filter_map(PeerLink::conn).chain(inbound)
     }
 
     /// Starts the handshake of an accepted connection.
-    pub(crate) fn knocked(&mut self, conn: u64) {
+    pub(crate) fn accepted(&mut self, conn: u64) {
         self.inbound.push(Inbound { conn, input: BytesMut::new(), acceptor: None });
     }
 
@@ -118,13 +118,13 @@ impl Lanes {
             return None;
         };
         let has_replied = self.identity.as_ref().is_some_and(|it| it.replies_early(&hello));
-        let lane = self.establish(&hello, (conn, 1), now, wire)?;
-        lane.inbox.feed(&rest);
+        let link = self.establish(&hello, (conn, 1), now, wire)?;
+        link.inbox.feed(&rest);
         if !has_replied {
             let mut answer = Vec::new();
             net::encode_hello(&own.answer_to(&hello), &mut answer);
             wire.send(conn, 1, &answer);
         }
-        Some(lane.peer)
+        Some(link.peer)
     }
 }

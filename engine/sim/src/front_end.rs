@@ -10,11 +10,11 @@ use crate::cluster::Cluster;
 use crate::effects::done;
 use crate::messaging::is_messaging;
 use crate::node::{Host, Input};
-use crate::operator::is_order;
+use crate::operator::is_admin;
 use crate::plant::Plant;
 use crate::queue::Event;
 use crate::reshard::is_reshard;
-use crate::workload::{Action, Deed};
+use crate::workload::{Action, Command};
 
 /// A read that waits for the group's clock.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct Advance {
 
 impl Cluster {
     /// Gives a client's request its timestamp, and submits it to the shard.
-    pub(crate) fn ask(
+    pub(crate) fn receive_request(
         &mut self,
         place: usize,
         host: &mut Host,
@@ -34,16 +34,16 @@ impl Cluster {
         action: &Action,
     ) {
         let stamp_ms = self.nodes[place].wall_ms(self.now);
-        self.stamped(ticket, group, stamp_ms, action.is_read());
+        self.record_stamp(ticket, group, stamp_ms, action.is_read());
         let op = action.op(stamp_ms);
         let leads = host.leads(group);
         let at_once = match self.plant {
             Some(Plant::AnyReplicaReads) => action.is_read(),
             Some(Plant::LeaderReadsAtOnce) => action.is_read() && leads,
-            Some(Plant::EarlyAnswer) => leads && matches!(action.deed, Deed::Set(_)),
+            Some(Plant::EarlyAnswer) => leads && matches!(action.command, Command::Set(_)),
             _ => false,
         };
-        host.asked.insert(ticket, at_once);
+        host.pending.insert(ticket, at_once);
         if at_once {
             let mut reply = done().to_vec();
             if let (Op::Read(query), Some(machine)) = (&op, host.shard.machine(group)) {
@@ -52,7 +52,7 @@ impl Cluster {
             }
             host.output.replies.push((ticket, Ok(reply.into())));
             if action.is_read() {
-                host.asked.remove(&ticket);
+                host.pending.remove(&ticket);
                 return;
             }
         }
@@ -73,34 +73,35 @@ impl Cluster {
 
     /// Routes an outcome to the sender of its request. If a read found the group clock behind, this
     /// continues the read instead.
-    pub(crate) fn outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
+    pub(crate) fn route_outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
         if is_messaging(ticket) {
             return self.messaging_outcome(ticket, outcome);
         }
         if is_reshard(ticket) {
             return self.reshard_outcome(ticket, outcome);
         }
-        if is_order(ticket) {
+        if is_admin(ticket) {
             let at = self.client_delay();
-            return self.queue.push(at, Event::Told { ticket, outcome });
+            return self.queue.push(at, Event::AdminReply { ticket, outcome });
         }
         let wall_ms = self.nodes[place].wall_ms(self.now);
         let Some(host) = &mut self.nodes[place].host else {
-            return self.answer(ticket, outcome);
+            return self.send_reply(ticket, outcome);
         };
         if let Some(Advance { group, query }) = host.advancing.remove(&ticket) {
             return match outcome {
-                Ok(_) => self.give(place, Input::GoOn { ticket, group, op: Op::Read(query) }),
+                Ok(_) => self
+                    .push_input(place, Input::ContinueRead { ticket, group, op: Op::Read(query) }),
                 // The client's request is a read, so it is safe to retry in either case.
                 Err(RequestError::Uncertain { .. }) => {
-                    self.answer(ticket, Err(RequestError::NoLeader));
+                    self.send_reply(ticket, Err(RequestError::NoLeader));
                 }
-                Err(error) => self.answer(ticket, Err(error)),
+                Err(error) => self.send_reply(ticket, Err(error)),
             };
         }
-        let Ok(bytes) = &outcome else { return self.answer(ticket, outcome) };
+        let Ok(bytes) = &outcome else { return self.send_reply(ticket, outcome) };
         let Some(Answer::Behind { query, then }) = Answer::decode(bytes) else {
-            return self.answer(ticket, outcome);
+            return self.send_reply(ticket, outcome);
         };
         let (query, then) = (bytes.slice_ref(query), bytes.slice_ref(then));
         let stamp_ms = Query::decode(&query).map_or(0, |(stamp, _)| stamp).max(wall_ms);
@@ -111,11 +112,11 @@ impl Cluster {
         }
         let group = client.group;
         if self.plant == Some(Plant::ClockLeftBehind) {
-            return self.answer(ticket, Ok(then));
+            return self.send_reply(ticket, Ok(then));
         }
         host.advancing.insert(ticket, Advance { group, query });
         self.clocks.issued(group, stamp_ms);
         let op = Op::Write(Write::AdvanceClock.encode(stamp_ms));
-        self.give(place, Input::GoOn { ticket, group, op });
+        self.push_input(place, Input::ContinueRead { ticket, group, op });
     }
 }

@@ -7,7 +7,7 @@ use engine::{GroupId, shard_of};
 
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
-use crate::disk::{Flying, Stage};
+use crate::disk::{PendingWrite, Stage};
 use crate::faults::Step;
 use crate::node::Input;
 use crate::plant::Plant;
@@ -16,10 +16,10 @@ use wal::SyncMethod;
 use wal::record::BLOCK_BYTES;
 
 impl Cluster {
-    pub(crate) fn happen(&mut self, event: Event) {
+    pub(crate) fn handle_event(&mut self, event: Event) {
         match event {
             Event::Turn { node } => self.turn_if_due(node),
-            Event::Knock { conn } => self.knock(conn),
+            Event::Accept { conn } => self.accept_connection(conn),
             Event::Connected { conn } => self.deliver(conn, 0, Input::Connected { conn }),
             Event::Arrive { conn, to, bytes } => {
                 let words = [1, conn, to as u64, crate::hash(&bytes)];
@@ -28,40 +28,40 @@ impl Cluster {
                 });
                 self.deliver(conn, to, Input::Bytes { conn, bytes });
             }
-            Event::Carry { conn, side } => {
+            Event::Transmit { conn, side } => {
                 self.network.resume(self.now, conn, side, &mut self.queue);
             }
-            Event::Probe { conn } => self.probe(conn),
+            Event::Keepalive { conn } => self.probe(conn),
             Event::Closed { conn, side } => {
                 self.deliver(conn, side, Input::Closed { conn });
                 self.network.close(self.now, conn, side, true, &mut self.queue);
             }
-            Event::DiskDone { node, life, op } => match self.disk_hangs_until(node) {
+            Event::DiskDone { node, starts, op } => match self.disk_hangs_until(node) {
                 Some(end) => self.queue.push(end, event),
-                None => self.disk_done(node, life, op),
+                None => self.disk_done(node, starts, op),
             },
-            Event::Segment { node, life } => self.segment(node, life),
-            Event::DiskTask { node, life, group } => self.run_disk_task(node, life, group),
-            Event::Work { node, life } => self.work(node, life),
+            Event::Segment { node, starts } => self.create_segment(node, starts),
+            Event::DiskTask { node, starts, group } => self.run_disk_task(node, starts, group),
+            Event::SnapshotJob { node, starts } => self.run_snapshot_job(node, starts),
             Event::Request { node, client, ticket, group, action } => {
                 self.request(node, client, ticket, group, action);
             }
-            Event::Reply { client, ticket, outcome } => self.replied(client, ticket, outcome),
-            Event::GiveUp { client, ticket } => self.give_up(client, ticket),
+            Event::Reply { client, ticket, outcome } => self.receive_reply(client, ticket, outcome),
+            Event::Timeout { client, ticket } => self.time_out_request(client, ticket),
             Event::Think { client } => self.think(client),
             Event::Burst { client, repeat } => self.burst(client, repeat),
             Event::LatePacket { node, group, command } => self.inject_packet(node, group, command),
             Event::CloseChannels => self.close_channels(),
             Event::Reshard(event) => self.reshard_event(event),
-            Event::Wish => self.wish(),
+            Event::ChangeMembers => self.change_members(),
             Event::Operate => self.operate(),
-            Event::Order { node, ticket, group, order } => {
-                self.give(node, Input::Order { ticket, group, order });
+            Event::AdminRequest { node, ticket, group, op } => {
+                self.push_input(node, Input::Admin { ticket, group, op });
             }
-            Event::Told { ticket, outcome } => self.told(ticket, outcome),
-            Event::Fault => self.go_wrong(),
-            Event::Image => self.take_images(),
-            Event::Beyond => self.go_beyond(),
+            Event::AdminReply { ticket, outcome } => self.receive_admin_reply(ticket, outcome),
+            Event::Fault => self.inject_random_fault(),
+            Event::CopyDisks => self.take_images(),
+            Event::FailMajority => self.fail_majority(),
             Event::Lag => self.fall_behind(),
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
@@ -70,14 +70,14 @@ impl Cluster {
             Event::MachineFaults => self.advance_machine_faults(),
             Event::LastingFault => self.begin_lasting_fault(),
             Event::ProbeRound => self.probe_round(),
-            Event::Mend(ending) => self.mend(ending),
+            Event::EndFault(fault) => self.end_fault(fault),
             Event::Start { node } if self.reshard.keeps_down(node) => {}
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
-            Event::Quiet => self.quiet = true,
-            Event::Judge if self.postpone_judgement() => {}
-            Event::Judge => {
-                self.judge();
+            Event::StopClients => self.quiet = true,
+            Event::FinalChecks if self.postpone_final_checks() => {}
+            Event::FinalChecks => {
+                self.run_final_checks();
                 self.check_quiescence();
             }
         }
@@ -103,13 +103,13 @@ impl Cluster {
         self.nodes[place].host.is_some() || self.is_occupied(place)
     }
 
-    fn knock(&mut self, conn: u64) {
+    fn accept_connection(&mut self, conn: u64) {
         let Some((nodes, via)) = self.network.conns.get(&conn).map(|c| (c.nodes, c.via)) else {
             return;
         };
         if via.is_none_or(|place| self.nodes[place].host.is_some()) && self.listens(nodes[1]) {
             self.network.accepted(self.now, conn, &mut self.queue);
-            self.give(nodes[1], Input::Knock { conn });
+            self.push_input(nodes[1], Input::Accepted { conn });
         } else {
             self.network.close(self.now, conn, 1, false, &mut self.queue);
         }
@@ -125,50 +125,50 @@ impl Cluster {
         let Some(nodes) = self.network.conns.get(&conn).map(|c| c.nodes) else { return };
         let place = nodes[side];
         if self.network.is_open(conn, side) {
-            self.give(place, input);
+            self.push_input(place, input);
         } else if self.listens(place) {
             // A restarted node does not know this connection, and resets it.
             self.network.close(self.now, conn, side, false, &mut self.queue);
         }
     }
 
-    fn disk_done(&mut self, place: usize, life: u64, op: wal::op::OpId) {
+    fn disk_done(&mut self, place: usize, starts: u64, op: wal::op::OpId) {
         let node = &mut self.nodes[place];
-        if node.life != life || node.host.is_none() {
+        if node.starts != starts || node.host.is_none() {
             return;
         }
         let failed = std::mem::take(&mut node.write_fails);
         let lies = self.plant == Some(Plant::LyingDisk) && op.0 % 8 == 5;
         if let Some(host) = &node.host {
             let mut disk = node.disk.borrow_mut();
-            let of_flush = |write: &&Flying| write.stage == Stage::Flushing;
-            match host.flying.iter().find(|f| f.op.id == op) {
+            let of_flush = |write: &&PendingWrite| write.stage == Stage::Flushing;
+            match host.writes.iter().find(|f| f.op.id == op) {
                 // After a failed write, the contents of its sectors are undefined.
                 Some(write) if failed => disk.tear(write, &mut self.rng),
                 None if failed => {
-                    let flushed = host.flying.iter().filter(of_flush);
+                    let flushed = host.writes.iter().filter(of_flush);
                     flushed.for_each(|write| disk.tear(write, &mut self.rng));
                 }
                 _ if lies => {}
                 Some(write) if self.plan.sync == SyncMethod::Dsync => disk.write(write),
                 Some(_) => {}
-                None => disk.flush(&host.flying),
+                None => disk.flush(&host.writes),
             }
         }
-        if !self.passes(place, Step::WriteDone) && !self.passes_operation(place) {
-            self.give(place, Input::Done { op, failed });
+        if !self.crashes_at(place, Step::WriteDone) && !self.crashes_at_wal_op(place) {
+            self.push_input(place, Input::Done { op, failed });
         }
     }
 
-    fn segment(&mut self, place: usize, life: u64) {
+    fn create_segment(&mut self, place: usize, starts: u64) {
         let node = &mut self.nodes[place];
         let never = self.plant == Some(Plant::NoRoomForEver) && node.was_full;
-        if node.life != life || node.host.is_none() {
+        if node.starts != starts || node.host.is_none() {
             return;
         }
         if node.disk_full || never {
             let at = self.now + 50 * NANOS_PER_MS;
-            return self.queue.push(at, Event::Segment { node: place, life });
+            return self.queue.push(at, Event::Segment { node: place, starts });
         }
         let Some(host) = &mut node.host else { return };
         let id = wal::op::SegmentId(host.next_segment);
@@ -182,22 +182,22 @@ impl Cluster {
         file[..BLOCK_BYTES].fill(0);
         disk.files.insert(id, file);
         drop(disk);
-        if !self.passes(place, Step::SegmentMade) && !self.passes_operation(place) {
-            self.give(place, Input::Segment { id, recycled });
+        if !self.crashes_at(place, Step::SegmentCreated) && !self.crashes_at_wal_op(place) {
+            self.push_input(place, Input::Segment { id, recycled });
         }
     }
 
     /// Completes the oldest snapshot job, unless the node has crashed since it was queued.
-    fn work(&mut self, place: usize, life: u64) {
+    fn run_snapshot_job(&mut self, place: usize, starts: u64) {
         let node = &mut self.nodes[place];
-        let Some(host) = node.host.as_mut().filter(|_| node.life == life) else { return };
-        let Some(job) = host.desk.queued.pop_front() else { return };
+        let Some(host) = node.host.as_mut().filter(|_| node.starts == starts) else { return };
+        let Some(job) = host.worker.queued.pop_front() else { return };
         let publishes = matches!(job, SnapshotJob::End | SnapshotJob::Keep { .. });
-        let news = host.desk.work(job, &mut host.shelf.borrow_mut(), self.plant);
-        if publishes && self.passes(place, Step::SnapshotMade) {
+        let events = host.worker.work(job, &mut host.store.borrow_mut(), self.plant);
+        if publishes && self.crashes_at(place, Step::SnapshotStored) {
             return;
         }
-        news.into_iter().for_each(|news| self.give(place, Input::News(news)));
+        events.into_iter().for_each(|event| self.push_input(place, Input::Snapshot(event)));
     }
 
     /// Starts all shards of a node. If one fails, the whole node stays down.
@@ -216,13 +216,13 @@ impl Cluster {
                         self.nodes[place].host = None;
                     }
                     self.stop_server(node);
-                    let excused = self.plan.places(node).any(|place| self.nodes[place].suspect);
+                    let excused = self.plan.places(node).any(|place| self.nodes[place].is_corrupt);
                     if !excused {
                         return self.fail(what);
                     }
                     self.stats.refusals += 1;
                     let words = [8, node as u64];
-                    return self.trace.note(self.now, &words, || format!("refused: {what}"));
+                    return self.trace.note(self.now, &words, || format!("start refused: {what}"));
                 }
             }
         }
@@ -233,18 +233,18 @@ impl Cluster {
         let keeps_counts = self.has_cores_plant(CoresPlant::FormerCountKept);
         let node = &mut self.nodes[place];
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
-        self.oracle.restarted(node.node, |group| ours(&group), &node.shelf.borrow());
+        self.oracle.record_restart(node.node, |group| ours(&group), &node.store.borrow());
         let before = node.log.clone();
         node.boot(now, &plan, plant, self.reshard.context(node.node), self.is_on_disk)?;
-        let law = node.forgets_nothing(before.as_deref());
+        let checked = node.check_recovery(before.as_deref());
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {
-            host.lanes.never_again = plant == Some(Plant::NeverRedial) && healed;
+            host.links.never_redials = plant == Some(Plant::NeverRedial) && healed;
             if self.cores.is_some() {
-                host.lanes.allow_unequal_shards(keeps_counts);
+                host.links.allow_unequal_shards(keeps_counts);
             }
         }
-        self.hold(law);
+        self.require(checked);
         self.enable_repair(place);
         self.enable_identity(place);
         self.limit_slices(place);

@@ -1,14 +1,14 @@
 //! Fault injection and healing.
 
-mod deaths;
+mod crashes;
 mod disks;
+mod partitions;
 pub(crate) mod shuffle;
-mod ways;
 
 use raft_core::NodeId;
 
 use crate::cluster::Cluster;
-use crate::faults::{Ending, Fault, STEPS};
+use crate::faults::{ActiveFault, Fault, STEPS};
 use crate::node::Node;
 use crate::plant::Plant;
 use crate::queue::Event;
@@ -21,11 +21,11 @@ pub(crate) const SETTLE_MS: u64 = 5000;
 
 impl Cluster {
     /// Injects a random fault, and schedules the next one.
-    pub(crate) fn go_wrong(&mut self) {
+    pub(crate) fn inject_random_fault(&mut self) {
         if self.healed.is_some() {
             return;
         }
-        let fault = self.plan.faults[self.rng.place(self.plan.faults.len())];
+        let fault = self.plan.faults[self.rng.index(self.plan.faults.len())];
         let node = self.victim();
         self.inject(fault, node);
         let pause = self.rng.between(1, 2 * self.plan.pause_ms) * NANOS_PER_MS;
@@ -39,15 +39,15 @@ impl Cluster {
         self.trace.note(self.now, &[5, fault as u64, node as u64], || {
             format!("FAULT {fault:?} at node {}", node + 1)
         });
-        self.inflict(fault, node);
+        self.apply_fault(fault, node);
     }
 
     /// Chooses the node for a fault, with a bias towards leaders.
     fn victim(&mut self) -> usize {
         let number = 1 + self.rng.below(self.plan.groups);
-        let group = self.lives.living.get(&number);
+        let group = self.lifecycle.active.get(&number);
         let leads = |n: &Node| n.host.as_ref().zip(group).is_some_and(|(host, g)| host.leads(*g));
-        let any = self.rng.place(self.plan.nodes);
+        let any = self.rng.index(self.plan.nodes);
         match self.nodes.iter().position(leads) {
             Some(leader) if self.rng.one_in(2) => leader % self.plan.nodes,
             _ => any,
@@ -56,7 +56,7 @@ impl Cluster {
 
     /// Returns the place of a random shard of a node.
     pub(crate) fn any_place(&mut self, node: usize) -> usize {
-        node + self.plan.nodes * self.rng.place(self.plan.shards_of(node))
+        node + self.plan.nodes * self.rng.index(self.plan.shards_of(node))
     }
 
     /// Calls `act` on each shard of a node.
@@ -65,18 +65,18 @@ impl Cluster {
     }
 
     /// Applies a fault to a node. Some faults also involve a second, random node.
-    fn inflict(&mut self, fault: Fault, node: usize) {
+    fn apply_fault(&mut self, fault: Fault, node: usize) {
         let lasts = self.rng.between(10, 3000) * NANOS_PER_MS;
         let nodes = self.plan.nodes;
-        let other = (node + 1 + self.rng.place(nodes.max(2) - 1)) % nodes;
+        let other = (node + 1 + self.rng.index(nodes.max(2) - 1)) % nodes;
         match fault {
             Fault::Kill => self.kill(node, false),
             Fault::Power => self.kill(node, true),
             Fault::KillAtStep => {
-                let step = STEPS[self.rng.place(STEPS.len())];
+                let step = STEPS[self.rng.index(STEPS.len())];
                 let passes = self.rng.below(20);
                 let place = self.any_place(node);
-                self.nodes[place].dies = Some((step, passes));
+                self.nodes[place].crash_at = Some((step, passes));
             }
             Fault::Blackout => (0..nodes).for_each(|node| self.kill(node, true)),
             Fault::Pause | Fault::Suspend => self.pause_node(fault, node, lasts),
@@ -87,23 +87,23 @@ impl Cluster {
             | Fault::Deafen
             | Fault::Reset
             | Fault::BadWay
-            | Fault::Shuffle => self.disturb_ways(fault, node, other, lasts),
+            | Fault::Shuffle => self.disturb_network(fault, node, other, lasts),
             Fault::SlowDisk
             | Fault::FullDisk
             | Fault::WriteError
             | Fault::Rot
             | Fault::RottenSnapshot
             | Fault::Misread => self.disturb_disk(fault, node, lasts),
-            Fault::Transfer | Fault::Campaign => self.push_around(fault, node, other),
+            Fault::Transfer | Fault::Campaign => self.disturb_leaders(fault, node, other),
             Fault::ClockJump => {
                 let skew_ms = self.nodes[node].wall_skew_ms;
                 let jumped_ms = self.rng.below(10_000);
                 self.each_shard(node, |shard| shard.wall_skew_ms = jumped_ms);
                 if self.rng.one_in(2) {
-                    self.mend_later(lasts / 8, Ending::Clock { node, skew_ms });
+                    self.end_fault_after(lasts / 8, ActiveFault::Clock { node, skew_ms });
                 }
             }
-            // These are scheduled separately: see `replace_disk` and `go_beyond`.
+            // These are scheduled separately: see `replace_disk` and `fail_majority`.
             Fault::NewDisk | Fault::SetBack | Fault::Emptied => {}
         }
     }
@@ -120,7 +120,7 @@ impl Cluster {
             let mut others = (0..nodes).map(|far| (node + far) % nodes);
             node = others.find(|node| self.leads_any(*node)).unwrap_or(node);
             lasts = lasts.max(2500 * NANOS_PER_MS);
-            self.disturb_ways(Fault::Isolate, node, node, lasts + 500 * NANOS_PER_MS);
+            self.disturb_network(Fault::Isolate, node, node, lasts + 500 * NANOS_PER_MS);
             // Half of the clients keep reading from that node.
             self.clients.iter_mut().step_by(2).for_each(|client| client.home = Some(node));
         }
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Makes the node transfer the groups that it leads, or campaign in those that it does not.
-    fn push_around(&mut self, fault: Fault, node: usize, other: usize) {
+    fn disturb_leaders(&mut self, fault: Fault, node: usize, other: usize) {
         for group in self.groups() {
             let place = self.plan.place_of(node, group);
             let Some(host) = &mut self.nodes[place].host else { return };
@@ -164,20 +164,20 @@ impl Cluster {
     }
 
     /// Schedules the end of a temporary fault.
-    fn mend_later(&mut self, lasts: Nanos, ending: Ending) {
-        self.queue.push(self.now + lasts, Event::Mend(ending));
+    fn end_fault_after(&mut self, lasts: Nanos, fault: ActiveFault) {
+        self.queue.push(self.now + lasts, Event::EndFault(fault));
     }
 
-    pub(crate) fn mend(&mut self, ending: Ending) {
-        match ending {
-            Ending::Way { from, to } => {
-                self.network.mend(self.now, from, to, &mut self.queue);
+    pub(crate) fn end_fault(&mut self, fault: ActiveFault) {
+        match fault {
+            ActiveFault::Link { from, to } => {
+                self.network.heal(self.now, from, to, &mut self.queue);
             }
-            Ending::Clock { node, skew_ms } => {
+            ActiveFault::Clock { node, skew_ms } => {
                 self.each_shard(node, |node| node.wall_skew_ms = skew_ms);
             }
-            Ending::Damage { node } => self.repair(node),
-            Ending::Disk { node } => {
+            ActiveFault::Corruption { node } => self.restore_disks(node),
+            ActiveFault::Disk { node } => {
                 self.each_shard(node, |node| (node.disk_slowness, node.disk_full) = (1, false));
             }
         }
@@ -186,23 +186,23 @@ impl Cluster {
     /// Ends all faults, restarts crashed nodes, and schedules the final checks.
     pub(crate) fn heal(&mut self) {
         self.healed = Some(self.now);
-        self.trace.note(self.now, &[7], || "everything heals".to_owned());
+        self.trace.note(self.now, &[7], || "all faults end".to_owned());
         self.heal_strangers();
-        let never_again = self.plant == Some(Plant::NeverRedial);
+        let never_redials = self.plant == Some(Plant::NeverRedial);
         for node in 0..self.plan.nodes {
-            self.mend(Ending::Disk { node });
-            self.mend(Ending::Damage { node });
+            self.end_fault(ActiveFault::Disk { node });
+            self.end_fault(ActiveFault::Corruption { node });
             let now = self.now;
             self.each_shard(node, |node| {
-                (node.dies, node.write_fails) = (None, false);
-                node.go_on(now);
+                (node.crash_at, node.write_fails) = (None, false);
+                node.resume(now);
                 if let Some(host) = &mut node.host {
-                    host.lanes.never_again = never_again;
+                    host.links.never_redials = never_redials;
                     host.shuffle.until = 0;
                 }
             });
             for to in (0..self.plan.nodes).filter(|to| *to != node) {
-                self.mend(Ending::Way { from: node, to });
+                self.end_fault(ActiveFault::Link { from: node, to });
             }
             self.queue.push(self.now, Event::Start { node });
             for place in self.plan.places(node) {
@@ -212,9 +212,9 @@ impl Cluster {
         if self.plan.reshard.is_some() {
             return self.await_settled();
         }
-        self.make_all();
+        self.create_missing_groups();
         let served = self.now + (self.plan.recovery_ms + SERVE_MS) * NANOS_PER_MS;
-        self.queue.push(served, Event::Quiet);
-        self.queue.push(served + SETTLE_MS * NANOS_PER_MS, Event::Judge);
+        self.queue.push(served, Event::StopClients);
+        self.queue.push(served + SETTLE_MS * NANOS_PER_MS, Event::FinalChecks);
     }
 }

@@ -19,13 +19,13 @@ impl Cluster {
             return;
         }
         self.trace.note(self.now, &[6, node as u64], || {
-            format!("node {} dies{}", node + 1, if silent { " in silence" } else { "" })
+            format!("node {} {}", node + 1, if silent { "loses power" } else { "is killed" })
         });
         self.plan.places(node).for_each(|place| self.kill_shard(place));
         self.stop_server(node);
         for group in self.groups() {
-            let law = self.durable(group);
-            self.hold(law);
+            let checked = self.check_durable(group);
+            self.require(checked);
         }
         self.end_connections(node, silent);
         for (client, state) in self.clients.iter().enumerate() {
@@ -35,7 +35,7 @@ impl Cluster {
                 self.queue.push(at, Event::Reply { client, ticket, outcome: None });
             }
         }
-        let longest = [40, 3000][self.rng.place(2)];
+        let longest = [40, 3000][self.rng.index(2)];
         let down = if self.healed.is_some() { 100 } else { self.rng.between(1, longest) };
         self.queue.push(self.now + down * NANOS_PER_MS, Event::Start { node });
     }
@@ -45,18 +45,18 @@ impl Cluster {
         let shards = self.plan.shards_of(place);
         let shard = &mut self.nodes[place];
         let Some(host) = shard.host.take() else { return };
-        (shard.dies, shard.turn_at, shard.write_fails) = (None, None, false);
-        shard.go_on(self.now);
-        for flying in &host.flying {
-            shard.disk.borrow_mut().tear(flying, &mut self.rng);
+        (shard.crash_at, shard.turn_at, shard.write_fails) = (None, None, false);
+        shard.resume(self.now);
+        for write in &host.writes {
+            shard.disk.borrow_mut().tear(write, &mut self.rng);
         }
         drop(host);
-        let law = shard.inspect(&self.plan);
+        let checked = shard.inspect(&self.plan);
         if let Some(log) = &shard.log {
             let ours = |group| shard_of(group, shards) == shard.shard;
-            self.oracle.died(shard.node, ours, |group, index| log.committed(group, index));
+            self.oracle.record_crash(shard.node, ours, |group, index| log.committed(group, index));
         }
-        self.hold(law);
+        self.require(checked);
     }
 
     fn end_connections(&mut self, node: usize, silent: bool) {

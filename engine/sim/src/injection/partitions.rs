@@ -1,12 +1,18 @@
 //! Network partitions and link faults.
 
 use crate::cluster::Cluster;
-use crate::faults::{Ending, Fault};
+use crate::faults::{ActiveFault, Fault};
 use crate::network::Link;
 use crate::{NANOS_PER_MS, Nanos};
 
 impl Cluster {
-    pub(crate) fn disturb_ways(&mut self, fault: Fault, node: usize, other: usize, lasts: Nanos) {
+    pub(crate) fn disturb_network(
+        &mut self,
+        fault: Fault,
+        node: usize,
+        other: usize,
+        lasts: Nanos,
+    ) {
         let nodes = self.plan.nodes;
         let others = (0..nodes).filter(|n| *n != node);
         match fault {
@@ -29,7 +35,7 @@ impl Cluster {
             Fault::Reset => {
                 let open: Vec<u64> = self.network.conns.keys().copied().collect();
                 if !open.is_empty() {
-                    let conn = open[self.rng.place(open.len())];
+                    let conn = open[self.rng.index(open.len())];
                     self.network.reset(self.now, conn, &mut self.queue);
                 }
             }
@@ -45,7 +51,7 @@ impl Cluster {
                 let (loss, bandwidth) = (self.rng.below(200), self.rng.between(10, 10_000));
                 let cut = self.network.link(node, other).cut;
                 *self.network.link(node, other) = Link { cut, delay, jitter, loss, bandwidth };
-                self.mend_later(lasts, Ending::Way { from: node, to: other });
+                self.end_fault_after(lasts, ActiveFault::Link { from: node, to: other });
             }
         }
     }
@@ -53,7 +59,7 @@ impl Cluster {
     pub(crate) fn cut(&mut self, from: usize, to: usize, lasts: u64) {
         if from != to {
             self.network.link(from, to).cut = true;
-            self.mend_later(lasts, Ending::Way { from, to });
+            self.end_fault_after(lasts, ActiveFault::Link { from, to });
         }
     }
 }

@@ -38,13 +38,13 @@ impl Wire<'_> {
 }
 
 enum State {
-    Down { again: Option<Nanos> },
+    Down { redial_at: Option<Nanos> },
     Dialing { conn: u64, until: Nanos },
-    Greeting { conn: u64, session: Box<Outbound>, input: BytesMut, until: Nanos },
+    Handshaking { conn: u64, session: Box<Outbound>, input: BytesMut, until: Nanos },
     Up { conn: u64, side: Side },
 }
 
-struct Lane {
+struct PeerLink {
     peer: PeerShard,
     /// The number in the hellos of this connection.
     number: u32,
@@ -58,17 +58,18 @@ struct Lane {
     /// The last reply received, for a planted bug.
     received_reply: Option<BeatReply>,
     bulk: Vec<u8>,
-    asking: bool,
+    /// A queued message expects a reply, so sending it starts the timeout.
+    is_asking: bool,
     unheard_since: Option<Nanos>,
     /// Added to the timeout until data is received, because one side was busy.
     grace: Nanos,
 }
 
 /// The peer connections of one shard. Times are on the clock of its node.
-pub(crate) struct Lanes {
+pub(crate) struct PeerLinks {
     own: Hello,
     peers: Peers,
-    lanes: Vec<Lane>,
+    links: Vec<PeerLink>,
     identity: Option<ClusterIdentity>,
     inbound: Vec<Inbound>,
     /// The established connections that a peer's new shard count has replaced.
@@ -78,16 +79,16 @@ pub(crate) struct Lanes {
     /// For a planted bug: only the first hello of a node sets its shard count.
     keeps_counts: bool,
     /// For a planted bug: a closed connection is never dialed again.
-    pub(crate) never_again: bool,
+    pub(crate) never_redials: bool,
 }
 
-impl Lane {
-    fn new(own: &Hello, peer: PeerShard, number: u32, again: Option<Nanos>) -> Self {
+impl PeerLink {
+    fn new(own: &Hello, peer: PeerShard, number: u32, redial_at: Option<Nanos>) -> Self {
         let seed = own.node.0 << 32 | peer.node().0 << 16 | u64::from(number - own.shard);
         Self {
             peer,
             number,
-            state: State::Down { again },
+            state: State::Down { redial_at },
             backoff: Backoff::new(seed),
             finder: Default::default(),
             outbox: Outbox::new(OutboxLimits::default()),
@@ -96,7 +97,7 @@ impl Lane {
             beat_reply: None,
             received_reply: None,
             bulk: Vec::new(),
-            asking: false,
+            is_asking: false,
             unheard_since: None,
             grace: 0,
         }
@@ -109,7 +110,7 @@ impl Lane {
     fn conn(&self) -> Option<(u64, Side)> {
         match &self.state {
             State::Down { .. } => None,
-            State::Dialing { conn, .. } | State::Greeting { conn, .. } => Some((*conn, 0)),
+            State::Dialing { conn, .. } | State::Handshaking { conn, .. } => Some((*conn, 0)),
             State::Up { conn, side } => Some((*conn, *side)),
         }
     }
@@ -121,35 +122,35 @@ impl Lane {
         self.inbox = Inbox::new();
         self.bulk.clear();
         (self.beat, self.beat_reply) = (None, None);
-        (self.asking, self.unheard_since, self.grace) = (false, None, 0);
+        (self.is_asking, self.unheard_since, self.grace) = (false, None, 0);
     }
 
     fn down(&mut self, own: NodeId, now: Nanos) {
         self.outbox.clear();
         self.bulk.clear();
-        let wait = |lane: &mut Self| now + lane.backoff.next_wait().as_nanos() as u64;
-        let again = (own < self.peer.node()).then(|| wait(self));
-        self.state = State::Down { again };
+        let wait = |link: &mut Self| now + link.backoff.next_wait().as_nanos() as u64;
+        let redial_at = (own < self.peer.node()).then(|| wait(self));
+        self.state = State::Down { redial_at };
     }
 }
 
-impl Lanes {
+impl PeerLinks {
     pub(crate) fn new(own: Hello, nodes: usize, now: Nanos) -> Self {
         let others = (1..=nodes as u64).map(NodeId).filter(|n| *n != own.node);
         let first = |node| {
             let peer = PeerShard::new(node, own.shard, own.shards);
-            Lane::new(&own, peer, own.shard, (own.node < node).then_some(now))
+            PeerLink::new(&own, peer, own.shard, (own.node < node).then_some(now))
         };
         Self {
             own,
             peers: Peers::new(others.clone()),
-            lanes: others.map(first).collect(),
+            links: others.map(first).collect(),
             identity: None,
             inbound: Vec::new(),
             replaced: Vec::new(),
             met: Vec::new(),
             keeps_counts: false,
-            never_again: false,
+            never_redials: false,
         }
     }
 
@@ -160,8 +161,8 @@ impl Lanes {
 
     /// Whether all connections to a node are established.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        let mut of_node = self.lanes.iter().filter(|l| l.peer.node() == node).peekable();
-        of_node.peek().is_some() && of_node.all(Lane::is_up)
+        let mut of_node = self.links.iter().filter(|l| l.peer.node() == node).peekable();
+        of_node.peek().is_some() && of_node.all(PeerLink::is_up)
     }
 
     /// The shard at the other end of the first connection to the node of `peer`.
@@ -185,120 +186,121 @@ impl Lanes {
         (conn, side): (u64, Side),
         now: Nanos,
         wire: &mut Wire<'_>,
-    ) -> Option<&mut Lane> {
+    ) -> Option<&mut PeerLink> {
         let (own, node) = (self.own, hello.node);
         self.peers.observe(hello);
-        let known = self.lanes.iter().find(|l| l.peer.node() == node)?.peer.shards();
+        let known = self.links.iter().find(|l| l.peer.node() == node)?.peer.shards();
         let shards =
             if self.keeps_counts && self.met.contains(&node) { known } else { hello.shards };
         self.met.extend(Some(node).filter(|node| !self.met.contains(node)));
         let peer = PeerShard::new(node, hello.shard, shards);
-        for lane in &self.lanes {
-            let is_former = lane.peer.node() == node && shards != known;
+        for link in &self.links {
+            let is_former = link.peer.node() == node && shards != known;
             let old =
-                lane.conn().filter(|(old, _)| *old != conn && (is_former || lane.peer == peer));
+                link.conn().filter(|(old, _)| *old != conn && (is_former || link.peer == peer));
             old.into_iter().for_each(|(old, side)| wire.close(old, side));
-            self.replaced.extend((is_former && lane.is_up()).then_some(lane.peer));
+            self.replaced.extend((is_former && link.is_up()).then_some(link.peer));
         }
         if shards != known {
-            self.lanes.retain(|lane| lane.peer.node() != node);
-            let new = |number| Lane::new(&own, PeerShard::new(node, number, shards), number, None);
-            self.lanes.extend(own.connections(shards).map(new));
+            self.links.retain(|link| link.peer.node() != node);
+            let new =
+                |number| PeerLink::new(&own, PeerShard::new(node, number, shards), number, None);
+            self.links.extend(own.connections(shards).map(new));
         }
-        for lane in self.lanes.iter_mut().filter(|l| l.peer.node() == node && own.node < node) {
-            if let State::Down { again } = &mut lane.state {
-                again.get_or_insert(now);
+        for link in self.links.iter_mut().filter(|l| l.peer.node() == node && own.node < node) {
+            if let State::Down { redial_at } = &mut link.state {
+                redial_at.get_or_insert(now);
             }
         }
-        let lane = self.lanes.iter_mut().find(|lane| lane.peer == peer)?;
-        lane.up(conn, side);
-        Some(lane)
+        let link = self.links.iter_mut().find(|link| link.peer == peer)?;
+        link.up(conn, side);
+        Some(link)
     }
 
     /// Whether the next flush sends the bytes queued for `to`.
     pub(crate) fn has_room(&self, to: PeerShard, network: &Network) -> bool {
-        self.lanes.iter().any(|lane| match lane.state {
-            State::Up { conn, side } if lane.peer == to => {
+        self.links.iter().any(|link| match link.state {
+            State::Up { conn, side } if link.peer == to => {
                 network.unsent(conn, side) <= UNSENT_BYTES_MAX
             }
             _ => false,
         })
     }
 
-    fn lane_up(&mut self, to: PeerShard) -> Option<&mut Lane> {
-        let up = |l: &&mut Lane| l.peer == to && matches!(l.state, State::Up { .. });
-        self.lanes.iter_mut().find(up)
+    fn established(&mut self, to: PeerShard) -> Option<&mut PeerLink> {
+        let up = |l: &&mut PeerLink| l.peer == to && matches!(l.state, State::Up { .. });
+        self.links.iter_mut().find(up)
     }
 
     pub(crate) fn push(&mut self, to: NodeId, group: GroupId, message: &Message) {
-        if let Some(lane) = self.lanes.iter_mut().find(|l| l.peer.serves(to, group) && l.is_up()) {
-            lane.asking |= matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
+        if let Some(link) = self.links.iter_mut().find(|l| l.peer.serves(to, group) && l.is_up()) {
+            link.is_asking |= matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
                 || matches!(message, Message::Heartbeat(_));
-            lane.outbox.push(group, message);
+            link.outbox.push(group, message);
         }
     }
 
     /// Queues a coalesced heartbeat or its reply, replacing an unsent one.
     pub(crate) fn push_to_node(&mut self, to: PeerShard, message: NodeMessage) {
-        let Some(lane) = self.lane_up(to) else { return };
+        let Some(link) = self.established(to) else { return };
         match message {
             NodeMessage::Beat(beat) => {
-                lane.asking = true;
-                lane.beat = Some(beat);
+                link.is_asking = true;
+                link.beat = Some(beat);
             }
-            NodeMessage::BeatReply(reply) => lane.beat_reply = Some(reply),
+            NodeMessage::BeatReply(reply) => link.beat_reply = Some(reply),
         }
     }
 
     /// Returns the next coalesced heartbeat or reply. Call it after taking the Raft messages.
     pub(crate) fn next_node_message(&mut self, from: PeerShard) -> Option<NodeMessage> {
-        let lane = self.lanes.iter_mut().find(|l| l.peer == from)?;
-        let message = lane.inbox.take_node_message()?;
+        let link = self.links.iter_mut().find(|l| l.peer == from)?;
+        let message = link.inbox.take_node_message()?;
         if let NodeMessage::BeatReply(reply) = &message {
-            lane.received_reply = Some(reply.clone());
+            link.received_reply = Some(reply.clone());
         }
         Some(message)
     }
 
     /// For a planted bug: each peer's last reply, with the number of the unsent heartbeat.
     pub(crate) fn repeated_replies(&self) -> impl Iterator<Item = (PeerShard, NodeMessage)> {
-        self.lanes.iter().filter_map(|lane| {
-            let beat = lane.beat.as_ref().filter(|beat| beat.changes.is_empty())?;
-            let reply = BeatReply { seq: beat.seq, ..lane.received_reply.clone()? };
-            Some((lane.peer, NodeMessage::BeatReply(reply)))
+        self.links.iter().filter_map(|link| {
+            let beat = link.beat.as_ref().filter(|beat| beat.changes.is_empty())?;
+            let reply = BeatReply { seq: beat.seq, ..link.received_reply.clone()? };
+            Some((link.peer, NodeMessage::BeatReply(reply)))
         })
     }
 
     /// Queues a snapshot chunk or a control message on the connections that `is_for` selects.
     pub(crate) fn push_bulk(&mut self, is_for: impl Fn(PeerShard) -> bool, bulk: &Bulk) {
-        for lane in self.lanes.iter_mut().filter(|lane| lane.is_up() && is_for(lane.peer)) {
-            bulk.seal_into(&mut lane.bulk);
+        for link in self.links.iter_mut().filter(|link| link.is_up() && is_for(link.peer)) {
+            bulk.seal_into(&mut link.bulk);
         }
     }
 
     /// Returns the next snapshot chunk or control message received from a peer.
     pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
-        self.lanes.iter_mut().find(|l| l.peer == from)?.inbox.take_bulk()
+        self.links.iter_mut().find(|l| l.peer == from)?.inbox.take_bulk()
     }
 
     pub(crate) fn flush(&mut self, now: Nanos, wire: &mut Wire<'_>) {
-        for lane in &mut self.lanes {
-            let State::Up { conn, side } = lane.state else { continue };
+        for link in &mut self.links {
+            let State::Up { conn, side } = link.state else { continue };
             // The send buffer is full, so the messages stay queued.
             if wire.network.unsent(conn, side) > UNSENT_BYTES_MAX {
                 continue;
             }
-            let reply = lane.beat_reply.take().map(NodeMessage::BeatReply);
-            let beat = lane.beat.take().map(NodeMessage::Beat);
+            let reply = link.beat_reply.take().map(NodeMessage::BeatReply);
+            let beat = link.beat.take().map(NodeMessage::Beat);
             let beats = beat.is_some() || reply.is_some();
-            if !lane.outbox.is_empty() || !lane.bulk.is_empty() || beats {
+            if !link.outbox.is_empty() || !link.bulk.is_empty() || beats {
                 let mut bytes = Vec::new();
                 reply.iter().chain(&beat).for_each(|m| net::seal_node_message(m, &mut bytes));
-                lane.outbox.seal_into(&mut bytes);
-                bytes.append(&mut lane.bulk);
+                link.outbox.seal_into(&mut bytes);
+                bytes.append(&mut link.bulk);
                 wire.send(conn, side, &bytes);
-                if std::mem::take(&mut lane.asking) {
-                    lane.unheard_since.get_or_insert(now);
+                if std::mem::take(&mut link.is_asking) {
+                    link.unheard_since.get_or_insert(now);
                 }
             }
         }
@@ -308,36 +310,36 @@ impl Lanes {
     /// peers whose established connections were closed.
     pub(crate) fn advance_to(&mut self, now: Nanos, wire: &mut Wire<'_>) -> Vec<PeerShard> {
         let (own, mut down) = (self.own.node, Vec::new());
-        let (never_again, shard, mut is_first_up) = (self.never_again, self.own.shard, false);
-        for lane in &mut self.lanes {
-            let is_first = lane.number == shard;
+        let (never_redials, shard, mut is_first_up) = (self.never_redials, self.own.shard, false);
+        for link in &mut self.links {
+            let is_first = link.number == shard;
             if is_first {
-                is_first_up = lane.is_up();
+                is_first_up = link.is_up();
             }
-            match &lane.state {
-                State::Down { again: Some(_) } if !is_first && !is_first_up => {
-                    lane.state = State::Down { again: None };
+            match &link.state {
+                State::Down { redial_at: Some(_) } if !is_first && !is_first_up => {
+                    link.state = State::Down { redial_at: None };
                 }
-                State::Down { again: Some(at) } if *at <= now && !never_again => {
-                    let [from, to] = [own, lane.peer.node()]
-                        .map(|node| wire.network.place_of(node, lane.number));
+                State::Down { redial_at: Some(at) } if *at <= now && !never_redials => {
+                    let [from, to] = [own, link.peer.node()]
+                        .map(|node| wire.network.place_of(node, link.number));
                     let conn = wire.network.dial(wire.now, [from, to], None, wire.queue);
-                    lane.state = State::Dialing { conn, until: now + DIAL_WAIT };
+                    link.state = State::Dialing { conn, until: now + DIAL_WAIT };
                 }
-                State::Dialing { conn, until } | State::Greeting { conn, until, .. }
+                State::Dialing { conn, until } | State::Handshaking { conn, until, .. }
                     if *until <= now =>
                 {
                     wire.close(*conn, 0);
-                    lane.down(own, now);
+                    link.down(own, now);
                 }
                 State::Up { conn, side }
-                    if lane
+                    if link
                         .unheard_since
-                        .is_some_and(|at| at + SILENCE_MAX + lane.grace <= now) =>
+                        .is_some_and(|at| at + SILENCE_MAX + link.grace <= now) =>
                 {
                     wire.close(*conn, *side);
-                    lane.down(own, now);
-                    down.push(lane.peer);
+                    link.down(own, now);
+                    down.push(link.peer);
                 }
                 _ => {}
             }
@@ -353,18 +355,19 @@ impl Lanes {
         now: Nanos,
         grace: Nanos,
     ) -> Vec<NodeId> {
-        let is_busy = |lane: &&mut Lane| lane.is_up() && node.is_none_or(|n| n == lane.peer.node());
-        let extend = |lane: &mut Lane| {
-            lane.grace = lane.unheard_since.map_or(0, |at| now.saturating_sub(at).min(grace));
-            lane.peer.node()
+        let is_busy =
+            |link: &&mut PeerLink| link.is_up() && node.is_none_or(|n| n == link.peer.node());
+        let extend = |link: &mut PeerLink| {
+            link.grace = link.unheard_since.map_or(0, |at| now.saturating_sub(at).min(grace));
+            link.peer.node()
         };
-        self.lanes.iter_mut().filter(is_busy).map(extend).collect()
+        self.links.iter_mut().filter(is_busy).map(extend).collect()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
-        let deadlines = self.lanes.iter().filter_map(|l| match &l.state {
-            State::Down { again } => again.filter(|_| !self.never_again),
-            State::Dialing { until, .. } | State::Greeting { until, .. } => Some(*until),
+        let deadlines = self.links.iter().filter_map(|l| match &l.state {
+            State::Down { redial_at } => redial_at.filter(|_| !self.never_redials),
+            State::Dialing { until, .. } | State::Handshaking { until, .. } => Some(*until),
             State::Up { .. } => l.unheard_since.map(|since| since + SILENCE_MAX + l.grace),
         });
         deadlines.min()
@@ -373,16 +376,16 @@ impl Lanes {
     /// Starts the handshake of a dialed connection.
     pub(crate) fn connected(&mut self, conn: u64, now: Nanos, wire: &mut Wire<'_>) {
         let dialing =
-            |l: &&mut Lane| matches!(l.state, State::Dialing { conn: c, .. } if c == conn);
-        let Some(lane) = self.lanes.iter_mut().find(dialing) else { return };
-        let known = self.peers.incarnation(lane.peer.node()).unwrap_or(0);
-        let own = Hello { shard: lane.number, ..self.own };
-        let (peer, mut hello) = (lane.peer.node(), Vec::new());
+            |l: &&mut PeerLink| matches!(l.state, State::Dialing { conn: c, .. } if c == conn);
+        let Some(link) = self.links.iter_mut().find(dialing) else { return };
+        let known = self.peers.incarnation(link.peer.node()).unwrap_or(0);
+        let own = Hello { shard: link.number, ..self.own };
+        let (peer, mut hello) = (link.peer.node(), Vec::new());
         let session = Session::dial(own, peer).not_before(known);
         let session = Box::new(Outbound::new(self.identity.as_ref(), session, peer, &mut hello));
         wire.send(conn, 0, &hello);
         let until = now + HANDSHAKE_TIMEOUT.as_nanos() as u64;
-        lane.state = State::Greeting { conn, session, input: BytesMut::new(), until };
+        link.state = State::Handshaking { conn, session, input: BytesMut::new(), until };
     }
 
     /// Processes received bytes. If the connection is established, returns its peer and whether
@@ -398,11 +401,11 @@ impl Lanes {
             return self.accept(place, bytes, now, wire).map(|peer| (peer, true));
         }
         let own = self.own.node;
-        let mut lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
-        (lane.unheard_since, lane.grace) = (None, 0);
+        let mut link = self.links.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
+        (link.unheard_since, link.grace) = (None, 0);
         let mut input = BytesMut::from(bytes);
         let mut came_up = false;
-        if let State::Greeting { session, input: before, .. } = &mut lane.state {
+        if let State::Handshaking { session, input: before, .. } = &mut link.state {
             // A hello may span several packets.
             before.extend_from_slice(&input);
             input = std::mem::take(before);
@@ -417,18 +420,18 @@ impl Lanes {
                     return None;
                 }
                 Ok(Some(hello)) => {
-                    lane = self.establish(&hello, (conn, 0), now, wire)?;
+                    link = self.establish(&hello, (conn, 0), now, wire)?;
                     came_up = true;
                 }
                 Err(_) => {
                     wire.close(conn, 0);
-                    lane.down(own, now);
+                    link.down(own, now);
                     return None;
                 }
             }
         }
-        lane.inbox.feed_from(&mut input);
-        Some((lane.peer, came_up))
+        link.inbox.feed_from(&mut input);
+        Some((link.peer, came_up))
     }
 
     /// Returns the next Raft message received from a peer.
@@ -436,8 +439,8 @@ impl Lanes {
         &mut self,
         from: PeerShard,
     ) -> Result<Option<(GroupId, Message)>, net::FrameError> {
-        match self.lanes.iter_mut().find(|l| l.peer == from) {
-            Some(lane) => lane.inbox.next(),
+        match self.links.iter_mut().find(|l| l.peer == from) {
+            Some(link) => link.inbox.next(),
             None => Ok(None),
         }
     }
@@ -446,9 +449,9 @@ impl Lanes {
     pub(crate) fn closed(&mut self, conn: u64, now: Nanos) -> Option<PeerShard> {
         self.inbound.retain(|inbound| inbound.conn != conn);
         let own = self.own.node;
-        let lane = self.lanes.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
-        let was_up = matches!(lane.state, State::Up { .. });
-        lane.down(own, now);
-        was_up.then_some(lane.peer)
+        let link = self.links.iter_mut().find(|l| l.conn().is_some_and(|(c, _)| c == conn))?;
+        let was_up = matches!(link.state, State::Up { .. });
+        link.down(own, now);
+        was_up.then_some(link.peer)
     }
 }

@@ -4,59 +4,59 @@ use linearizability::{Verdict, check};
 use raft_core::{ConfState, GroupId, RaftCore, Role};
 
 use crate::cluster::Cluster;
-use crate::model::{Operation, untouched};
-use crate::workload::Deed;
+use crate::model::{Operation, initial_state};
+use crate::workload::Command;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// The search limit for one object.
-const PLACES_MAX: usize = 100_000;
+const SEARCH_LIMIT: usize = 100_000;
 /// The maximum number of operations that are printed for a violation.
-const TOLD_MAX: usize = 24;
+const PRINTED_MAX: usize = 24;
 
 impl Cluster {
-    pub(crate) fn judge(&mut self) {
-        let mut broken = self.unrepaired();
+    pub(crate) fn run_final_checks(&mut self) {
+        let mut violations = self.unrepaired();
         // Clients keep retrying a group that has lost its quorum, and then use no other.
         let is_available = self.groups().into_iter().all(|group| self.must_recover(group));
         let due = self.healed.unwrap_or_default() + self.plan.recovery_ms * NANOS_PER_MS;
         let used = |group: &GroupId| group.number() <= self.plan.objects.len() as u64;
         for group in self.groups().into_iter().filter(used).filter(|_| is_available) {
             if self.served.get(&group).is_none_or(|at| *at < due) {
-                broken.push(format!("Recovery: group {group} served no request after healing"));
+                violations.push(format!("Recovery: group {group} served no request after healing"));
             }
         }
-        broken.extend(self.without_uuid());
-        broken.extend(self.disagreements());
-        broken.extend(self.unwanted());
-        broken.extend(self.check_node_tables().err());
-        broken.extend(match self.plan.reshard {
-            Some(_) => self.judge_reshard().err(),
+        violations.extend(self.without_uuid());
+        violations.extend(self.convergence_violations());
+        violations.extend(self.membership_violations());
+        violations.extend(self.check_node_tables().err());
+        violations.extend(match self.plan.reshard {
+            Some(_) => self.check_reshard().err(),
             None => self.undelivered_mail().err(),
         });
         for node in &self.nodes {
-            let open = node.host.as_ref().and_then(|h| h.asked.keys().next());
+            let open = node.host.as_ref().and_then(|h| h.pending.keys().next());
             if let Some(ticket) = open.filter(|_| is_available) {
-                broken.push(format!(
+                violations.push(format!(
                     "One Answer: request {ticket} at node {} got no reply",
                     node.node + 1
                 ));
             }
         }
         for (key, history) in &self.history {
-            match check(history, untouched(history), PLACES_MAX) {
+            match check(history, initial_state(history), SEARCH_LIMIT) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => self.stats.undecided += 1,
-                Verdict::Violation => broken.push(told(key, history)),
+                Verdict::Violation => violations.push(explain_violation(key, history)),
             }
         }
-        broken.into_iter().for_each(|what| self.fail(what));
+        violations.into_iter().for_each(|what| self.fail(what));
         self.end();
     }
 
     /// Checks that all nodes run, and that each group has one leader and equal replicas. Returns
     /// the violations.
-    pub(crate) fn disagreements(&mut self) -> Vec<String> {
-        let mut broken = Vec::new();
+    pub(crate) fn convergence_violations(&mut self) -> Vec<String> {
+        let mut violations = Vec::new();
         for group in self.groups() {
             if !self.must_recover(group) {
                 continue;
@@ -65,7 +65,7 @@ impl Cluster {
             let (mut leaders, mut peers) = (0, Vec::new());
             for node in self.nodes.iter_mut().filter(|node| self.plan.uses(node)) {
                 let Some(host) = &mut node.host else {
-                    broken.push(format!("Recovery: node {} is not running", node.node + 1));
+                    violations.push(format!("Recovery: node {} is not running", node.node + 1));
                     continue;
                 };
                 let Some(replica) = host.shard.raft().replica(group) else { continue };
@@ -79,29 +79,29 @@ impl Cluster {
                 states.push((applied, digest));
             }
             if leaders != 1 {
-                broken.push(format!("Recovery: group {group} has {leaders} leaders"));
+                violations.push(format!("Recovery: group {group} has {leaders} leaders"));
             }
             if states.windows(2).any(|pair| pair[0] != pair[1]) {
-                broken.push(format!(
+                violations.push(format!(
                     "Equal States: replicas of group {group} did not converge: (applied index, \
                      digest) = {states:?}; leader's peer progress = {peers:?}"
                 ));
             }
         }
-        broken
+        violations
     }
 }
 
 impl Cluster {
     /// Checks that destroyed groups have no replicas, and that the others have the members that
     /// were last requested. Returns the violations.
-    pub(crate) fn unwanted(&self) -> Vec<String> {
-        let mut broken = Vec::new();
+    pub(crate) fn membership_violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
         for node in &self.nodes {
-            let there = node.host.iter().flat_map(|host| host.shard.raft().groups());
-            for group in there.filter(|group| !self.lives.has(*group)) {
+            let hosted = node.host.iter().flat_map(|host| host.shard.raft().groups());
+            for group in hosted.filter(|group| !self.lifecycle.has(*group)) {
                 let node = node.node + 1;
-                broken.push(format!(
+                violations.push(format!(
                     "The Dead Stay Dead: node {node} still hosts destroyed group {group}"
                 ));
             }
@@ -114,7 +114,7 @@ impl Cluster {
                 let wanted = ConfState::of_voters(goal.with.iter().copied());
                 let expected = Some(&wanted).filter(|_| goal.with.contains(&place.id()));
                 if conf != expected {
-                    broken.push(format!(
+                    violations.push(format!(
                         "Members As Wanted: group {group} should be on {:?}, but node {} has \
                          configuration {conf:?}",
                         goal.with,
@@ -123,12 +123,12 @@ impl Cluster {
                 }
             }
         }
-        broken
+        violations
     }
 }
 
 /// Returns the shortest prefix of a history that is not linearizable.
-fn until_broken(history: &[Operation]) -> Vec<Operation> {
+fn shortest_violation(history: &[Operation]) -> Vec<Operation> {
     let mut ends: Vec<Nanos> = history.iter().filter_map(|o| Some(o.answer.as_ref()?.0)).collect();
     ends.sort_unstable();
     let until = |end: Nanos| -> Vec<Operation> {
@@ -139,33 +139,35 @@ fn until_broken(history: &[Operation]) -> Vec<Operation> {
         });
         cut.filter(|operation| operation.answer.is_some() || !operation.action.is_read()).collect()
     };
-    let fine = |end: &Nanos| {
+    let is_valid = |end: &Nanos| {
         let part = until(*end);
-        check(&part, untouched(&part), PLACES_MAX) != Verdict::Violation
+        check(&part, initial_state(&part), SEARCH_LIMIT) != Verdict::Violation
     };
-    let first = ends.partition_point(fine);
+    let first = ends.partition_point(is_valid);
     let mut part = ends.get(first).map_or_else(|| history.to_vec(), |end| until(*end));
     part.sort_by_key(|operation| operation.started);
     part
 }
 
 /// Formats the message for a history that is not linearizable.
-fn told(object: &str, history: &[Operation]) -> String {
+fn explain_violation(object: &str, history: &[Operation]) -> String {
     let mut text = format!("Linearizability: no valid order for the history of {object}:");
-    let history = until_broken(history);
-    let dies = |o: &Operation| matches!(o.action.deed, Deed::SetFor(..) | Deed::Expire(_));
-    let mortal = history.iter().any(dies);
-    for operation in &history[history.len().saturating_sub(TOLD_MAX)..] {
+    let history = shortest_violation(history);
+    let sets_ttl =
+        |o: &Operation| matches!(o.action.command, Command::SetFor(..) | Command::Expire(_));
+    let has_ttl = history.iter().any(sets_ttl);
+    for operation in &history[history.len().saturating_sub(PRINTED_MAX)..] {
         let started = operation.started / 1000;
-        let (ended, said) = match &operation.answer {
-            Some((at, said)) => ((at / 1000).to_string(), format!("{said:?}")),
+        let (ended, reply) = match &operation.answer {
+            Some((at, reply)) => ((at / 1000).to_string(), format!("{reply:?}")),
             None => ("?".to_owned(), "unknown".to_owned()),
         };
-        let (client, key, deed) = (operation.client, operation.action.key, &operation.action.deed);
-        let deed_text = format!("key {key} {deed:?}").replace("....", "");
-        text += &format!("\n  {started:>10}..{ended:>10} us client {client}: {deed_text} -> ");
-        text += &said.replace("....", "");
-        if mortal {
+        let (client, key, command) =
+            (operation.client, operation.action.key, &operation.action.command);
+        let request = format!("key {key} {command:?}").replace("....", "");
+        text += &format!("\n  {started:>10}..{ended:>10} us client {client}: {request} -> ");
+        text += &reply.replace("....", "");
+        if has_ttl {
             text += &format!(" at {}..{} ms", operation.floor_ms, operation.ceiling_ms);
         }
     }

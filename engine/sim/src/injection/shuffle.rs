@@ -7,21 +7,21 @@ use crate::Nanos;
 use crate::rng::Rng;
 
 /// A Raft message with its sender and group.
-pub(crate) type Letter = (NodeId, GroupId, Message);
+pub(crate) type Envelope = (NodeId, GroupId, Message);
 
 /// Holds back received messages before they reach the replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Shuffle {
     /// The end of the fault.
     pub(crate) until: Nanos,
-    late: Vec<Letter>,
+    late: Vec<Envelope>,
 }
 
 impl Shuffle {
     /// Takes a received message, and returns the messages to deliver now.
-    pub(crate) fn pass(&mut self, now: Nanos, letter: Letter, rng: &mut Rng) -> Vec<Letter> {
+    pub(crate) fn pass(&mut self, now: Nanos, envelope: Envelope, rng: &mut Rng) -> Vec<Envelope> {
         if now >= self.until {
-            let mut all = vec![letter];
+            let mut all = vec![envelope];
             all.append(&mut self.late);
             return all;
         }
@@ -29,14 +29,14 @@ impl Shuffle {
         match rng.below(8) {
             0 => {}
             1 => {
-                self.late.push(letter.clone());
-                passed.push(letter);
+                self.late.push(envelope.clone());
+                passed.push(envelope);
             }
-            2..=4 => self.late.push(letter),
-            _ => passed.push(letter),
+            2..=4 => self.late.push(envelope),
+            _ => passed.push(envelope),
         }
         if !self.late.is_empty() && rng.one_in(2) {
-            passed.push(self.late.swap_remove(rng.place(self.late.len())));
+            passed.push(self.late.swap_remove(rng.index(self.late.len())));
         }
         passed
     }

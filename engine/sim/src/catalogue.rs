@@ -13,7 +13,7 @@ const TOMBSTONE: u8 = 4;
 
 impl Node {
     /// Reads the catalogue. At the first start, fills it with the configured groups.
-    pub(crate) fn remember(
+    pub(crate) fn load_catalogue(
         &self,
         log: &NodeLog,
         config: &EngineConfig,
@@ -27,7 +27,7 @@ impl Node {
             }
             _ => entries,
         };
-        let unreadable = || self.cannot_start(&"a record means nothing");
+        let unreadable = || self.cannot_start(&"a catalogue record is malformed");
         let mut catalogue = Catalogue::read(&entries).ok_or_else(unreadable)?;
         let ours = |group: GroupId| engine::shard_of(group, config.shards) == self.shard;
         let here = config.groups.iter().filter(|spec| ours(spec.id));
@@ -42,13 +42,13 @@ impl Node {
 
     /// Deletes the logs and snapshots of removed replicas that a crash has left behind. Fails if
     /// another group has a log but no catalogue record.
-    pub(crate) fn bury_leftovers(
+    pub(crate) fn delete_leftovers(
         &self,
         log: &NodeLog,
         catalogue: &Catalogue,
     ) -> Result<(), String> {
         let dead = |group: &GroupId| catalogue.is_dead(*group);
-        self.shelf.borrow_mut().retain(|group| !dead(group));
+        self.store.borrow_mut().retain(|group| !dead(group));
         for group in log.groups().into_iter().filter(|group| *group != CATALOGUE) {
             if dead(&group) {
                 let deleted = log.log.borrow_mut().delete(group);
@@ -65,7 +65,7 @@ impl Node {
 }
 
 /// Returns the initial voters of a replica, starting with the configured preferred leader.
-pub(crate) fn begun_with(origin: &Origin, config: &EngineConfig) -> Vec<NodeId> {
+pub(crate) fn initial_voters(origin: &Origin, config: &EngineConfig) -> Vec<NodeId> {
     let mut members = origin.conf.voters.clone();
     let named = config.groups.iter().find(|spec| spec.id == origin.group);
     if let Some(first) = named.and_then(|spec| spec.replicas.first()) {
