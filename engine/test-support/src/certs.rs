@@ -1,6 +1,8 @@
 //! A certificate authority for tests.
 
+use std::fs;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
@@ -43,18 +45,25 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, "a node");
         [params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem()]
     }
+
+    /// Writes a certificate for `name`, its key and the CA's certificate, and returns their paths
+    /// in this order. Replaces earlier files for that name.
+    pub fn write_files(&self, name: &str, directory: &Path) -> [PathBuf; 3] {
+        let [cert, key] = self.sign(&[name]);
+        fs::create_dir_all(directory).unwrap();
+        [("cert", &cert), ("key", &key), ("ca", &self.pem)].map(|(kind, pem)| {
+            let path = directory.join(format!("{kind}-{name}.pem"));
+            fs::write(&path, pem).unwrap();
+            path
+        })
+    }
 }
 
 /// Writes the TLS files of three nodes into `directory`, and returns each node's setting `tls`.
-pub fn peer_settings(directory: &std::path::Path) -> [String; 3] {
+pub fn peer_settings(directory: &Path) -> [String; 3] {
     let authority = Authority::new();
     [1, 2, 3].map(|node| {
-        let [cert, key] = authority.sign(&[&format!("node-{node}.test")]);
-        let files = [("ca", authority.pem()), ("cert", &cert), ("key", &key)].map(|(name, pem)| {
-            let path = directory.join(format!("{name}-{node}.pem"));
-            std::fs::write(&path, pem).unwrap();
-            format!("{name} = {path:?}")
-        });
-        format!("tls = {{ domain = 'test', {} }}\n", files.join(", "))
+        let [cert, key, ca] = authority.write_files(&format!("node-{node}.test"), directory);
+        format!("tls = {{ domain = 'test', ca = {ca:?}, cert = {cert:?}, key = {key:?} }}\n")
     })
 }

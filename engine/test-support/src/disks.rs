@@ -1,4 +1,4 @@
-//! Small loop-mounted file systems that a test can fill.
+//! File systems that a test mounts: small loop devices that it can fill, and ramfs.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
@@ -49,7 +49,7 @@ pub enum Format {
     LargeSectors,
 }
 
-/// A file system image, unmounted on drop.
+/// A mounted file system, unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
     point: PathBuf,
@@ -66,6 +66,15 @@ impl Disk {
     pub fn formatted(format: Format, directory: &Path, bytes: u64) -> Option<Self> {
         let skip = |error| crate::skip(format!("cannot mount a disk ({format:?}): {error}"));
         Self::mount_as(format, directory, "disk", bytes).map_err(skip).ok()
+    }
+
+    /// Mounts a ramfs, which has no direct I/O and cannot be filled, or [skips](crate::skip).
+    pub fn ramfs(point: &Path) -> Option<Self> {
+        let skip = |error| crate::skip(format!("cannot mount a ramfs: {error}"));
+        try_run(Command::new("mount").args(["-t", "ramfs", "none"]).arg(point))
+            .map_err(skip)
+            .ok()?;
+        Some(Self { point: point.to_owned(), bytes: 0 })
     }
 
     fn mount_as(format: Format, directory: &Path, name: &str, bytes: u64) -> Result<Self, String> {
