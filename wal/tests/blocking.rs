@@ -24,6 +24,7 @@ mod common;
 use std::time::Instant;
 
 use raft_core::GroupId;
+use test_support::restrictions::deny_on_this_thread;
 use wal::inspect::{Files, Verdict, verify};
 use wal::{WalConfig, blocking, uring};
 
@@ -46,7 +47,7 @@ fn this_binary_uses_the_blocking_backend() {
 
 #[test]
 fn a_wal_written_by_one_backend_opens_with_the_other() {
-    for cut_short in [false, true] {
+    for is_unclean in [false, true] {
         let dir = temp_dir();
         let mut next = 1;
         for open in
@@ -56,7 +57,7 @@ fn a_wal_written_by_one_backend_opens_with_the_other() {
             check(&log.wal().reader(), 1, &vec![1; next as usize - 1], 900);
             fill(&mut log, 1, 1, next..next + 90, 900);
             next += 90;
-            if cut_short {
+            if is_unclean {
                 drop(log);
             } else {
                 log.close().unwrap();
@@ -67,32 +68,12 @@ fn a_wal_written_by_one_backend_opens_with_the_other() {
     }
 }
 
-/// Makes `io_uring_setup` fail with `ENOSYS` on this thread and those that it spawns.
-fn refuse_rings() {
-    const LOAD: u16 = 0x20;
-    const JUMP_IF_EQUAL: u16 = 0x15;
-    const RETURN: u16 = 0x06;
-    let step = |code, jf, k| libc::sock_filter { code, jt: 0, jf, k };
-    let mut steps = [
-        step(LOAD, 0, 0),
-        step(JUMP_IF_EQUAL, 1, libc::SYS_io_uring_setup as u32),
-        step(RETURN, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32),
-        step(RETURN, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    let filter = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
-    // SAFETY: the filter outlives the calls, which affect only this thread.
-    unsafe {
-        assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
-        assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &filter), 0);
-    }
-}
-
 #[test]
 fn a_kernel_without_io_uring_is_supported() {
     let dir = temp_dir();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            refuse_rings();
+            deny_on_this_thread(libc::SYS_io_uring_setup, libc::ENOSYS).unwrap();
             let refused = io_uring::IoUring::new(2).map(drop).unwrap_err();
             assert_eq!(refused.raw_os_error(), Some(libc::ENOSYS));
             write_and_read(dir.path());
@@ -110,7 +91,7 @@ fn an_idle_wal_writes_a_beacon_at_its_deadline() {
     let due = log.wal().next_deadline().unwrap();
     // On a busy machine, the deadline may already have passed.
     let early = log.turn().unwrap();
-    assert!(early == 0 || Instant::now() >= due, "not yet");
+    assert!(early == 0 || Instant::now() >= due, "the BEACON was written early");
     std::thread::sleep(due.saturating_duration_since(Instant::now()));
     assert_eq!(early + log.turn().unwrap(), 1);
     assert_eq!((log.turn(), log.wal().next_deadline()), (Ok(0), None));

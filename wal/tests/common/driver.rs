@@ -1,8 +1,10 @@
 //! A WAL on either backend: blocking I/O in the test binary `blocking`, which repeats the WAL
 //! tests, and io_uring in all others.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use raft_core::{Entry, GroupId, HardState, Index};
+use test_support::wait::TIMEOUT;
 use wal::uring::{self, DriverError};
 use wal::{Mark, Recovered, Wal, WalConfig, blocking};
 
@@ -56,6 +58,26 @@ impl Driver {
             Self::Ring(log) => log.run_until(mark),
             Self::Blocking(log) => Ok(log.run_until(mark)?),
         }
+    }
+
+    /// Runs turns until `done` returns true.
+    #[track_caller]
+    pub fn turn_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
+        let started = Instant::now();
+        while !done(self) {
+            assert!(started.elapsed() < TIMEOUT, "timed out: {:?}", self.wal().stats());
+            self.turn(Duration::from_millis(1)).unwrap();
+        }
+    }
+
+    pub fn append_durably(&mut self, group: GroupId, state: Option<HardState>, entries: &[Entry]) {
+        let mark = self.wal_mut().append(group, state, entries).unwrap();
+        self.run_until(mark).unwrap();
+    }
+
+    pub fn purge_durably(&mut self, group: GroupId, up_to: Index) {
+        let mark = self.wal_mut().purge(group, up_to).unwrap();
+        self.run_until(mark).unwrap();
     }
 
     pub fn run_until_idle(&mut self) -> Result<(), DriverError> {

@@ -3,10 +3,16 @@
 #![allow(dead_code, unreachable_pub, reason = "each test file takes what it needs")]
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
-use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
+use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, StorageError, Term};
+use test_support::settings::Rng;
+use test_support::wait::TIMEOUT;
 use wal::inspect::{Files, Verdict, verify};
-use wal::{LogReader, Recovered, SyncMethod, WalConfig, blocking};
+use wal::scrub::{ScrubConfig, ScrubEvent, Scrubber};
+use wal::uring::DriverError;
+use wal::{LogReader, OpenError, Recovered, SyncMethod, Wal, WalConfig, blocking};
 
 mod driver;
 
@@ -29,15 +35,30 @@ pub fn open(dir: &Path) -> (Driver, Recovered) {
     Driver::open(config(dir)).unwrap()
 }
 
+/// Returns the error of a WAL that must fail to open.
+#[track_caller]
+pub fn open_error(config: WalConfig) -> OpenError {
+    match Driver::open(config) {
+        Err(DriverError::Open(error)) => error,
+        Err(other) => panic!("{other}"),
+        Ok(_) => panic!("the WAL opened"),
+    }
+}
+
+/// Opens a WAL, appends `n` batches of one block each to group 7, and closes it.
+pub fn write_batches(dir: &Path, n: u64) {
+    let (mut log, _) = open(dir);
+    let next = log.wal().reader().last_index(GroupId(7)).0 + 1;
+    fill(&mut log, 7, 1, next..next + n, 2000);
+    log.close().unwrap();
+}
+
 /// Returns a payload unique to this group, term and index.
 pub fn payload(group: u64, term: u64, index: u64, len: usize) -> Vec<u8> {
-    let mut state = group << 40 ^ term << 20 ^ index ^ 0x9E37_79B9_7F4A_7C15;
+    let mut rng = Rng::new(group << 40 ^ term << 20 ^ index);
     let mut bytes = Vec::with_capacity(len + 8);
     while bytes.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
+        bytes.extend_from_slice(&rng.next_u64().to_le_bytes());
     }
     bytes.truncate(len);
     bytes
@@ -57,26 +78,33 @@ pub fn hard(term: u64, vote: u64, commit: u64) -> HardState {
 /// Appends the entries in `range` one at a time, waiting until each is durable.
 pub fn fill(log: &mut Driver, group: u64, term: u64, range: std::ops::Range<u64>, len: usize) {
     for index in range {
-        let entries = [entry(group, term, index, len)];
-        let mark = log.wal_mut().append(GroupId(group), None, &entries).unwrap();
-        log.run_until(mark).unwrap();
+        log.append_durably(GroupId(group), None, &[entry(group, term, index, len)]);
     }
 }
 
 /// Checks that a group's durable log is exactly these terms from index 1 on, each payload of
 /// `len` bytes.
 pub fn check(reader: &LogReader, group: u64, terms: &[u64], len: usize) {
-    let id = GroupId(group);
-    assert_eq!(reader.last_index(id), Index(terms.len() as u64), "group {group}");
+    check_from(reader, group, 1, terms, len);
+}
+
+/// Like [`check`], for a log that starts at `first`.
+pub fn check_from(reader: &LogReader, group: u64, first: u64, terms: &[u64], len: usize) {
+    let (id, end) = (GroupId(group), first + terms.len() as u64);
+    let bounds = (reader.first_index(id), reader.last_index(id));
+    assert_eq!(bounds, (Index(first), Index(end - 1)), "group {group}");
     let mut out = Vec::new();
     if !terms.is_empty() {
-        let to = Index(terms.len() as u64 + 1);
-        reader.entries(id, Index(1), to, usize::MAX, &mut out).unwrap();
+        reader.entries(id, Index(first), Index(end), usize::MAX, &mut out).unwrap();
     }
     assert_eq!(out.len(), terms.len());
-    for (i, found) in out.iter().enumerate() {
-        assert_eq!(*found, entry(group, terms[i], i as u64 + 1, len));
-        assert_eq!(reader.term_at(id, found.id.index), Ok(Term(terms[i])));
+    for ((index, &term), found) in (first..).zip(terms).zip(&out) {
+        assert_eq!(*found, entry(group, term, index, len));
+        assert_eq!(reader.term_at(id, Index(index)), Ok(Term(term)));
+    }
+    if first > 1 {
+        let below = reader.entries(id, Index(first - 1), Index(end), 1, &mut out);
+        assert_eq!(below, Err(StorageError::Compacted));
     }
 }
 
@@ -120,8 +148,7 @@ pub fn write_and_read(dir: &Path) {
     let mut log = Driver::Blocking(blocking::Driver::open(config(dir)).unwrap().0);
     fill(&mut log, 1, 1, 1..301, 2000);
     let state = Some(hard(1, 2, 300));
-    let mark = log.wal_mut().append(GroupId(2), state, &[entry(2, 1, 1, 0)]).unwrap();
-    log.run_until(mark).unwrap();
+    log.append_durably(GroupId(2), state, &[entry(2, 1, 1, 0)]);
     drop(log);
     for _ in 0..2 {
         let (log, found) = blocking::Driver::open(config(dir)).unwrap();
@@ -132,4 +159,31 @@ pub fn write_and_read(dir: &Path) {
     }
     let report = verify(&mut Files::open(dir).unwrap()).unwrap();
     assert!(matches!(report.verdict, Verdict::Sound), "{report:?}");
+}
+
+pub fn start_scrub(
+    wal: &Wal,
+    dir: &Path,
+    bytes_per_second: u64,
+) -> (Scrubber, Receiver<ScrubEvent>) {
+    let (sender, events) = channel();
+    let config = ScrubConfig::new(bytes_per_second, Duration::from_millis(1));
+    let report = move |event| drop(sender.send(event));
+    (Scrubber::start(wal, dir.to_owned(), config, report).unwrap(), events)
+}
+
+/// Runs one pass of the scrubber, and returns the bytes read and the corrupt files.
+pub fn scrub(wal: &Wal, dir: &Path, bytes_per_second: u64) -> (u64, Vec<PathBuf>) {
+    let (_scrubber, events) = start_scrub(wal, dir, bytes_per_second);
+    let (mut read, mut corrupt) = (0, Vec::new());
+    loop {
+        match events.recv_timeout(TIMEOUT).unwrap() {
+            ScrubEvent::Checked { bytes } => read += bytes,
+            ScrubEvent::CorruptSegment { segment, .. } => {
+                corrupt.push(dir.join(segment.to_string()))
+            }
+            ScrubEvent::CorruptSnapshot { path, .. } => corrupt.push(path),
+            _ => return (read, corrupt),
+        }
+    }
 }

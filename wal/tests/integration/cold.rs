@@ -19,7 +19,7 @@ fn try_read(log: &Driver, group: u64, from: u64) -> Result<Vec<Entry>, StorageEr
 }
 
 /// Runs until a fetch completes, and returns its group.
-fn fetched(log: &mut Driver) -> GroupId {
+fn wait_for_fetch(log: &mut Driver) -> GroupId {
     loop {
         if let Some(group) = log.wal_mut().take_fetched() {
             return group;
@@ -37,8 +37,7 @@ fn reopened(dir: &std::path::Path, groups: u64, entries: u64, len: usize) -> Dri
             log.wal_mut().append(GroupId(group), None, &entries).unwrap();
         }
         if index % 16 == 0 || index == entries {
-            let mark = log.wal_mut().append(GroupId(99), None, &[]).unwrap();
-            log.run_until(mark).unwrap();
+            log.append_durably(GroupId(99), None, &[]);
         }
     }
     log.close().unwrap();
@@ -54,7 +53,7 @@ fn cold_entries_are_pending_until_they_were_fetched() {
         let found = match try_read(&log, 2, next) {
             Err(StorageError::Pending) => {
                 log.wal_mut().fetch(GroupId(2), Index(next), Index(700), u64::MAX);
-                assert_eq!(fetched(&mut log), GroupId(2));
+                assert_eq!(wait_for_fetch(&mut log), GroupId(2));
                 rounds += 1;
                 try_read(&log, 2, next).unwrap()
             }
@@ -66,15 +65,15 @@ fn cold_entries_are_pending_until_they_were_fetched() {
             next += 1;
         }
     }
-    assert!((2..50).contains(&rounds), "in pieces, but not one at a time: {rounds}");
+    assert!((2..50).contains(&rounds), "{rounds} fetches for 700 entries");
     // A new entry is cached immediately.
     fill(&mut log, 2, 1, 701..702, 1500);
     assert_eq!(try_read(&log, 2, 701).unwrap(), [entry(2, 1, 701, 1500)]);
     // A fetch with nothing to read still completes.
     log.wal_mut().fetch(GroupId(2), Index(701), Index(900), u64::MAX);
-    assert_eq!(fetched(&mut log), GroupId(2));
+    assert_eq!(wait_for_fetch(&mut log), GroupId(2));
     log.wal_mut().fetch(GroupId(77), Index(1), Index(2), u64::MAX);
-    assert_eq!(fetched(&mut log), GroupId(77));
+    assert_eq!(wait_for_fetch(&mut log), GroupId(77));
 }
 
 #[test]
@@ -83,7 +82,7 @@ fn a_fetch_respects_its_limit_but_reads_at_least_one_entry() {
     let mut log = reopened(dir.path(), 1, 100, 4000);
     for (bytes_max, read) in [(1, 1..=2), (100_000, 20..=30)] {
         log.wal_mut().fetch(GroupId(1), Index(1), Index(100), bytes_max);
-        assert_eq!(fetched(&mut log), GroupId(1));
+        assert_eq!(wait_for_fetch(&mut log), GroupId(1));
         let found = try_read(&log, 1, 1).unwrap();
         assert!(read.contains(&found.len()), "{} entries for {bytes_max} bytes", found.len());
     }
@@ -100,8 +99,8 @@ fn fetches_that_exceed_the_cache_are_served_in_turn() {
     }
     let mut left: BTreeSet<GroupId> = (1..=60).map(GroupId).collect();
     while !left.is_empty() {
-        let group = fetched(&mut log);
-        assert!(left.remove(&group), "group {group} was told twice");
+        let group = wait_for_fetch(&mut log);
+        assert!(left.remove(&group), "group {group} was reported twice");
         // All fetched entries stay cached until the next turn.
         let found = try_read(&log, group.0, 1).unwrap();
         assert_eq!(found.len(), 80);
@@ -121,13 +120,13 @@ fn a_file_that_was_cut_short_is_a_damaged_entry_and_no_signal() {
             Ok(found) => next += found.len() as u64,
             Err(StorageError::Pending) => {
                 log.wal_mut().fetch(GroupId(1), Index(next), Index(40), u64::MAX);
-                fetched(&mut log);
+                wait_for_fetch(&mut log);
             }
             Err(error) => break error,
         }
     };
     assert_eq!(error, StorageError::Corrupt);
-    assert!((2..=6).contains(&next), "what is left of the file is read before: {next}");
+    assert!((2..=6).contains(&next), "the first unreadable entry is {next}");
 }
 
 #[test]
@@ -136,7 +135,7 @@ fn corruption_in_fetched_entries_is_detected() {
     let mut log = reopened(dir.path(), 1, 5, 3900);
     common::flip(&used(dir.path())[0], 3 * common::BLOCK + 100);
     log.wal_mut().fetch(GroupId(1), Index(1), Index(5), u64::MAX);
-    fetched(&mut log);
+    wait_for_fetch(&mut log);
     let reader = log.wal().reader();
     let one = |index: u64| {
         let (from, to) = (Index(index), Index(index + 1));
@@ -173,15 +172,14 @@ fn freeing_a_segment_during_a_fetch_returns_no_wrong_data() {
         let next = log.wal().reader().last_index(GroupId(1)).next().0;
         for first in (next..next + 120).step_by(10) {
             let entries = Vec::from_iter((first..first + 10).map(|index| entry(1, 1, index, 4000)));
-            let mark = log.wal_mut().append(GroupId(1), None, &entries).unwrap();
-            log.run_until(mark).unwrap();
+            log.append_durably(GroupId(1), None, &entries);
         }
         // Purge the entries before their fetch completes.
         log.wal_mut().fetch(GroupId(1), Index(next), Index(next + 119), u64::MAX);
         let mark = log.wal_mut().purge(GroupId(1), Index(next + 100 - round)).unwrap();
         log.turn(Duration::ZERO).unwrap();
         log.run_until(mark).unwrap();
-        fetched(&mut log);
+        wait_for_fetch(&mut log);
         let first = log.wal().reader().first_index(GroupId(1)).0;
         match try_read(&log, 1, first) {
             Ok(found) => assert_eq!(found[0], entry(1, 1, first, 4000)),

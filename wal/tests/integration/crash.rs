@@ -2,14 +2,15 @@
 
 #![allow(unreachable_pub, reason = "modules of a test")]
 
-mod disk;
+pub(crate) mod disk;
 mod model;
 mod world;
 
+use test_support::settings::Rng;
 use wal::OpenError;
 use wal::record::BatchHeader;
 
-use disk::{Disk, Rng};
+use disk::Disk;
 use world::{Issued, SEGMENT_BYTES, Tally, World};
 
 fn seeds() -> std::ops::Range<u64> {
@@ -50,7 +51,7 @@ fn a_crash_leaves_the_longest_valid_prefix() {
 }
 
 /// Corrupts a bit or a sector of `bytes`, repeating until they differ.
-fn damage(rng: &mut Rng, bytes: &mut [u8]) {
+fn corrupt(rng: &mut Rng, bytes: &mut [u8]) {
     let before = bytes.to_vec();
     while bytes == before {
         let at = rng.below(bytes.len() as u64) as usize;
@@ -58,7 +59,7 @@ fn damage(rng: &mut Rng, bytes: &mut [u8]) {
         match rng.below(4) {
             0 | 1 => bytes[at] ^= 1 << rng.below(8),
             2 => bytes[sector..sector + 512].fill(0),
-            _ => bytes[sector..sector + 512].fill_with(|| rng.next() as u8),
+            _ => bytes[sector..sector + 512].fill_with(|| rng.next_u64() as u8),
         }
     }
 }
@@ -88,11 +89,11 @@ fn last_before(issued: &[Issued], at: usize) -> u64 {
     }
 }
 
-fn damaged(world: &mut World, at: usize) -> Disk {
+fn with_corrupt_write(world: &mut World, at: usize) -> Disk {
     let op = world.issued[at].op;
     let mut disk = world.disk.clone();
     let file = disk.files.get_mut(&op.segment).unwrap();
-    damage(&mut world.rng, &mut file[op.offset as usize..][..op.len as usize]);
+    corrupt(&mut world.rng, &mut file[op.offset as usize..][..op.len as usize]);
     disk
 }
 
@@ -106,11 +107,11 @@ fn damage_of_proven_data_is_never_missed() {
         }
         for _ in 0..world.issued.len().min(6) {
             let at = world.rng.below(world.issued.len() as u64) as usize;
-            let found = damaged(&mut world, at).recover();
+            let found = with_corrupt_write(&mut world, at).recover();
             tried += 1;
             if is_proven(&world.issued, at) {
                 proven += 1;
-                assert!(found.is_err(), "seed {seed}: damage of write {at} was missed");
+                assert!(found.is_err(), "seed {seed}: corruption of write {at} was missed");
             } else if let Ok(survey) = found {
                 assert_eq!(survey.tail.batch_seq, last_before(&world.issued, at));
             }
@@ -164,14 +165,14 @@ fn deleting_the_newest_segments_never_loses_a_batch_silently() {
 
 #[test]
 fn garbage_is_never_believed() {
-    let (mut rng, mut recovered) = (Rng(7), 0);
+    let (mut rng, mut recovered) = (Rng::new(7), 0);
     for round in 0..200 {
-        let mut world = simulate(rng.next());
+        let mut world = simulate(rng.next_u64());
         // Heavy corruption is nearly always refused.
         let places_max = if round % 2 == 0 { 40 } else { 2 };
         for file in world.disk.files.values_mut() {
             for _ in 0..rng.below(places_max) {
-                damage(&mut rng, file);
+                corrupt(&mut rng, file);
             }
         }
         if let Ok(survey) = world.disk.recover() {

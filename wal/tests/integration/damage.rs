@@ -4,32 +4,17 @@ use std::path::Path;
 
 use raft_core::{Entry, GroupId, Index, StorageError};
 use wal::batch::{Builder, Expected};
-use wal::uring::DriverError;
 use wal::{OpenError, WalConfig};
 
 use crate::common::{
-    BLOCK, Driver, STORE, check, config, entry, fill, flip, open, patch, segments, temp_dir, used,
+    BLOCK, STORE, check, config, entry, fill, flip, open, open_error, patch, segments, temp_dir,
+    used, write_batches,
 };
-
-fn open_error(config: WalConfig) -> OpenError {
-    match Driver::open(config) {
-        Err(DriverError::Open(error)) => error,
-        Err(other) => panic!("{other}"),
-        Ok(_) => panic!("the log opened"),
-    }
-}
-
-/// Writes and closes a WAL of one group, with `n` batches of one block each.
-fn written(dir: &Path, n: u64) {
-    let (mut log, _) = open(dir);
-    fill(&mut log, 7, 1, 1..n + 1, 2000);
-    log.close().unwrap();
-}
 
 #[test]
 fn a_flipped_bit_in_the_newest_segment_is_found_and_named() {
     let dir = temp_dir();
-    written(dir.path(), 10);
+    write_batches(dir.path(), 10);
     let file = &used(dir.path())[0];
     flip(file, 5 * BLOCK + 64 + 40 + 1000);
     let error = open_error(config(dir.path()));
@@ -81,8 +66,7 @@ fn a_damaged_payload_of_zeros_is_no_torn_tail() {
     let (mut log, _) = open(dir.path());
     for index in 1..=3 {
         let zeros = Entry { data: vec![0; 3000].into(), ..entry(7, 1, index, 1) };
-        let mark = log.wal_mut().append(GroupId(7), None, &[zeros]).unwrap();
-        log.run_until(mark).unwrap();
+        log.append_durably(GroupId(7), None, &[zeros]);
     }
     log.close().unwrap();
     flip(&used(dir.path())[0], 2 * BLOCK + 1500);
@@ -94,7 +78,7 @@ fn a_damaged_payload_of_zeros_is_no_torn_tail() {
 #[test]
 fn damage_of_an_older_segment_is_found() {
     let dir = temp_dir();
-    written(dir.path(), 150);
+    write_batches(dir.path(), 150);
     let files = used(dir.path());
     assert!(files.len() >= 3);
     flip(&files[0], 60 * BLOCK + 100);
@@ -118,7 +102,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on() {
     patch(&file, 5 * BLOCK + 512, |bytes| bytes.fill(0), 3584);
     for first in [5, 8, 11] {
         let (mut log, found) = open(dir.path());
-        assert_eq!(found.torn_tail.is_some(), first == 5, "the cut is durable");
+        assert_eq!(found.torn_tail.is_some(), first == 5, "the truncation is durable");
         assert_eq!(found.groups[&GroupId(7)].last.index, Index(first - 1));
         fill(&mut log, 7, 1, first..first + 3, 2000);
     }
@@ -148,7 +132,7 @@ fn garbage_lengths_are_bounded() {
 #[test]
 fn files_that_were_never_in_use_are_no_part_of_the_log() {
     let dir = temp_dir();
-    written(dir.path(), 5);
+    write_batches(dir.path(), 5);
     for (name, bytes) in [(0x50, vec![]), (0x51, vec![0; 70_000]), (0x52, vec![0xEE; 8192])] {
         std::fs::write(dir.path().join(format!("{name:016x}.seg")), bytes).unwrap();
     }
@@ -168,7 +152,7 @@ fn files_that_were_never_in_use_are_no_part_of_the_log() {
 #[test]
 fn a_shortened_file_is_refused() {
     let dir = temp_dir();
-    written(dir.path(), 5);
+    write_batches(dir.path(), 5);
     let file = std::fs::OpenOptions::new().write(true).open(&used(dir.path())[0]).unwrap();
     file.set_len(100 << 10).unwrap();
     let error = open_error(config(dir.path()));
@@ -178,7 +162,7 @@ fn a_shortened_file_is_refused() {
 #[test]
 fn another_store_or_core_is_refused() {
     let dir = temp_dir();
-    written(dir.path(), 1);
+    write_batches(dir.path(), 1);
     let other = WalConfig { store: STORE + 1, ..config(dir.path()) };
     assert!(
         matches!(open_error(other), OpenError::WrongStore { expected, .. } if expected == STORE + 1)
@@ -201,7 +185,7 @@ fn rewrite_header(file: &Path, at: usize, bytes: &[u8]) {
 #[test]
 fn a_newer_format_is_refused_and_a_compatible_one_opens() {
     let dir = temp_dir();
-    written(dir.path(), 3);
+    write_batches(dir.path(), 3);
     let file = &used(dir.path())[0];
     rewrite_header(file, 24, &[0xFF; 8]);
     rewrite_header(file, 10, &[9, 0]);
@@ -216,7 +200,7 @@ fn a_newer_format_is_refused_and_a_compatible_one_opens() {
 #[test]
 fn out_of_range_numbers_are_rejected_without_a_panic() {
     let dir = temp_dir();
-    written(dir.path(), 3);
+    write_batches(dir.path(), 3);
     for name in [0, u64::MAX, 1 << 62] {
         std::fs::write(dir.path().join(format!("{name:016x}.seg")), [0; 8192]).unwrap();
     }
@@ -298,7 +282,7 @@ fn settings_out_of_range_are_refused() {
 #[test]
 fn a_corrupt_entry_is_never_returned() {
     let dir = temp_dir();
-    written(dir.path(), 5);
+    write_batches(dir.path(), 5);
     let (log, _) = open(dir.path());
     let reader = log.wal().reader();
     flip(&used(dir.path())[0], 3 * BLOCK + 64 + 40 + 7);

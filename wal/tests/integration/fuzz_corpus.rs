@@ -12,9 +12,9 @@ fn the_corpus_breaks_no_law() {
     let mut tally = play::Tally::default();
     for file in std::fs::read_dir(corpus).unwrap() {
         let path = file.unwrap().path();
-        let guard = Guard(path.display().to_string());
+        // If a run panics, the last path in the output is its input.
+        println!("{}", path.display());
         tally += play::run(&std::fs::read(&path).unwrap());
-        std::mem::forget(guard);
     }
     eprintln!("{tally:#?}");
     tally.assert_seen(&[
@@ -37,13 +37,4 @@ fn the_corpus_breaks_no_law() {
         "refused: version",
         "torn tail",
     ]);
-}
-
-/// Prints the name of the input file if a run panics.
-struct Guard(String);
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        eprintln!("failed with {}", self.0);
-    }
 }

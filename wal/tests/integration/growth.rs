@@ -4,28 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use raft_core::{Entry, EntryKind, GroupId, Index, LogId, Term};
+use wal::SyncMethod;
 use wal::log::Log;
 use wal::op::{Completion, SegmentId, WriteOp};
-use wal::recover::{Medium, recover};
+use wal::recover::recover;
 use wal::writer::Setup;
-use wal::{OpenError, SyncMethod};
+
+use crate::crash::disk::Disk;
 
 const SEGMENT_BYTES: u64 = 8 << 20;
 const BUSY: GroupId = GroupId(1);
 /// The number of slow groups, which never purge.
 const SLOW: u64 = 500;
-
-struct EmptyDir;
-
-impl Medium for EmptyDir {
-    fn segments(&mut self) -> Result<Vec<(SegmentId, u64)>, OpenError> {
-        Ok(Vec::new())
-    }
-
-    fn read(&mut self, _: SegmentId, _: u64, _: &mut [u8]) -> Result<(), OpenError> {
-        Ok(())
-    }
-}
 
 /// A WAL whose device completes one write per turn.
 struct Busy {
@@ -53,7 +43,7 @@ impl Busy {
             sync: SyncMethod::Dsync,
             tail_cache_bytes_max: 4 << 20,
         };
-        let log = Log::new(setup, recover(&mut EmptyDir, 1, 0).unwrap());
+        let log = Log::new(setup, recover(&mut Disk::default(), 1, 0).unwrap());
         let (in_flight, next, data) = (VecDeque::new(), BTreeMap::new(), vec![0; 1 << 20].into());
         Self { log, full: false, segments: 0, in_flight, next, slow: 0, data }
     }
@@ -67,11 +57,11 @@ impl Busy {
     fn append(&mut self, group: GroupId, len: usize) -> bool {
         let index = self.next.get(&group).map_or(1, |last| last + 1);
         let entry = self.entry(index, len);
-        let taken = self.log.append(group, None, &[entry]).is_ok();
-        if taken {
+        let accepted = self.log.append(group, None, &[entry]).is_ok();
+        if accepted {
             self.next.insert(group, index);
         }
-        taken
+        accepted
     }
 
     /// If fewer than `waiting` bytes are pending, appends one entry to the busy group, which keeps
@@ -108,10 +98,10 @@ impl Busy {
         if self.log.is_relocating() {
             self.log.relocations(&mut found);
         }
-        for what in found {
-            let len = what.place.data_len().unwrap() as usize;
-            let entry = self.entry(what.id.index.0, len);
-            self.log.relocate(&what, &entry);
+        for relocation in found {
+            let len = relocation.place.data_len().unwrap() as usize;
+            let entry = self.entry(relocation.id.index.0, len);
+            self.log.relocate(&relocation, &entry);
         }
         while let Some(op) = self.log.next_op() {
             self.in_flight.push_back(op);
@@ -127,9 +117,9 @@ fn long_lived_entries_do_not_pin_dead_space() {
         busy.write(8 << 20, 10, 9);
     }
     let (space, written) = (busy.log.space(), busy.log.stats().segments);
-    let living = space.live_bytes.div_ceil(SEGMENT_BYTES);
-    println!("{written} segments written, {} held, {living} alive", space.segments);
-    assert!(written > 100 && space.segments < 6 * living + 10, "{written} {space:?}");
+    let live = space.live_bytes.div_ceil(SEGMENT_BYTES);
+    println!("{written} segments written, {} held, {live} alive", space.segments);
+    assert!(written > 100 && space.segments < 6 * live + 10, "{written} {space:?}");
 }
 
 /// Compaction relies on the spares, which appends may use up once the disk is full.
@@ -153,6 +143,6 @@ fn a_disk_that_fills_during_compaction_can_be_freed() {
     }
     let mark = busy.log.purge(BUSY, Index(busy.next[&BUSY])).unwrap();
     (0..5000).for_each(|_| busy.turn());
-    assert!(busy.log.writer().durable() >= mark, "not even a purge is written");
-    assert!(busy.append(BUSY, 300_000), "there is no room for ever");
+    assert!(busy.log.writer().durable() >= mark, "the purge never became durable");
+    assert!(busy.append(BUSY, 300_000), "the purge freed no space");
 }

@@ -12,19 +12,12 @@ use wal::inspect::{
 use wal::{OpenError, SegmentId};
 
 use crate::common::{
-    BLOCK, Driver, STORE, check, config, entry, fill, flip, hard, open, patch, segments, temp_dir,
-    used,
+    BLOCK, Driver, STORE, check, config, entry, fill, flip, hard, open, open_error, patch,
+    segments, temp_dir, used, write_batches,
 };
 
-/// Writes and closes a WAL of one group, with `n` batches of one block each.
-fn written(dir: &Path, n: u64) {
-    let (mut log, _) = open(dir);
-    fill(&mut log, 7, 1, 1..n + 1, 2000);
-    log.close().unwrap();
-}
-
 /// Returns the contents and modification time of every file in the directory.
-fn snapshot(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
+fn listing(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     let entry = |entry: std::io::Result<std::fs::DirEntry>| {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
@@ -36,7 +29,7 @@ fn snapshot(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     std::fs::read_dir(dir).unwrap().map(entry).collect()
 }
 
-fn damage(dir: &Path) -> OpenError {
+fn verify_error(dir: &Path) -> OpenError {
     match verify(&mut Files::open(dir).unwrap()).unwrap().verdict {
         Verdict::Damaged(error) => error,
         other => panic!("{other:?}"),
@@ -49,12 +42,10 @@ fn inspecting_an_intact_wal_changes_nothing() {
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..101, 2000);
     let state = Some(hard(3, 2, 1));
-    let mark = log.wal_mut().append(GroupId(9), state, &[entry(9, 3, 1, 0)]).unwrap();
-    log.run_until(mark).unwrap();
-    let mark = log.wal_mut().purge(GroupId(7), Index(10)).unwrap();
-    log.run_until(mark).unwrap();
+    log.append_durably(GroupId(9), state, &[entry(9, 3, 1, 0)]);
+    log.purge_durably(GroupId(7), Index(10));
     log.close().unwrap();
-    let before = snapshot(dir.path());
+    let before = listing(dir.path());
 
     let mut files = Files::open(dir.path()).unwrap();
     let report = verify(&mut files).unwrap();
@@ -89,13 +80,13 @@ fn inspecting_an_intact_wal_changes_nothing() {
     })
     .unwrap();
     assert_eq!(seen, [(BLOCK + 64, 1), (2 * BLOCK + 64, 2), (3 * BLOCK + 64, 3)]);
-    assert_eq!(before, snapshot(dir.path()), "nothing was written");
+    assert_eq!(before, listing(dir.path()), "nothing was written");
 }
 
 #[test]
 fn the_last_batches_are_found_over_many_segments() {
     let dir = temp_dir();
-    written(dir.path(), 500);
+    write_batches(dir.path(), 500);
     let mut files = Files::open(dir.path()).unwrap();
     assert!(stat(&mut files).unwrap().segments.len() > 6);
     for n in [0, 1, 3, 200, 450, 10_000] {
@@ -154,7 +145,7 @@ fn new_batches_are_followed_across_segments() {
 #[test]
 fn corruption_is_distinguished_from_a_torn_tail() {
     let dir = temp_dir();
-    written(dir.path(), 10);
+    write_batches(dir.path(), 10);
     let file = used(dir.path())[0].clone();
     flip(&file, 5 * BLOCK + 64 + 40 + 1000);
     flip(&file, 8 * BLOCK + 20);
@@ -181,7 +172,7 @@ fn corruption_is_distinguished_from_a_torn_tail() {
     let Verdict::Torn(torn) = report.verdict else { panic!("{report:?}") };
     assert_eq!((torn.segment, torn.offset, torn.batch_seq), (SegmentId(1), 5 * BLOCK, 5));
     let mut files = Files::open(dir.path()).unwrap();
-    assert!(Quarantine::plan(&mut files).unwrap().is_none(), "the next opening leaves it out");
+    assert!(Quarantine::plan(&mut files).unwrap().is_none(), "recovery drops a torn tail");
 }
 
 #[test]
@@ -200,9 +191,7 @@ fn a_log_in_use_is_refused_or_read_as_it_is() {
     assert!(matches!(refused, InspectError::Open(OpenError::Locked { .. })), "{refused}");
     log.close().unwrap();
     let files = Files::open(dir.path()).unwrap();
-    let Err(wal::uring::DriverError::Open(refused)) = Driver::open(config(dir.path())) else {
-        panic!("a log was opened that is being looked at")
-    };
+    let refused = open_error(config(dir.path()));
     assert!(matches!(refused, OpenError::Locked { .. }), "{refused}");
     drop(files);
 }
@@ -212,7 +201,7 @@ fn a_directory_without_a_wal_is_reported() {
     let dir = temp_dir();
     let refused = Files::open(dir.path()).unwrap_err();
     assert!(matches!(refused, InspectError::NoLog { .. }), "{refused}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "not even a lock is made");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "a file was created");
     let refused = Files::open(dir.path().join("nowhere")).unwrap_err();
     assert!(matches!(refused, InspectError::Open(OpenError::Io { .. })), "{refused}");
     assert!(!dir.path().join("nowhere").exists());
@@ -224,8 +213,7 @@ fn a_group_is_exported_as_a_node_would_find_it() {
     let (mut log, _) = open(dir.path());
     fill(&mut log, 7, 1, 1..150, 2000);
     fill(&mut log, 7, 2, 140..145, 2000);
-    let mark = log.wal_mut().append(GroupId(7), Some(hard(2, 5, 144)), &[entry(7, 2, 145, 0)]);
-    log.run_until(mark.unwrap()).unwrap();
+    log.append_durably(GroupId(7), Some(hard(2, 5, 144)), &[entry(7, 2, 145, 0)]);
     log.close().unwrap();
     let mut files = Files::open(dir.path()).unwrap();
     let mut export = Export::open(&mut files).unwrap();
@@ -255,20 +243,20 @@ fn a_group_is_exported_as_a_node_would_find_it() {
 /// Quarantines the WAL and returns the last remaining index of group 7. Checks that the removed
 /// files are preserved, and that the WAL opens and accepts appends.
 fn quarantined(dir: &Path) -> u64 {
-    let before = snapshot(dir);
-    let error = damage(dir);
+    let before = listing(dir);
+    let error = verify_error(dir);
     let mut files = Files::open(dir).unwrap();
     let quarantine = Quarantine::plan(&mut files).unwrap().unwrap();
     assert_eq!(quarantine.reason().to_string(), error.to_string());
     let (cut, moved) = (quarantine.cut(), quarantine.moved().collect::<Vec<_>>());
-    assert_eq!(before, snapshot(dir), "a plan changes nothing");
+    assert_eq!(before, listing(dir), "a plan changes nothing");
     let last = quarantine.last_batch();
     quarantine.carry_out().unwrap();
-    let kept = snapshot(&dir.join("quarantine"));
+    let kept = listing(&dir.join("quarantine"));
     let gone = moved.iter().copied().chain(cut.map(|(segment, _)| segment));
     for segment in gone {
         let name = segment.to_string();
-        assert_eq!(kept[&name].0, before[&name].0, "{name} was kept as it was");
+        assert_eq!(kept[&name].0, before[&name].0, "{name} was modified");
     }
     let report = verify(&mut files).unwrap();
     assert!(matches!(report.verdict, Verdict::Sound), "{report:?}");
@@ -287,7 +275,7 @@ fn quarantined(dir: &Path) -> u64 {
 #[test]
 fn a_corrupt_batch_and_all_later_ones_are_quarantined() {
     let dir = temp_dir();
-    written(dir.path(), 10);
+    write_batches(dir.path(), 10);
     flip(&used(dir.path())[0], 5 * BLOCK + 64 + 40 + 1000);
     // Without spares, the corrupt file is the last one read before it is replaced.
     for spare in segments(dir.path()).iter().skip(1) {
@@ -308,8 +296,8 @@ fn a_corrupt_batch_and_all_later_ones_are_quarantined() {
 #[test]
 fn corruption_in_any_segment_is_quarantined() {
     // Each injected fault, with the expected range of the last remaining index.
-    type Plant = fn(&[std::path::PathBuf]);
-    let plants: [(Plant, std::ops::Range<u64>); 6] = [
+    type Fault = fn(&[std::path::PathBuf]);
+    let faults: [(Fault, std::ops::Range<u64>); 6] = [
         (|files| flip(&files[0], 60 * BLOCK + 100), 59..60),
         (|files| flip(&files[1], 20), 50..62),
         (|files| std::fs::remove_file(&files[1]).unwrap(), 50..62),
@@ -323,14 +311,14 @@ fn corruption_in_any_segment_is_quarantined() {
         ),
         (|files| flip(&files[2], 7 * BLOCK + 4000), 100..150),
     ];
-    for (i, (plant, left)) in plants.into_iter().enumerate() {
+    for (i, (fault, left)) in faults.into_iter().enumerate() {
         let dir = temp_dir();
-        written(dir.path(), 180);
+        write_batches(dir.path(), 180);
         let files = used(dir.path());
         assert!(files.len() >= 3);
-        plant(&files);
+        fault(&files);
         let index = quarantined(dir.path());
-        assert!(left.contains(&index), "plant {i} left {index}");
+        assert!(left.contains(&index), "fault {i} left {index}");
     }
 }
 
@@ -338,37 +326,29 @@ fn corruption_in_any_segment_is_quarantined() {
 fn what_is_in_the_quarantine_is_never_overwritten() {
     let dir = temp_dir();
     for round in 0..3 {
-        append_more(dir.path(), 10);
+        write_batches(dir.path(), 10);
         let newest = used(dir.path()).pop().unwrap();
         flip(&newest, 3 * BLOCK + 64 + 40 + 100);
         let held = dir.path().join("quarantine");
-        let before = if held.exists() { snapshot(&held) } else { BTreeMap::new() };
+        let before = if held.exists() { listing(&held) } else { BTreeMap::new() };
         let mut files = Files::open(dir.path()).unwrap();
         Quarantine::plan(&mut files).unwrap().unwrap().carry_out().unwrap();
-        let after = snapshot(&held);
+        let after = listing(&held);
         assert!(after.len() > before.len(), "round {round}");
         assert!(before.iter().all(|(name, file)| after[name].0 == file.0));
     }
 }
 
-/// Appends `n` more batches of group 7, in a new segment.
-fn append_more(dir: &Path, n: u64) {
-    let (mut log, found) = open(dir);
-    let next = found.groups.get(&GroupId(7)).map_or(1, |group| group.last.index.0 + 1);
-    fill(&mut log, 7, 1, next..next + n, 2000);
-    log.close().unwrap();
-}
-
 #[test]
 fn files_of_two_stores_are_left_to_people() {
     let (dir, other) = (temp_dir(), temp_dir());
-    written(dir.path(), 10);
+    write_batches(dir.path(), 10);
     let settings = wal::WalConfig { store: STORE + 1, ..config(other.path()) };
     let (mut log, _) = Driver::open(settings).unwrap();
     fill(&mut log, 7, 1, 1..100, 2000);
     log.close().unwrap();
     std::fs::copy(&used(other.path())[1], dir.path().join("0000000000000002.seg")).unwrap();
-    assert!(matches!(damage(dir.path()), OpenError::WrongStore { .. }));
+    assert!(matches!(verify_error(dir.path()), OpenError::WrongStore { .. }));
     let mut files = Files::open(dir.path()).unwrap();
     let refused = Quarantine::plan(&mut files).err().unwrap();
     assert!(matches!(refused, InspectError::Mixed(_)), "{refused}");

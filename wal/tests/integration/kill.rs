@@ -80,9 +80,7 @@ fn what_a_killed_process_acknowledged_is_there() {
 fn align_groups(mut log: Driver, last: Index) {
     for group in 1..=GROUPS {
         let entries = [entry(group, 1, last.0, 700)];
-        let mark =
-            log.wal_mut().append(GroupId(group), Some(hard(1, 1, last.0)), &entries).unwrap();
-        log.run_until(mark).unwrap();
+        log.append_durably(GroupId(group), Some(hard(1, 1, last.0)), &entries);
     }
     log.close().unwrap();
 }

@@ -44,8 +44,7 @@ fn a_log_over_many_segments_is_read_from_memory_and_from_files() {
             let entries: Vec<_> = (first..first + 8).map(|i| entry(group, 1, i, 3000)).collect();
             log.wal_mut().append(GroupId(group), Some(hard(1, 1, first)), &entries).unwrap();
         }
-        let mark = log.wal_mut().append(GroupId(9), None, &[]).unwrap();
-        log.run_until(mark).unwrap();
+        log.append_durably(GroupId(9), None, &[]);
     }
     assert!(log.wal().stats().segments >= 8, "{:?}", log.wal().stats());
     assert_eq!(log.wal().stats().entries, 3 * 320);
@@ -84,8 +83,7 @@ fn fill_with_changes(log: &mut Driver, term: u64, range: std::ops::Range<u64>) {
         if index % 10 == 0 { Entry { kind: EntryKind::ConfChange, ..entry } } else { entry }
     });
     for entry in entries {
-        let mark = log.wal_mut().append(GroupId(1), None, &[entry]).unwrap();
-        log.run_until(mark).unwrap();
+        log.append_durably(GroupId(1), None, &[entry]);
     }
 }
 
@@ -194,7 +192,7 @@ fn empty_and_largest_units_and_many_groups_are_fine() {
     let Err(AppendError::TooLarge { bytes_max, .. }) =
         log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 300 << 10)])
     else {
-        panic!("a unit larger than a segment was taken")
+        panic!("a unit larger than a segment was accepted")
     };
     let largest = (bytes_max - wal::record::RECORD_HEADER_BYTES) / 8 * 8;
     fill(&mut log, 1, 1, 1..2, largest);

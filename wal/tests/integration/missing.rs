@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 
 use raft_core::GroupId;
 use wal::inspect::{Files, Quarantine, Verdict, verify};
-use wal::uring::DriverError;
 use wal::{OnDamage, OpenError, WalConfig, require_existing};
 
 use crate::common;
-use crate::common::{Driver, check, config, fill, flip, open, segments, temp_dir, used};
+use crate::common::{check, config, fill, flip, open, open_error, segments, temp_dir, used};
 
 /// Appends entries of 60 kB, four to a segment, and stops without a CLOSE batch.
 fn append(dir: &Path, entries: std::ops::Range<u64>) {
@@ -22,10 +21,7 @@ fn corruption(dir: &Path) -> String {
         panic!("verify found no corruption")
     };
     for on_damage in [OnDamage::Fail, OnDamage::Isolate] {
-        let Err(DriverError::Open(refused)) = Driver::open(WalConfig { on_damage, ..config(dir) })
-        else {
-            panic!("the WAL opened")
-        };
+        let refused = open_error(WalConfig { on_damage, ..config(dir) });
         assert_eq!(refused.to_string(), error.to_string());
     }
     error.to_string()

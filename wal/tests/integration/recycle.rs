@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use raft_core::{Entry, GroupId, Index};
-use wal::uring::DriverError;
+use raft_core::{GroupId, Index};
 use wal::{LogReader, OpenError, WalConfig};
 
 use crate::common;
-use crate::common::{Driver, check, config, entry, fill, hard, segments, temp_dir};
+use crate::common::{
+    Driver, check, check_from, config, entry, fill, hard, open_error, segments, temp_dir,
+};
 
 const HOT: u64 = 77;
 
@@ -33,14 +34,9 @@ fn churn(log: &mut Driver, n: u64) {
     }
 }
 
-/// Checks what the hot group holds after `n` appends.
+/// Checks that the hot group has the last ten of `n` entries.
 fn check_hot(reader: &LogReader, n: u64) {
-    let (id, first) = (GroupId(HOT), n - 9);
-    assert_eq!((reader.first_index(id), reader.last_index(id)), (Index(first), Index(n)));
-    let mut out = Vec::new();
-    reader.entries(id, Index(first), Index(n + 1), usize::MAX, &mut out).unwrap();
-    let expected: Vec<Entry> = (first..=n).map(|index| entry(HOT, 1, index, 4000)).collect();
-    assert_eq!(out, expected);
+    check_from(reader, HOT, n - 9, &[1; 10], 4000);
 }
 
 #[test]
@@ -57,7 +53,7 @@ fn a_log_that_is_purged_takes_bounded_space_and_time() {
     log.close().unwrap();
     let (mut log, found) = open(dir.path());
     check_hot(&log.wal().reader(), 3000);
-    assert!(found.bytes < 4 << 18, "recovery reads what lives: {found:?}");
+    assert!(found.bytes < 4 << 18, "recovery read dead segments: {found:?}");
     // Repeated opens with few writes do not accumulate segments either.
     for round in 1..20 {
         churn(&mut log, 1);
@@ -87,15 +83,7 @@ fn a_reader_never_sees_a_byte_of_another_segment() {
     let (log, found) = open(dir.path());
     check(&log.wal().reader(), 5, &(1..30).collect::<Vec<_>>(), 2000);
     check_hot(&log.wal().reader(), 250 * 29);
-    assert!(found.segments <= 6, "all that lives fits into one: {found:?}");
-}
-
-fn open_error(dir: &Path) -> OpenError {
-    match Driver::open(uncached(dir)) {
-        Err(DriverError::Open(error)) => error,
-        Err(other) => panic!("{other}"),
-        Ok(_) => panic!("the log opened"),
-    }
+    assert!(found.segments <= 6, "the live entries were not compacted: {found:?}");
 }
 
 #[test]
@@ -119,11 +107,11 @@ fn a_needed_segment_is_missed_and_a_freed_one_is_not() {
     drop(log);
     assert!(!freed.exists());
     common::flip(&files[0], 4096 + 64 + 40 + 7);
-    assert!(matches!(open_error(dir.path()), OpenError::Corrupt(_)));
+    assert!(matches!(open_error(uncached(dir.path())), OpenError::Corrupt(_)));
     common::flip(&files[0], 20);
-    assert!(matches!(open_error(dir.path()), OpenError::DamagedHeader { .. }));
+    assert!(matches!(open_error(uncached(dir.path())), OpenError::DamagedHeader { .. }));
     std::fs::remove_file(&files[0]).unwrap();
-    assert!(matches!(open_error(dir.path()), OpenError::MissingSegment { .. }));
+    assert!(matches!(open_error(uncached(dir.path())), OpenError::MissingSegment { .. }));
 }
 
 #[test]
@@ -133,8 +121,7 @@ fn what_was_deleted_stays_away_when_nobody_remembers_the_deletion() {
     let id = GroupId(5);
     // One segment holds both long-lived entries and entries of the group to be deleted.
     fill(&mut log, 6, 1, 1..40, 3900);
-    let mark = log.wal_mut().append(id, Some(hard(9, 3, 0)), &[]).unwrap();
-    log.run_until(mark).unwrap();
+    log.append_durably(id, Some(hard(9, 3, 0)), &[]);
     fill(&mut log, 5, 9, 1..20, 100);
     churn(&mut log, 100);
     let mark = log.wal_mut().delete(id).unwrap();

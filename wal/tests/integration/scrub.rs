@@ -2,43 +2,17 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use raft_core::{ConfState, GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 use wal::SegmentId;
-use wal::scrub::{ScrubConfig, ScrubEvent, Scrubber};
+use wal::scrub::ScrubEvent;
 use wal::snapshot::FileWriter;
 
 use crate::common;
-use crate::common::{BLOCK, Driver, check, fill, flip, open, segments, temp_dir};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn start(log: &Driver, dir: &Path, bytes_per_second: u64) -> (Scrubber, Receiver<ScrubEvent>) {
-    let (sender, events) = channel();
-    let config = ScrubConfig::new(bytes_per_second, Duration::from_millis(1));
-    let report = move |event| drop(sender.send(event));
-    (Scrubber::start(log.wal(), dir.to_owned(), config, report).unwrap(), events)
-}
-
-/// Runs one pass, and returns the bytes read and the names of the corrupt files.
-fn pass(log: &Driver, dir: &Path, bytes_per_second: u64) -> (u64, Vec<PathBuf>) {
-    let (_scrubber, events) = start(log, dir, bytes_per_second);
-    let (mut read, mut corrupt) = (0, Vec::new());
-    loop {
-        match events.recv_timeout(TIMEOUT).unwrap() {
-            ScrubEvent::Checked { bytes } => read += bytes,
-            ScrubEvent::CorruptSegment { segment, .. } => corrupt.push(path_of(dir, segment.0)),
-            ScrubEvent::CorruptSnapshot { path, .. } => corrupt.push(path),
-            _ => return (read, corrupt),
-        }
-    }
-}
-
-fn path_of(dir: &Path, segment: u64) -> PathBuf {
-    dir.join(SegmentId(segment).to_string())
-}
+use crate::common::{
+    BLOCK, Driver, check, fill, flip, open, scrub, segments, start_scrub, temp_dir,
+};
 
 fn write_snapshot(path: &Path) {
     let conf = ConfState::of_voters([NodeId(1)]);
@@ -50,19 +24,11 @@ fn write_snapshot(path: &Path) {
     fs::rename(temporary, path).unwrap();
 }
 
-fn run_until(log: &mut Driver, mut done: impl FnMut(&mut Driver) -> bool) {
-    let started = Instant::now();
-    while !done(log) {
-        assert!(started.elapsed() < TIMEOUT, "{:?}", log.wal().stats());
-        log.turn(Duration::from_millis(1)).unwrap();
-    }
-}
-
 /// Runs until the WAL is idle, has told the scrubber so, and has spares to switch to.
 fn settle(log: &mut Driver) {
     log.run_until_idle().unwrap();
     log.turn(Duration::ZERO).unwrap();
-    run_until(log, |log| log.wal().stats().spares > 1);
+    log.turn_until(|log| log.wal().stats().spares > 1);
 }
 
 #[test]
@@ -74,20 +40,20 @@ fn each_corrupt_file_is_found_at_the_configured_rate() {
     settle(&mut log);
     write_snapshot(&snapshot);
     let started = Instant::now();
-    let (bytes, corrupt) = pass(&log, dir, 4 << 20);
+    let (bytes, corrupt) = scrub(log.wal(), dir, 4 << 20);
     assert!(bytes > 11 * 60_000 && corrupt.is_empty(), "{bytes} {corrupt:?}");
     assert!(bytes as f64 / started.elapsed().as_secs_f64() <= f64::from(4 << 20));
-    let (sealed, active) = (path_of(dir, 1), path_of(dir, 2));
+    let [sealed, active] = [1, 2].map(|id| dir.join(SegmentId(id).to_string()));
     let places =
         [(&sealed, 30), (&sealed, 200_000), (&active, BLOCK), (&snapshot, 9), (&snapshot, 299_000)];
     for (file, offset) in places {
         flip(file, offset);
-        assert_eq!(pass(&log, dir, u64::MAX).1, [file.as_path()], "offset {offset}");
+        assert_eq!(scrub(log.wal(), dir, u64::MAX).1, [file.as_path()], "offset {offset}");
         flip(file, offset);
     }
     fs::remove_file(&sealed).unwrap();
     fs::write(&active, b"").unwrap();
-    assert_eq!(pass(&log, dir, u64::MAX).1, [sealed, active]);
+    assert_eq!(scrub(log.wal(), dir, u64::MAX).1, [sealed, active]);
 }
 
 #[test]
@@ -95,7 +61,7 @@ fn recycled_segments_and_replaced_snapshots_are_not_reported() {
     let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let (snapshot, gone) = (dir.path().join("1.snap"), dir.path().join("1.gone"));
-    let (_scrubber, events) = start(&log, dir.path(), 8 << 20);
+    let (_scrubber, events) = start_scrub(log.wal(), dir.path(), 8 << 20);
     let (mut index, mut passes) = (0, 0);
     while passes < 10 || log.wal().stats().freed < 15 {
         index += 1;
@@ -131,7 +97,7 @@ fn a_retired_segment_is_not_needed_by_the_next_open() {
         flip(&file, BLOCK + 500);
         log.wal_mut().retire_segment(SegmentId(1));
         let mut stranded = Vec::new();
-        run_until(&mut log, |log| {
+        log.turn_until(|log| {
             if let Some((group, through)) = log.wal_mut().take_stranded() {
                 stranded.push((group, through));
                 log.wal_mut().purge(group, through).unwrap();
@@ -140,7 +106,7 @@ fn a_retired_segment_is_not_needed_by_the_next_open() {
         });
         // Before the restart, the corrupt entry may be copied from memory.
         assert!(stranded == [(GroupId(8), Index(1))] || !reopen && stranded.is_empty());
-        assert_eq!(pass(&log, dir.path(), u64::MAX).1, [""; 0].map(PathBuf::from));
+        assert_eq!(scrub(log.wal(), dir.path(), u64::MAX).1, [""; 0].map(PathBuf::from));
         drop(log);
         let (log, found) = open(dir.path());
         assert_eq!(found.groups[&GroupId(8)].last.index, Index(2));
@@ -158,14 +124,14 @@ fn segments_grow_on_demand_and_open_with_the_smaller_size() {
         // After the restart, the first append is the large one.
         for bytes in [100, 900_000, 100, 1_100_000, 100].into_iter().skip(round) {
             let entries = [common::entry(7, 1, expected.len() as u64 + 1, bytes)];
-            run_until(&mut log, |log| match log.wal_mut().append(GroupId(7), None, &entries) {
+            log.turn_until(|log| match log.wal_mut().append(GroupId(7), None, &entries) {
                 Err(wal::AppendError::NoSegment { .. }) => false,
                 appended => log.run_until(appended.unwrap()).is_ok(),
             });
             expected.extend(entries);
         }
         settle(&mut log);
-        assert!(pass(&log, dir.path(), u64::MAX).1.is_empty());
+        assert!(scrub(log.wal(), dir.path(), u64::MAX).1.is_empty());
     }
     let (reader, mut found) = (open(dir.path()).0.wal().reader(), Vec::new());
     reader.entries(GroupId(7), Index(1), Index(10), usize::MAX, &mut found).unwrap();

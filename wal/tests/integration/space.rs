@@ -4,19 +4,14 @@ use std::path::Path;
 
 use raft_core::{Entry, GroupId, Index, LogId, StorageError, Term};
 use wal::record::record_bytes;
-use wal::{AppendError, LogReader, Mark};
+use wal::{AppendError, Mark};
 
-use crate::common::{Driver, entry, fill, hard, open, temp_dir};
+use crate::common::{Driver, check_from, entry, fill, hard, open, temp_dir};
 
 const G: GroupId = GroupId(1);
 
-fn run(log: &mut Driver, mark: Result<Mark, AppendError>) {
-    log.run_until(mark.unwrap()).unwrap();
-}
-
-/// Checks that the log of a group is exactly `first..first + terms.len()`, each payload of `len`
-/// bytes, and that it is the same after a reopening.
-fn check_from(
+/// Runs [`check_from`] before and after reopening the WAL.
+fn check_and_reopen(
     dir: &Path,
     log: Driver,
     group: u64,
@@ -24,25 +19,10 @@ fn check_from(
     terms: &[u64],
     len: usize,
 ) -> Driver {
-    let look = |reader: &LogReader| {
-        let (id, end) = (GroupId(group), first + terms.len() as u64);
-        let bounds = (reader.first_index(id), reader.last_index(id));
-        assert_eq!(bounds, (Index(first), Index(end - 1)), "group {group}");
-        let mut out = Vec::new();
-        if !terms.is_empty() {
-            reader.entries(id, Index(first), Index(end), usize::MAX, &mut out).unwrap();
-        }
-        let expected = (first..end).zip(terms).map(|(index, &term)| entry(group, term, index, len));
-        assert_eq!(out, expected.collect::<Vec<Entry>>());
-        if first > 1 {
-            let below = reader.entries(id, Index(first - 1), Index(end), 1, &mut out);
-            assert_eq!(below, Err(StorageError::Compacted));
-        }
-    };
-    look(&log.wal().reader());
+    check_from(&log.wal().reader(), group, first, terms, len);
     drop(log);
     let log = open(dir).0;
-    look(&log.wal().reader());
+    check_from(&log.wal().reader(), group, first, terms, len);
     log
 }
 
@@ -57,13 +37,12 @@ fn a_purge_raises_the_first_index() {
     // Within an index chunk, at its boundaries, across several, repeated, and below the first
     // index.
     for up_to in [1, 7, 255, 256, 257, 299, 300, 300, 12, 0, 301, 511, 512, 590] {
-        let mark = log.wal_mut().purge(G, Index(up_to));
-        run(&mut log, mark);
+        log.purge_durably(G, Index(up_to));
         let first = log.wal().reader().first_index(G);
         assert!(first > Index(up_to));
         let below = log.wal().reader().term_at(G, first.prev());
         assert_eq!(below, Ok(Term(terms[first.0 as usize - 2])), "the term before the first");
-        log = check_from(dir.path(), log, 1, first.0, &terms[first.0 as usize - 1..], 40);
+        log = check_and_reopen(dir.path(), log, 1, first.0, &terms[first.0 as usize - 1..], 40);
         let (stats, live) = (log.wal().stats(), 601 - first.0);
         assert_eq!((stats.live_entries, stats.live_bytes), (live, live * record_bytes(40) as u64));
         let term_at = |index: Index| log.wal().reader().term_at(G, index);
@@ -74,7 +53,7 @@ fn a_purge_raises_the_first_index() {
     }
     fill(&mut log, 1, 3, 601..603, 40);
     terms.extend([3, 3]);
-    check_from(dir.path(), log, 1, 591, &terms[590..], 40);
+    check_and_reopen(dir.path(), log, 1, 591, &terms[590..], 40);
 }
 
 #[test]
@@ -82,25 +61,22 @@ fn a_purge_beyond_the_last_empties_the_log_where_it_ends() {
     let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 4, 1..6, 40);
-    let mark = log.wal_mut().purge(G, Index(1000));
-    run(&mut log, mark);
+    log.purge_durably(G, Index(1000));
     assert_eq!(log.wal().reader().term_at(G, Index(5)), Ok(Term(4)));
-    log = check_from(dir.path(), log, 1, 6, &[], 40);
+    log = check_and_reopen(dir.path(), log, 1, 6, &[], 40);
     let gap = log.wal_mut().append(G, None, &[entry(1, 4, 7, 40)]);
     assert!(matches!(gap, Err(AppendError::Gap { expected: Index(6), .. })));
     fill(&mut log, 1, 4, 6..8, 40);
-    log = check_from(dir.path(), log, 1, 6, &[4, 4], 40);
+    log = check_and_reopen(dir.path(), log, 1, 6, &[4, 4], 40);
     // Replace the only entry of the log, then overwrite from below its first index.
-    let mark = log.wal_mut().purge(G, Index(6));
-    run(&mut log, mark);
+    log.purge_durably(G, Index(6));
     fill(&mut log, 1, 5, 7..8, 40);
-    log = check_from(dir.path(), log, 1, 7, &[5], 40);
+    log = check_and_reopen(dir.path(), log, 1, 7, &[5], 40);
     fill(&mut log, 1, 6, 3..5, 40);
     assert_eq!(log.wal().reader().term_at(G, Index(2)), Err(StorageError::Compacted));
-    log = check_from(dir.path(), log, 1, 3, &[6, 6], 40);
+    log = check_and_reopen(dir.path(), log, 1, 3, &[6, 6], 40);
     // Purging an unknown group does nothing.
-    let mark = log.wal_mut().purge(GroupId(9), Index(5));
-    run(&mut log, mark);
+    log.purge_durably(GroupId(9), Index(5));
     assert_eq!(log.wal().reader().first_index(GroupId(9)), Index(1));
 }
 
@@ -113,9 +89,9 @@ fn a_purge_of_what_is_not_durable_yet_follows_it() {
     log.wal_mut().append(G, None, &entries).unwrap();
     let mark = log.wal_mut().purge(G, Index(6));
     assert_eq!(log.wal().reader().first_index(G), Index(1), "it is not durable");
-    run(&mut log, mark);
+    log.run_until(mark.unwrap()).unwrap();
     assert_eq!(log.wal().reader().term_at(G, Index(6)), Ok(Term(2)));
-    check_from(dir.path(), log, 1, 7, &[2], 40);
+    check_and_reopen(dir.path(), log, 1, 7, &[2], 40);
 }
 
 #[test]
@@ -123,17 +99,16 @@ fn a_snapshot_replaces_the_log_and_its_stale_tail() {
     let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 1, 1, 1..121, 40);
-    let mark = log.wal_mut().purge(G, Index(89));
-    run(&mut log, mark);
+    log.purge_durably(G, Index(89));
     let snapshot = LogId::new(Term(3), Index(100));
     let mark = log.wal_mut().restart(G, snapshot, Some(hard(3, 2, 100)), &[]);
-    run(&mut log, mark);
-    log = check_from(dir.path(), log, 1, 101, &[], 40);
+    log.run_until(mark.unwrap()).unwrap();
+    log = check_and_reopen(dir.path(), log, 1, 101, &[], 40);
     assert_eq!(log.wal().reader().term_at(G, Index(100)), Ok(Term(3)));
     let unavailable = log.wal().reader().term_at(G, Index(101));
-    assert_eq!(unavailable, Err(StorageError::Unavailable), "no ghost of the old tail");
+    assert_eq!(unavailable, Err(StorageError::Unavailable), "the old tail is still readable");
     fill(&mut log, 1, 3, 101..103, 40);
-    log = check_from(dir.path(), log, 1, 101, &[3, 3], 40);
+    log = check_and_reopen(dir.path(), log, 1, 101, &[3, 3], 40);
     // A follower with no log restarts and appends the entries after the snapshot in one unit.
     let (two, entries) = (GroupId(2), [entry(2, 7, 51, 40)]);
     let snapshot = LogId::new(Term(6), Index(50));
@@ -142,8 +117,8 @@ fn a_snapshot_replaces_the_log_and_its_stale_tail() {
     let beyond = LogId::new(Term(6), Index(u64::MAX - 1));
     assert!(matches!(log.wal_mut().restart(two, beyond, None, &[]), Err(AppendError::Gap { .. })));
     let mark = log.wal_mut().restart(two, snapshot, Some(hard(7, 0, 51)), &entries);
-    run(&mut log, mark);
-    drop(check_from(dir.path(), log, 2, 51, &[7], 40));
+    log.run_until(mark.unwrap()).unwrap();
+    drop(check_and_reopen(dir.path(), log, 2, 51, &[7], 40));
     let (_, found) = open(dir.path());
     let group = found.groups[&two];
     assert_eq!((group.hard_state, group.last), (hard(7, 0, 51), LogId::new(Term(7), Index(51))));
@@ -154,13 +129,12 @@ fn a_deleted_group_is_gone_and_may_begin_again_below() {
     let dir = temp_dir();
     let (mut log, _) = open(dir.path());
     let state = Some(hard(5, 2, 9));
-    let mark = log.wal_mut().append(G, state, &[entry(1, 5, 1, 40), entry(1, 5, 2, 40)]);
-    run(&mut log, mark);
+    log.append_durably(G, state, &[entry(1, 5, 1, 40), entry(1, 5, 2, 40)]);
     fill(&mut log, 1, 5, 3..301, 40);
     let mark = log.wal_mut().delete(G);
-    run(&mut log, mark);
+    log.run_until(mark.unwrap()).unwrap();
     assert_eq!(log.wal_mut().delete(G).unwrap(), log.wal().durable(), "nothing is left to delete");
-    log = check_from(dir.path(), log, 1, 1, &[], 40);
+    log = check_and_reopen(dir.path(), log, 1, 1, &[], 40);
     drop(log);
     let (mut log, found) = open(dir.path());
     assert!(!found.groups.contains_key(&G));
@@ -168,9 +142,8 @@ fn a_deleted_group_is_gone_and_may_begin_again_below() {
     log.wal_mut().append(G, Some(hard(1, 1, 0)), &[entry(1, 1, 1, 40)]).unwrap();
     log.wal_mut().delete(G).unwrap();
     log.wal_mut().append(G, None, &[entry(1, 2, 1, 40), entry(1, 2, 2, 40)]).unwrap();
-    let mark = log.wal_mut().purge(G, Index(1));
-    run(&mut log, mark);
-    drop(check_from(dir.path(), log, 1, 2, &[2], 40));
+    log.purge_durably(G, Index(1));
+    drop(check_and_reopen(dir.path(), log, 1, 2, &[2], 40));
     let (log, found) = open(dir.path());
     assert_eq!(found.groups[&G].hard_state, hard(0, 0, 0), "the vote of the old group is gone");
     drop(log);
@@ -195,10 +168,9 @@ fn an_entry_below_what_was_purged_has_its_term() {
     fill(&mut log, 1, 1, 1..5, 40);
     fill(&mut log, 1, 3, 5..11, 40);
     // The term's run starts before the first index, and the log then restarts before that run.
-    let mark = log.wal_mut().purge(G, Index(6));
-    run(&mut log, mark);
+    log.purge_durably(G, Index(6));
     fill(&mut log, 1, 3, 3..6, 40);
-    let log = check_from(dir.path(), log, 1, 3, &[3, 3, 3], 40);
+    let log = check_and_reopen(dir.path(), log, 1, 3, &[3, 3, 3], 40);
     for index in 3..6 {
         assert_eq!(log.wal().reader().term_at(G, Index(index)), Ok(Term(3)));
     }
@@ -215,19 +187,19 @@ fn the_index_takes_about_eight_bytes_an_entry() {
         mark = log.wal_mut().append(G, None, &entries).unwrap();
         log.run_until(mark).unwrap();
     }
-    let look = |log: &Driver, entries: u64| {
+    let bytes_per_entry = |log: &Driver, entries: u64| {
         let space = log.wal().space();
         assert_eq!((space.live_entries, space.live_bytes), (entries, entries * 48));
         assert!(space.bytes > space.live_bytes, "{space:?}");
         space.index_bytes as f64 / entries as f64
     };
-    let each = look(&log, 100_000);
+    let each = bytes_per_entry(&log, 100_000);
     println!("{each:.2} bytes of index an entry");
     assert!((8.0..9.0).contains(&each), "{each} bytes an entry");
     log.wal_mut().purge(G, Index(60_000)).unwrap();
     mark = mark.max(log.wal_mut().append(G, Some(hard(1, 1, 0)), &[]).unwrap());
     log.run_until(mark).unwrap();
-    assert!((8.0..9.5).contains(&look(&log, 40_000)));
+    assert!((8.0..9.5).contains(&bytes_per_entry(&log, 40_000)));
     drop(log);
-    assert!((8.0..9.5).contains(&look(&open(dir.path()).0, 40_000)));
+    assert!((8.0..9.5).contains(&bytes_per_entry(&open(dir.path()).0, 40_000)));
 }

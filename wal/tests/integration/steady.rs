@@ -60,8 +60,7 @@ fn an_idle_wal_uses_no_cpu_time() {
     }
     let dir = temp_dir();
     let (mut log, _) = Driver::open(config(dir.path())).unwrap();
-    let mark = log.wal_mut().append(GroupId(1), None, &[entry(1, 1, 1, 10)]).unwrap();
-    log.run_until(mark).unwrap();
+    log.append_durably(GroupId(1), None, &[entry(1, 1, 1, 10)]);
     log.run_until_idle().unwrap();
     assert_eq!((log.wal().has_work(), log.wal().next_deadline()), (false, None));
     std::thread::sleep(Duration::from_millis(100));

@@ -2,7 +2,6 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
 use wal::WalConfig;
@@ -16,12 +15,8 @@ fn open(dir: &Path) -> Driver {
 
 /// Waits for all spares, and returns the MiB that their thread has written.
 fn zeros_mib(log: &mut Driver) -> u64 {
-    let started = Instant::now();
     log.run_until_idle().unwrap();
-    while log.wal().stats().spares < 3 {
-        assert!(started.elapsed() < Duration::from_secs(120), "{:?}", log.wal().stats());
-        log.turn(Duration::from_millis(1)).unwrap();
-    }
+    log.turn_until(|log| log.wal().stats().spares >= 3);
     let name = |task: &Path| std::fs::read_to_string(task.join("comm")).unwrap_or_default();
     let mut tasks = std::fs::read_dir("/proc/self/task").unwrap().map(|task| task.unwrap().path());
     written_mib(&tasks.find(|task| name(task) == "wal-spare\n").unwrap())

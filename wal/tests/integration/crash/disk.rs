@@ -2,33 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use test_support::settings::Rng;
 use wal::OpenError;
 use wal::op::SegmentId;
 use wal::recover::{Medium, Survey, recover};
 
 pub const STORE: u128 = 0xF00D;
 pub const SECTOR: usize = 512;
-
-/// Splitmix64.
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ z >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ z >> 27).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ z >> 31
-    }
-
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-
-    pub fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-}
 
 #[derive(Clone, Default)]
 pub struct Disk {
@@ -67,7 +47,7 @@ impl Disk {
             match sector {
                 0 => old.copy_from_slice(new),
                 1 => {}
-                _ => old.fill_with(|| rng.next() as u8),
+                _ => old.fill_with(|| rng.next_u64() as u8),
             }
         }
     }

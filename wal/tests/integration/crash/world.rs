@@ -1,6 +1,7 @@
 //! A random workload on a disk that crashes, and the checks after recovery.
 
 use raft_core::{Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
+use test_support::settings::Rng;
 use wal::SyncMethod;
 use wal::log::Log;
 use wal::op::{Completion, SegmentId, SyncOp, WriteOp};
@@ -9,7 +10,7 @@ use wal::recover::Survey;
 use wal::table::Freed;
 use wal::writer::Setup;
 
-use super::disk::{Disk, Rng, STORE};
+use super::disk::{Disk, STORE};
 use super::model::{Action, Model, Unit};
 
 pub const SEGMENT_BYTES: u64 = 64 << 10;
@@ -95,7 +96,7 @@ fn setup(rng: &mut Rng, epoch: u64) -> Setup {
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut disk = Disk::default();
         let mut log = Log::new(setup(&mut rng, 1), disk.recover().unwrap());
         log.newest_recorded(disk.newest);
@@ -132,9 +133,9 @@ impl World {
         match self.rng.below(14) {
             0..=3 => self.append(),
             4 => self.discard(),
-            5..=7 => self.pump(),
+            5..=7 => self.submit(),
             8..=9 => self.finish_one(),
-            10 => self.supply(),
+            10 => self.offer_spare(),
             11 => self.remove_freed(),
             12 => self.relocate(),
             _ => self.log.writer_mut().beacon(),
@@ -146,7 +147,7 @@ impl World {
         (start..start + self.rng.below(4))
             .map(|index| {
                 let len = self.rng.below(most);
-                let byte = if self.rng.one_in(3) { 0 } else { self.rng.next() as u8 };
+                let byte = if self.rng.one_in(3) { 0 } else { self.rng.next_u64() as u8 };
                 let data = vec![byte; len as usize].into();
                 let id = LogId::new(Term(self.term), Index(index));
                 let changes = self.rng.one_in(4);
@@ -210,7 +211,7 @@ impl World {
         self.units.push((mark, unit));
     }
 
-    pub fn supply(&mut self) {
+    pub fn offer_spare(&mut self) {
         if self.log.writer().spares() >= 3 {
             return;
         }
@@ -228,12 +229,12 @@ impl World {
                 let mut file = self.disk.files.remove(&old.segment).unwrap();
                 file[..BLOCK].fill(0);
                 self.disk.files.insert(id, file);
-                self.log.offer_recycled(id, self.rng.next(), 0);
+                self.log.offer_recycled(id, self.rng.next_u64(), 0);
                 self.tally.recycled += 1;
             }
             None => {
                 self.disk.files.insert(id, vec![0; SEGMENT_BYTES as usize]);
-                self.log.offer(id, self.rng.next(), 0);
+                self.log.offer(id, self.rng.next_u64(), 0);
             }
         }
     }
@@ -245,7 +246,7 @@ impl World {
         }
     }
 
-    pub fn pump(&mut self) {
+    pub fn submit(&mut self) {
         while let Some(op) = self.log.next_op() {
             let bytes = self.log.writer().op_bytes(&op).to_vec();
             let batch = (op.offset > 0).then(|| BatchHeader::read(&bytes).unwrap());
@@ -262,14 +263,14 @@ impl World {
     fn relocate(&mut self) {
         let mut wanted = Vec::new();
         self.log.relocations(&mut wanted);
-        for what in wanted {
-            let file = &self.disk.files[&self.log.segment(what.place.slot()).unwrap()];
-            let record = &file[what.place.offset() as usize..];
+        for relocation in wanted {
+            let file = &self.disk.files[&self.log.segment(relocation.place.slot()).unwrap()];
+            let record = &file[relocation.place.offset() as usize..];
             let head = RecordHeader::read(record).unwrap();
             let data = &record[RECORD_HEADER_BYTES..][..head.data_len as usize];
-            assert!(head.is_intact() && head.holds(data) && head.group == what.group.0);
+            assert!(head.is_intact() && head.holds(data) && head.group == relocation.group.0);
             let (kind, data) = (head.entry_kind().unwrap(), data.to_vec().into());
-            self.log.relocate(&what, &Entry { id: what.id, kind, data });
+            self.log.relocate(&relocation, &Entry { id: relocation.id, kind, data });
         }
     }
 
@@ -321,9 +322,9 @@ impl World {
     /// Runs until all pending writes are durable and proven by a BEACON.
     pub fn settle(&mut self) {
         for _ in 0..10_000 {
-            self.supply();
+            self.offer_spare();
             self.relocate();
-            self.pump();
+            self.submit();
             self.finish_one();
             self.log.writer_mut().beacon();
             let busy = self.log.is_checkpointing() || self.log.is_relocating();
@@ -331,7 +332,7 @@ impl World {
                 return;
             }
         }
-        panic!("the log does not come to rest");
+        panic!("the WAL never becomes idle");
     }
 
     /// Simulates a power failure. Each sector of an in-flight or unflushed write is new, old or
@@ -363,7 +364,7 @@ impl World {
     /// Recovers, and checks that exactly the writes before the first incomplete one survive, that
     /// they include all acknowledged writes, and that every append is atomic.
     pub fn check(&mut self) -> Survey {
-        let survey = self.disk.recover().unwrap_or_else(|error| panic!("false refusal: {error}"));
+        let survey = self.disk.recover().unwrap_or_else(|error| panic!("recovery failed: {error}"));
         let whole = |issued: &Issued| {
             let op = issued.op;
             self.disk.files[&op.segment][op.offset as usize..][..op.len as usize] == issued.bytes
