@@ -1,7 +1,9 @@
 //! A test driver that runs sockets on its own io_uring.
 
+use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::LazyLock;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use io_uring::types::{SubmitArgs, Timespec};
@@ -68,12 +70,12 @@ impl Driver {
     pub(crate) fn until(&mut self, mut done: impl FnMut(&mut Sockets, SocketEvent) -> bool) {
         let start = Instant::now();
         loop {
-            assert!(start.elapsed() < TIMEOUT, "nothing happens any more");
-            let mut over = false;
+            assert!(start.elapsed() < TIMEOUT, "timed out waiting for an event");
+            let mut is_done = false;
             for event in self.turn(Duration::from_millis(50)) {
-                over |= done(&mut self.sockets, event);
+                is_done |= done(&mut self.sockets, event);
             }
-            if over {
+            if is_done {
                 return;
             }
         }
@@ -135,6 +137,15 @@ pub(crate) fn tcp_pair() -> (TcpStream, TcpStream) {
     let (here, _) = listener.accept().unwrap();
     there.set_write_timeout(Some(TIMEOUT)).unwrap();
     (here, there)
+}
+
+/// Reads a stream to its end on another thread.
+pub(crate) fn spawn_reader(mut stream: TcpStream) -> JoinHandle<Vec<u8>> {
+    thread::spawn(move || {
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).unwrap();
+        received
+    })
 }
 
 /// Bytes with a long prime period, which reveals a misplaced chunk.

@@ -2,12 +2,11 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::thread;
 use std::time::Duration;
 
 use net::{SocketEvent, SocketLimits, Sockets};
 
-use crate::common::{Driver, pattern};
+use crate::common::{Driver, pattern, spawn_reader};
 
 fn reset(stream: TcpStream) {
     let socket = socket2::Socket::from(stream);
@@ -18,18 +17,14 @@ fn reset(stream: TcpStream) {
 fn one_huge_output_is_sent_whole() {
     const BYTES: usize = 100 << 20;
     let mut driver = Driver::new();
-    let (id, mut there) = driver.pair();
+    let (id, there) = driver.pair();
     let data = pattern(BYTES);
     driver.sockets.output(id).unwrap().extend_from_slice(&data);
     driver.sockets.close(id, true);
-    assert!(driver.sockets.output(id).is_none(), "an ending socket takes no output");
-    let reader = thread::spawn(move || {
-        let mut got = Vec::new();
-        there.read_to_end(&mut got).unwrap();
-        got
-    });
+    assert!(driver.sockets.output(id).is_none(), "a closing socket accepts no output");
+    let reader = spawn_reader(there);
     assert!(driver.until_closed(id).is_none());
-    assert!(reader.join().unwrap() == data, "bytes come as sent");
+    assert!(reader.join().unwrap() == data, "the received bytes differ");
     driver.finish(&[]);
 }
 
@@ -147,7 +142,7 @@ fn a_dialed_connection_has_a_short_keepalive() {
     // The kernel may skip a line while other sockets are being closed.
     let timer = (0..100).find_map(find_timer).unwrap();
     let (timer, due) = timer.split_once(':').unwrap();
-    assert_eq!(timer, "02", "nothing is unanswered, and something is to be asked");
+    assert_eq!(timer, "02", "the keepalive timer is not active");
     let due = Duration::from_millis(10 * u64::from_str_radix(due, 16).unwrap());
     assert!(due <= net::DIALED_KEEPALIVE, "{due:?}");
     driver.finish(&[id]);
@@ -170,17 +165,13 @@ fn output_appended_before_the_connection_is_sent_after_it() {
 #[test]
 fn a_half_closed_peer_still_gets_the_queued_output() {
     let mut driver = Driver::new();
-    let (id, mut there) = driver.pair();
+    let (id, there) = driver.pair();
     let data = pattern(8 << 20);
     driver.sockets.output(id).unwrap().extend_from_slice(&data);
     there.shutdown(Shutdown::Write).unwrap();
-    let reader = thread::spawn(move || {
-        let mut got = Vec::new();
-        there.read_to_end(&mut got).unwrap();
-        got
-    });
+    let reader = spawn_reader(there);
     assert!(driver.until_closed(id).is_none());
-    assert!(reader.join().unwrap() == data, "bytes come as sent");
+    assert!(reader.join().unwrap() == data, "the received bytes differ");
     driver.finish(&[]);
 }
 

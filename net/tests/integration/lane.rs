@@ -1,15 +1,17 @@
 //! An end-to-end peer connection between two nodes. The second has two shards, each with its own
-//! ring.
+//! ring. Also the inquiry that a node sends before it starts.
 
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::sync::mpsc;
 use std::thread;
 
 use bytes::{Bytes, BytesMut};
 use net::{
-    Hello, Inbox, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers, Refusal, Session, SessionEvent,
-    SocketEvent, SocketId, encode_hello, read_hello, validate,
+    FEATURE_VERSIONS, HELLO_BYTES, Hello, Inbox, NodeVersions, Outbox, OutboxLimits, Peers,
+    Refusal, Session, SessionEvent, SocketEvent, SocketId, ask_versions, encode_hello, read_hello,
+    validate,
 };
 use raft_core::{AppendEntries, Entry, EntryKind, GroupId, Index, LogId, Message, NodeId, Term};
 
@@ -19,17 +21,7 @@ const SHARDS: u32 = 2;
 const MESSAGES: u64 = 500;
 
 fn hello(node: u64, shard: u32) -> Hello {
-    Hello {
-        protocol_version: PROTOCOL_VERSION,
-        cluster_id: 7,
-        node: NodeId(node),
-        incarnation: 1,
-        shard,
-        shards: SHARDS,
-        features: 0,
-        command_version: 0,
-        key_groups: 0,
-    }
+    Hello { incarnation: 1, shard, shards: SHARDS, ..Hello::inquiry(7, NodeId(node)) }
 }
 
 /// Messages that range from empty to most of a frame.
@@ -159,7 +151,7 @@ fn the_listening_shard_hands_a_peer_connection_to_its_shard() {
 fn a_foreign_protocol_is_rejected_early() {
     let mut driver = Driver::new();
     let (id, mut there) = driver.pair();
-    std::io::Write::write_all(&mut there, b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    there.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     driver.until(|sockets, event| {
         assert!(matches!(event, SocketEvent::Received { .. }));
         let refusal = read_hello(sockets.input(id).unwrap()).unwrap_err();
@@ -169,4 +161,28 @@ fn a_foreign_protocol_is_rejected_early() {
     driver.sockets.close(id, false);
     assert!(driver.until_closed(id).is_none());
     driver.finish(&[]);
+}
+
+#[test]
+fn a_starting_node_learns_versions_from_the_peers_that_reply() {
+    let [own, peer] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    // Node 3 is down.
+    let addrs =
+        [own.local_addr().unwrap(), peer.local_addr().unwrap(), test_support::ports::address()];
+    thread::spawn(move || {
+        let (mut stream, _) = peer.accept().unwrap();
+        let mut input = BytesMut::zeroed(HELLO_BYTES);
+        stream.read_exact(&mut input).unwrap();
+        let inquiry = read_hello(&mut input).unwrap().unwrap();
+        let mut known = NodeVersions::default();
+        known.observe(&Hello { incarnation: 41, command_version: 3, ..hello(1, 0) });
+        let hello = Hello { features: FEATURE_VERSIONS, command_version: 4, ..hello(2, 0) };
+        stream.write_all(&hello.reply_to_inquiry(&inquiry, &known).unwrap()).unwrap();
+    });
+    let nodes = [1, 2, 3].map(NodeId);
+    let versions = ask_versions(7, NodeId(1), nodes.into_iter().zip(addrs), None);
+    assert_eq!(nodes.map(|node| versions.incarnation(node)), [41, 1, 0]);
+    assert_eq!(nodes.map(|node| versions.command_version(node)), [Some(3), Some(4), None]);
+    own.set_nonblocking(true).unwrap();
+    assert!(own.accept().is_err(), "the node sent an inquiry to itself");
 }

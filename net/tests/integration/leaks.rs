@@ -6,22 +6,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use net::{SocketEvent, SocketId, SocketLimits};
-use test_support::settings::seeds;
+use test_support::settings::{Rng, seeds};
 
 use crate::common::{Driver, descriptors};
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((z ^ (z >> 31)) % bound as u64) as usize
-    }
-}
 
 /// The sockets whose close or release is not yet reported, some with their remote ends.
 #[derive(Default)]
@@ -31,8 +18,8 @@ struct World {
 }
 
 impl World {
-    fn pick(&self, random: &mut Random) -> Option<SocketId> {
-        let at = random.below(self.open.len().max(1));
+    fn pick(&self, rng: &mut Rng) -> Option<SocketId> {
+        let at = rng.below(self.open.len().max(1) as u64) as usize;
         self.open.keys().nth(at).copied()
     }
 
@@ -58,13 +45,13 @@ impl World {
     }
 
     fn forget(&mut self, id: SocketId) {
-        assert!(self.open.remove(&id).is_some(), "an end is reported once");
+        assert!(self.open.remove(&id).is_some(), "a close was reported twice");
         self.ended += 1;
     }
 }
 
-fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addrs: [SocketAddr; 2]) {
-    let action = random.below(11);
+fn act(world: &mut World, driver: &mut Driver, rng: &mut Rng, addrs: [SocketAddr; 2]) {
+    let action = rng.below(11);
     if action < 3 {
         let (id, there) = driver.pair();
         world.open.insert(id, Some(there));
@@ -72,15 +59,15 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addrs: [Sock
     }
     if action == 3 {
         let [addr, refused] = addrs;
-        let target = if random.below(4) == 0 { refused } else { addr };
+        let target = if rng.one_in(4) { refused } else { addr };
         world.open.insert(driver.sockets.connect(target), None);
         return;
     }
-    let Some(id) = world.pick(random) else { return };
+    let Some(id) = world.pick(rng) else { return };
     match action {
         4 => {
             if let Some(output) = driver.sockets.output(id) {
-                output.extend_from_slice(&vec![7; 1 << random.below(23)]);
+                output.extend_from_slice(&vec![7; 1 << rng.below(23)]);
             }
         }
         5 => driver.sockets.close(id, false),
@@ -92,10 +79,10 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addrs: [Sock
         7 => {
             driver.sockets.release(id);
         }
-        8 => driver.sockets.pause(id, random.below(2) == 0),
+        8 => driver.sockets.pause(id, rng.one_in(2)),
         9 => {
             if let Some(Some(there)) = world.open.insert(id, None) {
-                if random.below(2) == 0 {
+                if rng.one_in(2) {
                     socket2::SockRef::from(&there).set_linger(Some(Duration::ZERO)).unwrap();
                 }
             }
@@ -103,14 +90,14 @@ fn act(world: &mut World, driver: &mut Driver, random: &mut Random, addrs: [Sock
         _ => {
             if let Some(Some(there)) = world.open.get_mut(&id) {
                 there.set_nonblocking(true).unwrap();
-                let _ = there.write(&vec![7; 1 << random.below(18)]);
+                let _ = there.write(&vec![7; 1 << rng.below(18)]);
             }
         }
     }
 }
 
 fn run_seed(seed: u64) -> usize {
-    let mut random = Random(seed);
+    let mut rng = Rng::new(seed);
     let mut driver = Driver::with(SocketLimits::default(), 16);
     let (listener, addr) = driver.listen();
     // A port that is bound but does not listen refuses connections.
@@ -119,9 +106,9 @@ fn run_seed(seed: u64) -> usize {
     let refused = closed.local_addr().unwrap().as_socket().unwrap();
     let mut world = World::default();
     for _ in 0..1500 {
-        act(&mut world, &mut driver, &mut random, [addr, refused]);
-        if random.below(3) == 0 {
-            let wait = Duration::from_micros(random.below(200) as u64);
+        act(&mut world, &mut driver, &mut rng, [addr, refused]);
+        if rng.one_in(3) {
+            let wait = Duration::from_micros(rng.below(200));
             world.handle_events(&mut driver, wait);
         }
     }
@@ -130,12 +117,12 @@ fn run_seed(seed: u64) -> usize {
         let ids = driver.sockets.ids();
         assert_eq!(ids.len(), world.open.len());
         for id in ids {
-            assert!(world.open.contains_key(&id), "what is open is known");
+            assert!(world.open.contains_key(&id), "an unknown socket is open");
             driver.sockets.close(id, false);
         }
         world.handle_events(&mut driver, Duration::from_millis(10));
     }
-    assert!(world.open.is_empty(), "every end is reported");
+    assert!(world.open.is_empty(), "a close was not reported");
     assert_eq!((driver.sockets.in_flight(), driver.sockets.len()), (0, 0));
     world.ended
 }
@@ -151,6 +138,6 @@ fn random_operations_leak_nothing() {
     for seed in seeds(20) {
         ended += run_seed(seed + 1);
     }
-    assert!(ended > 5000, "{ended} sockets lived");
+    assert!(ended > 5000, "only {ended} sockets were closed");
     assert_eq!(descriptors(), before);
 }

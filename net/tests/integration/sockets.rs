@@ -79,14 +79,14 @@ fn starved_sockets_get_buffers_first() {
     let (light, mut there) = driver.pair();
     driver.sockets.share(light);
     there.write_all(b"x").unwrap();
-    let (mut turns, mut heard) = (0, false);
-    while !heard {
+    let (mut turns, mut is_received) = (0, false);
+    while !is_received {
         turns += 1;
-        assert!(turns < 100, "a byte waits behind all that others send");
+        assert!(turns < 100, "the busy sockets starve the light one");
         for event in driver.turn(Duration::from_millis(50)) {
             let SocketEvent::Received { id } = event else { continue };
             driver.sockets.input(id).unwrap().clear();
-            heard |= id == light;
+            is_received |= id == light;
         }
         for (_, there) in &mut greedy {
             let _ = there.write(&pattern(64 << 10));
@@ -117,7 +117,7 @@ fn a_hundred_mebibytes_pass_both_ways_at_once() {
             SocketEvent::Received { id } => {
                 let input = sockets.input(id).unwrap();
                 let at = got.entry(id).or_default();
-                assert!(input[..] == data[*at..*at + input.len()], "bytes come as sent");
+                assert!(input[..] == data[*at..*at + input.len()], "the received bytes differ");
                 *at += input.len();
                 input.clear();
                 id
@@ -127,9 +127,9 @@ fn a_hundred_mebibytes_pass_both_ways_at_once() {
         // Keep about 1 MiB queued in each direction, as an outbox would.
         let at = queued.entry(id).or_insert(0);
         while *at < BYTES && sockets.pending_output(id) < 1 << 20 {
-            let piece = (BYTES - *at).min(300_001);
-            sockets.output(id).unwrap().extend_from_slice(&data[*at..*at + piece]);
-            *at += piece;
+            let chunk = (BYTES - *at).min(300_001);
+            sockets.output(id).unwrap().extend_from_slice(&data[*at..*at + chunk]);
+            *at += chunk;
         }
         got.len() == 2 && got.values().all(|bytes| *bytes == BYTES)
     });
@@ -143,16 +143,16 @@ fn a_paused_socket_pushes_back_on_its_peer() {
     let (id, mut there) = driver.pair();
     driver.sockets.pause(id, true);
     there.set_nonblocking(true).unwrap();
-    let piece = pattern(64 << 10);
-    let (mut written, mut still) = (0, 0);
+    let chunk = pattern(64 << 10);
+    let (mut written, mut idle_rounds) = (0, 0);
     // Fill the kernel buffers on both ends, which may grow as they fill.
-    while still < 20 {
+    while idle_rounds < 20 {
         driver.expect_silence(Duration::from_millis(5));
-        still += 1;
-        while let Ok(bytes) = there.write(&piece[written % piece.len()..]) {
+        idle_rounds += 1;
+        while let Ok(bytes) = there.write(&chunk[written % chunk.len()..]) {
             written += bytes;
-            still = 0;
-            assert!(written < 256 << 20, "the peer is not held back");
+            idle_rounds = 0;
+            assert!(written < 256 << 20, "there is no backpressure");
         }
     }
 
@@ -162,7 +162,7 @@ fn a_paused_socket_pushes_back_on_its_peer() {
         let SocketEvent::Received { id } = event else { panic!("{event:?}") };
         let input = sockets.input(id).unwrap();
         for byte in input.iter() {
-            assert_eq!(*byte, piece[got % piece.len()]);
+            assert_eq!(*byte, chunk[got % chunk.len()]);
             got += 1;
         }
         input.clear();
@@ -183,10 +183,10 @@ fn unread_input_is_bounded() {
         there.write_all(&sent).unwrap();
         there
     });
-    let most = INPUT_BYTES_MAX + limits.recv_bytes;
+    let bytes_max = INPUT_BYTES_MAX + limits.recv_bytes;
     driver.until(|sockets, _| sockets.input(id).unwrap().len() >= INPUT_BYTES_MAX);
     driver.expect_silence(Duration::from_millis(50));
-    assert!(driver.sockets.input(id).unwrap().len() <= most);
+    assert!(driver.sockets.input(id).unwrap().len() <= bytes_max);
     // Consuming input in small parts resumes receiving, without an event to trigger it.
     let mut got = Vec::new();
     while got.len() < data.len() {
@@ -195,9 +195,9 @@ fn unread_input_is_bounded() {
         got.extend_from_slice(&input[..part]);
         input.advance(part);
         driver.turn(Duration::from_millis(10));
-        assert!(driver.sockets.input(id).unwrap().len() <= most);
+        assert!(driver.sockets.input(id).unwrap().len() <= bytes_max);
     }
-    assert!(got == data, "bytes come as sent");
+    assert!(got == data, "the received bytes differ");
     let _peer = writer.join().unwrap();
     driver.finish(&[id]);
 }
@@ -282,7 +282,7 @@ fn no_byte_is_lost_while_a_busy_socket_changes_rings() {
         moves += 1;
     }
     writer.join().unwrap();
-    assert!(got == data, "bytes come as sent");
+    assert!(got == data, "the received bytes differ");
     assert!(moves > 10, "it moved {moves} times");
     for driver in drivers {
         driver.finish(&[]);

@@ -1,11 +1,8 @@
 //! io_uring worker threads.
 
-use std::io::Read;
-use std::thread;
-
 use net::SocketEvent;
 
-use crate::common::{Driver, pattern, tcp_pair};
+use crate::common::{Driver, pattern, spawn_reader, tcp_pair};
 
 /// The number of io_uring worker threads, which run operations that block.
 fn workers() -> usize {
@@ -24,20 +21,16 @@ fn a_slow_reader_needs_no_worker_thread() {
         return;
     }
     let mut driver = Driver::new();
-    let (here, mut there) = tcp_pair();
+    let (here, there) = tcp_pair();
     socket2::SockRef::from(&here).set_send_buffer_size(64 << 10).unwrap();
     let id = driver.sockets.adopt(here.into());
     let data = pattern(32 << 20);
     driver.sockets.output(id).unwrap().extend_from_slice(&data);
     driver.sockets.close(id, true);
-    let reader = thread::spawn(move || {
-        let mut got = Vec::new();
-        there.read_to_end(&mut got).unwrap();
-        got
-    });
+    let reader = spawn_reader(there);
     driver.until(|_, event| matches!(event, SocketEvent::Closed { error: None, .. }));
     // An idle worker stays for seconds, so any that was used is still there.
     assert_eq!(workers(), 0);
-    assert!(reader.join().unwrap() == data, "bytes come as sent");
+    assert!(reader.join().unwrap() == data, "the received bytes differ");
     driver.finish(&[]);
 }
