@@ -1,24 +1,20 @@
-//! A follower that was away catches up from a log that its leader no longer has in memory: the
-//! leader is told to come again, has the entries fetched, and sends what was written.
+//! A follower catches up on entries that its leader no longer caches and must fetch from the WAL.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, StateMachine,
-};
-use test_support::temp_dir;
+use engine::{ApplyBatch, Client, Engine, GroupId, StateMachine};
 use test_support::wait::wait_for;
 
-use crate::support::{ask, member, metric, nodes};
+use crate::cluster::Topology;
+use crate::support::{ask, metric};
 
 const GROUP: GroupId = GroupId(1);
-/// More than a leader keeps of what was fetched before.
+/// Enough to exceed the WAL's fetch cache.
 const WRITES: u32 = 600;
 const COMMAND_BYTES: usize = 20_000;
 
-/// How many commands each node has applied, and a chain of all their bytes.
+/// By node: the number of applied commands, and a hash chain of their indexes and bytes.
 type Seen = Arc<Mutex<BTreeMap<u64, (u32, u64)>>>;
 
 struct Chain {
@@ -43,14 +39,9 @@ impl StateMachine for Chain {
     }
 }
 
-fn start(node: u64, nodes: &[NodeSpec], folder: &Path, seen: &Seen) -> Engine {
-    let replicas = nodes.iter().map(|n| n.id).collect();
-    let config = EngineConfig {
-        groups: vec![GroupSpec { id: GROUP, replicas }],
-        ..member(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
-    };
+fn start(cluster: &Topology, node: u64, seen: &Seen) -> Engine {
     let seen = Arc::clone(seen);
-    Engine::builder(config)
+    Engine::builder(cluster.config(node))
         .state_machine(move |_| {
             Box::new(Chain { node, seen: Arc::clone(&seen), count: 0, chain: 0 })
         })
@@ -69,32 +60,28 @@ fn fetches(engines: &[Engine]) -> u64 {
 
 #[test]
 fn a_follower_catches_up_from_a_cold_log() {
-    let folder = temp_dir();
-    let (nodes, seen) = (nodes(3), Seen::default());
-    let engines = |ids: std::ops::RangeInclusive<u64>| -> Vec<Engine> {
-        ids.map(|id| start(id, &nodes, folder.path(), &seen)).collect()
-    };
-    let two = engines(1..=2);
+    let (cluster, seen) = (Topology::new(3, 1), Seen::default());
+    let start = |node| start(&cluster, node, &seen);
+    let two = [1, 2].map(start);
     let clients: Vec<Client> = two.iter().map(Engine::client).collect();
     (0..WRITES).for_each(|number| write(&clients, number));
     two.into_iter().for_each(Engine::shutdown);
     let written = *seen.lock().unwrap().values().max().unwrap();
     assert_eq!(written.0, WRITES);
 
-    // Now nothing is in memory. First the two apply their own logs.
+    // The restart empties the caches.
     seen.lock().unwrap().clear();
-    let two = engines(1..=2);
+    let two = [1, 2].map(start);
     let applied = |ids: &[u64]| {
         let seen = seen.lock().unwrap();
         ids.iter().all(|id| seen.get(id) == Some(&written))
     };
-    wait_for("the two have applied their logs again", || applied(&[1, 2]));
+    wait_for("nodes 1 and 2 have replayed their logs", || applied(&[1, 2]));
     let before = fetches(&two);
-    assert!(before > 10, "a log of 12 MB was read in pieces: {before}");
+    assert!(before > 10, "only {before} fetches for a log of 12 MB");
 
-    let three = engines(3..=3);
-    wait_for("the third has caught up", || applied(&[1, 2, 3]));
+    let _third = start(3);
+    wait_for("node 3 has caught up", || applied(&[1, 2, 3]));
     let after = fetches(&two);
-    assert!(after > before + 3, "its leader read again what it had let go: {before}, {after}");
-    three.into_iter().chain(two).for_each(Engine::shutdown);
+    assert!(after > before + 3, "the leader did not fetch evicted entries: {before}, {after}");
 }

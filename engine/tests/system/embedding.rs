@@ -42,28 +42,38 @@ fn snapshot_files(data: &Path) -> usize {
     shards.flat_map(|shard| shard.path().join("snapshots").read_dir()).flatten().count()
 }
 
-/// Four groups on three nodes, which others can join. The odd nodes have two shards.
+/// A [`TestCluster`] with its directory.
 struct Cluster {
     nodes: TestCluster,
     _dir: TempDir,
 }
 
 impl Cluster {
+    /// Starts four groups on three nodes, which others can join. The odd nodes have two shards.
     fn new(
         configure: impl Fn(u64, EngineBuilder) -> EngineBuilder + Send + Sync + 'static,
     ) -> Self {
-        let _ = tracing_subscriber::fmt().with_test_writer().with_thread_names(true).try_init();
-        let build = move |config: EngineConfig| {
+        let cluster = Self::with_size(3, 4, move |config| {
             let node = config.node.0;
             let shards = 1 + node as usize % 2;
-            let config = EngineConfig { shards, snapshot_log_bytes: 1 << 20, ..small(config) };
-            configure(node, Engine::builder(config))
-        };
-        let dir = temp_dir();
-        let cluster = Self { nodes: TestCluster::new(dir.path(), 3, 4, build).unwrap(), _dir: dir };
-        assert!((1..=3).all(|node| cluster.engine(node).wait_for_leaders(TIMEOUT)));
+            configure(node, Engine::builder(EngineConfig { shards, ..config }))
+        });
         cluster.wait_until_healthy();
         cluster
+    }
+
+    /// Starts any number of nodes and groups, and waits for the leaders.
+    fn with_size(
+        size: u64,
+        groups: u64,
+        build: impl Fn(EngineConfig) -> EngineBuilder + Send + Sync + 'static,
+    ) -> Self {
+        let _ = tracing_subscriber::fmt().with_test_writer().with_thread_names(true).try_init();
+        let build = move |it| build(EngineConfig { snapshot_log_bytes: 1 << 20, ..small(it) });
+        let dir = temp_dir();
+        let nodes = TestCluster::new(dir.path(), size, groups, build).unwrap();
+        assert!((1..=size).all(|node| nodes.engine(NodeId(node)).wait_for_leaders(TIMEOUT)));
+        Self { nodes, _dir: dir }
     }
 
     fn wait_until_healthy(&self) {

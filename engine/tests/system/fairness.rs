@@ -1,5 +1,5 @@
-//! One group with far too much to do does not hold up another of the same shard: what a group does
-//! in a turn is bounded, in bytes. Counted in turns, without a clock.
+//! An overloaded group does not delay another group of its shard, because it applies a bounded
+//! number of bytes per turn of the shard's loop. The test counts turns and uses no clock.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,10 +32,10 @@ fn log_with(backlog: u64) -> MemLog {
     Rc::new(RefCell::new(log))
 }
 
-/// Counts the bytes it was given.
-struct Scale(Rc<Cell<usize>>);
+/// Counts the bytes of the applied commands.
+struct ByteCounter(Rc<Cell<usize>>);
 
-impl StateMachine for Scale {
+impl StateMachine for ByteCounter {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while let Some((_, command, _)) = batch.next_entry() {
             self.0.set(self.0.get() + command.len());
@@ -48,21 +48,21 @@ impl StateMachine for Scale {
 }
 
 #[derive(Default)]
-struct World {
+struct MockIo {
     logs: BTreeMap<GroupId, MemLog>,
     mark: u64,
     outcomes: BTreeMap<u64, Outcome>,
 }
 
-impl Surroundings for World {
+impl Surroundings for MockIo {
     fn send(&mut self, to: NodeId, _: GroupId, message: &Message) {
-        panic!("{message:?} to {to}, who is not there");
+        panic!("a sole voter sent {message:?} to {to}");
     }
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
-        panic!("{message:?} to {to}, who is not there");
+        panic!("a sole voter sent {message:?} to {to}");
     }
     fn delete(&mut self, group: GroupId) -> Persisted {
-        panic!("nobody gave up group {group}");
+        panic!("unexpected deletion of group {group}");
     }
     fn drop_snapshot(&mut self, _: GroupId) {}
     fn note(&mut self, _: NodeId, _: &Note) {}
@@ -78,7 +78,7 @@ impl Surroundings for World {
         Persisted::At(self.mark)
     }
     fn reply(&mut self, ticket: u64, outcome: Outcome) {
-        assert!(self.outcomes.insert(ticket, outcome).is_none(), "{ticket} is answered twice");
+        assert!(self.outcomes.insert(ticket, outcome).is_none(), "{ticket} got two replies");
     }
     fn snapshot(&mut self, _: SnapshotJob) {}
     fn keep_snapshot(&mut self, _: GroupId, _: &SnapshotMeta) {}
@@ -91,49 +91,49 @@ fn a_hot_group_does_not_hold_up_another() {
     let (nodes, groups) = (config.nodes.clone(), config.groups.clone());
     let view = NodeView::new(NodeId(1), 1, nodes, groups, 1, None);
     let mut shard = BareShard::new(0, &config, Arc::new(view));
-    let (mut world, hot_bytes) = (World::default(), Rc::new(Cell::new(0)));
+    let (mut io, hot_bytes) = (MockIo::default(), Rc::new(Cell::new(0)));
     for group in &config.groups {
         let hot = group.id == HOT;
         let log = log_with(if hot { BACKLOG } else { 0 });
-        world.logs.insert(group.id, log.clone());
+        io.logs.insert(group.id, log.clone());
         let bytes = if hot { Rc::clone(&hot_bytes) } else { Rc::default() };
-        shard.create(group, &config, log, Box::new(Scale(bytes))).unwrap();
+        shard.create(group, &config, log, Box::new(ByteCounter(bytes))).unwrap();
     }
     shard.campaign_where_preferred(|_| true);
 
-    // While the hot group applies what it has, and takes as many writes as it may, the cold one
-    // answers each write within a few turns.
-    let (mut ticket, mut asked, mut slowest, mut turns) = (0, None, 0, 0);
-    let mut most = 0;
+    // While the hot group applies its backlog and is saturated with writes, the cold group
+    // completes each write within a few turns.
+    let (mut ticket, mut in_flight, mut wait_max, mut turns) = (0, None, 0, 0);
+    let mut peak = 0;
     while hot_bytes.get() < 2 * BACKLOG as usize * ENTRY_BYTES {
         turns += 1;
         assert!(turns < 10_000, "{} bytes were applied", hot_bytes.get());
-        shard.durable(world.mark);
+        shard.durable(io.mark);
         for _ in 0..400 {
             ticket += 2;
             let write = Op::Write(Bytes::from(vec![7; ENTRY_BYTES]));
-            shard.request(HOT, write, ticket, &mut world);
+            shard.request(HOT, write, ticket, &mut io);
         }
-        if asked.is_none() {
+        if in_flight.is_none() {
             ticket += 1;
-            asked = Some((ticket, turns));
+            in_flight = Some((ticket, turns));
             ticket += 1;
-            shard.request(COLD, Op::Write(Bytes::from_static(b"x")), ticket - 1, &mut world);
+            shard.request(COLD, Op::Write(Bytes::from_static(b"x")), ticket - 1, &mut io);
         }
         let before = hot_bytes.get();
-        shard.turn(&mut world);
-        most = most.max(hot_bytes.get() - before);
-        if let Some((of, since)) = asked {
-            if let Some(outcome) = world.outcomes.remove(&of) {
+        shard.turn(&mut io);
+        peak = peak.max(hot_bytes.get() - before);
+        if let Some((cold_ticket, since)) = in_flight {
+            if let Some(outcome) = io.outcomes.remove(&cold_ticket) {
                 assert!(outcome.is_ok(), "{outcome:?}");
-                slowest = slowest.max(turns - since);
-                asked = None;
+                wait_max = wait_max.max(turns - since);
+                in_flight = None;
             }
         }
-        world.outcomes.clear();
+        io.outcomes.clear();
     }
-    println!("{turns} turns; {most} bytes of the hot group in one at most; waited {slowest}");
+    println!("{turns} turns, up to {peak} bytes in each; longest wait: {wait_max} turns");
     // A turn polls four times.
-    assert!(most <= 4 * (config.limits.group_apply_bytes + ENTRY_BYTES), "{most} bytes in a turn");
-    assert!(slowest <= 4, "the cold group waited {slowest} turns");
+    assert!(peak <= 4 * (config.limits.group_apply_bytes + ENTRY_BYTES), "{peak} bytes in a turn");
+    assert!(wait_max <= 4, "the cold group waited {wait_max} turns");
 }

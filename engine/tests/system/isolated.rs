@@ -1,4 +1,4 @@
-//! A group that has lost what it acknowledged does not run; the others do.
+//! WAL corruption stops only the group that lost an acknowledged entry.
 
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
@@ -9,14 +9,14 @@ use test_support::temp_dir;
 use test_support::wait::wait_for;
 use wal::inspect::{Files, Item, walk};
 
-use crate::support::{Count, single};
+use crate::cluster::start_counting;
+use crate::support::single;
 
 fn start(data: &Path, on_log_damage: OnDamage) -> Result<Engine, StartError> {
-    let config = EngineConfig { on_log_damage, ..single(data, 3) };
-    Engine::builder(config).state_machine(|_| Box::<Count>::default()).start()
+    start_counting(EngineConfig { on_log_damage, ..single(data, 3) })
 }
 
-/// Asks until the group has a leader.
+/// Retries a write until the group has a leader.
 fn write(engine: &Engine, group: u64) -> Result<Vec<u8>, RequestError> {
     wait_for("a leader", || match engine.client().write(GroupId(group), vec![7; 600]).wait() {
         Err(RequestError::NoLeader) => None,
@@ -24,8 +24,8 @@ fn write(engine: &Engine, group: u64) -> Result<Vec<u8>, RequestError> {
     })
 }
 
-/// Damages the payload of the newest entry of a group that has one.
-fn damage(wal: &Path, group: u64) {
+/// Corrupts the payload of a group's last command.
+fn corrupt(wal: &Path, group: u64) {
     let mut found = None;
     walk(&mut Files::open(wal).unwrap(), &mut |item| {
         if let Item::Batch(batch) = item {
@@ -47,20 +47,20 @@ fn damage(wal: &Path, group: u64) {
 
 #[test]
 fn a_group_that_lost_an_entry_neither_votes_nor_answers_and_the_others_serve() {
-    let folder = temp_dir();
-    let engine = start(folder.path(), OnDamage::Fail).unwrap();
+    let dir = temp_dir();
+    let engine = start(dir.path(), OnDamage::Fail).unwrap();
     for count in 1..=5_u64 {
         for group in 1..=3 {
             assert_eq!(write(&engine, group), Ok(count.to_be_bytes().to_vec()));
         }
     }
     engine.shutdown();
-    damage(&folder.path().join("core-000/wal"), 2);
-    let Err(refused) = start(folder.path(), OnDamage::Fail) else { panic!("it started") };
+    corrupt(&dir.path().join("core-000/wal"), 2);
+    let refused = start(dir.path(), OnDamage::Fail).unwrap_err();
     assert!(matches!(refused, StartError::Wal { .. }), "{refused}");
     assert!(refused.to_string().contains("group 2"), "{refused}");
     for count in 6..=8_u64 {
-        let engine = start(folder.path(), OnDamage::Isolate).unwrap();
+        let engine = start(dir.path(), OnDamage::Isolate).unwrap();
         for group in [1, 3] {
             assert_eq!(write(&engine, group), Ok(count.to_be_bytes().to_vec()));
         }

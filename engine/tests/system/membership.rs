@@ -1,47 +1,25 @@
-//! Groups that come and go on running engines, through the library.
-
-use std::path::Path;
+//! Group creation, group destruction and membership changes on running nodes.
 
 use engine::{
-    AdminOp, AdminRefusal, AdminStep, AdminStepError, ApplyBatch, Client, ConfChange, ConfStep,
-    Engine, EngineConfig, Event, GroupId, GroupReport, GroupSpec, Index, NodeId, NodeRecord,
-    NodeSpec, RequestError, StateMachine, Term,
+    AdminOp, AdminRefusal, AdminStep, AdminStepError, Client, ConfChange, ConfStep, Engine,
+    EngineConfig, Event, GroupId, GroupReport, Index, NodeId, NodeRecord, NodeSpec, RequestError,
+    Term,
 };
-use test_support::temp_dir;
+use test_support::ports::address;
 use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::{ask, member, nodes};
-
-/// Remembers commands; answers with how many there are, and with all of them.
-#[derive(Default)]
-struct Journal(Vec<u8>);
-
-impl StateMachine for Journal {
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
-        while let Some((_, command, reply)) = batch.next_entry() {
-            self.0.extend_from_slice(command);
-            reply.push(self.0.len() as u8);
-        }
-    }
-    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.extend_from_slice(&self.0);
-    }
-    fn digest(&self) -> u64 {
-        self.0.len() as u64
-    }
-}
+use crate::cluster::{Topology, start_journal};
+use crate::support::ask;
 
 const G: GroupId = GroupId(2);
 
-fn start(node: u64, nodes: &[NodeSpec], folder: &Path, join: bool) -> Engine {
-    let replicas = [1, 2, 3].map(NodeId).to_vec();
-    let config = EngineConfig {
-        groups: vec![GroupSpec { id: GroupId(1), replicas }],
-        join,
-        shards: 2,
-        ..member(NodeId(node), nodes.to_vec(), folder.join(format!("node-{node}")))
-    };
-    Engine::builder(config).state_machine(|_| Box::<Journal>::default()).start().unwrap()
+fn start(cluster: &Topology, node: u64) -> Engine {
+    start_journal(EngineConfig { shards: 2, ..cluster.config(node) })
+}
+
+/// Returns a node that the three initial members do not know.
+fn fourth_node() -> NodeSpec {
+    NodeSpec { id: NodeId(4), peer_addr: address(), client_addr: None }
 }
 
 fn step<T>(client: &Client, group: GroupId, step: AdminStep<T>) -> Result<T, RequestError> {
@@ -55,13 +33,10 @@ fn report(client: &Client, group: GroupId) -> Option<GroupReport> {
     step(client, group, AdminStep::status()).ok()
 }
 
-/// The place of the client whose node leads.
+/// Waits for a leader, and returns the index of its client.
 fn leader(clients: &[Client], group: GroupId) -> usize {
-    wait_for("a leader", || {
-        clients
-            .iter()
-            .position(|client| report(client, group).is_some_and(|r| r.leads && r.established))
-    })
+    let leads = |client| report(client, group).is_some_and(|it| it.leads && it.established);
+    wait_for("a leader", || clients.iter().position(leads))
 }
 
 fn create(clients: &[Client], group: GroupId) {
@@ -74,154 +49,142 @@ fn create(clients: &[Client], group: GroupId) {
 
 #[test]
 fn a_group_lives_and_dies_and_lives_again() {
-    let folder = temp_dir();
-    let nodes = nodes(3);
-    let run = || (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect::<Vec<_>>();
+    let cluster = Topology::new(3, 1);
+    let run = || [1, 2, 3].map(|node| start(&cluster, node));
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
-    let life = |group: GroupId| step(&clients[1], group, AdminStep::generation()).unwrap();
-    assert_eq!(life(G), G);
+    let generation = |group: GroupId| step(&clients[1], group, AdminStep::generation()).unwrap();
+    assert_eq!(generation(G), G);
     create(&clients, G);
     create(&clients, G);
-    assert_eq!(ask(&clients, |c| c.write(G, &b"a"[..]).wait())[..], [1]);
+    assert_eq!(ask(&clients, |c| c.write(G, "a").wait())[..], [1]);
     let other = step(&clients[0], G, AdminStep::create(vec![NodeId(1)]));
     assert_eq!(other, Err(RequestError::Refused(AdminRefusal::Exists)));
     for client in &clients {
         assert_eq!(step(client, G, AdminStep::destroy_group()), Ok(()));
         assert!(client.view().with_group(G, |_| ()).is_none());
     }
-    let gone = clients[0].write(G, &b"b"[..]).wait();
+    let gone = clients[0].write(G, "b").wait();
     assert_eq!(gone, Err(RequestError::UnknownGroup(G)));
     let voters = [1, 2, 3].map(NodeId).to_vec();
     let dead = step(&clients[0], G, AdminStep::create(voters));
     assert_eq!(dead, Err(RequestError::Refused(AdminRefusal::Destroyed)));
-    let next = life(G);
+    let next = generation(G);
     assert_eq!(next, G.reborn().unwrap());
     create(&clients, next);
-    // By its number, and empty.
-    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait())[..], *b"");
-    assert_eq!(ask(&clients, |c| c.write(G, &b"c"[..]).wait())[..], [1]);
+    // The original ID now addresses the new generation, which is empty.
+    assert_eq!(ask(&clients, |c| c.read(G, "").wait())[..], *b"");
+    assert_eq!(ask(&clients, |c| c.write(G, "c").wait())[..], [1]);
     assert_eq!(report(&clients[0], G).unwrap().group, next);
     let bad = step(&clients[0], GroupId(0), AdminStep::create(vec![NodeId(1)]));
     assert_eq!(bad, Err(RequestError::Refused(AdminRefusal::Number)));
-    let strange = step(&clients[0], GroupId(9), AdminStep::create([1, 7].map(NodeId).to_vec()));
-    assert_eq!(strange, Err(RequestError::Refused(AdminRefusal::Voters)));
+    let unknown = step(&clients[0], GroupId(9), AdminStep::create([1, 7].map(NodeId).to_vec()));
+    assert_eq!(unknown, Err(RequestError::Refused(AdminRefusal::Voters)));
     engines.into_iter().for_each(Engine::shutdown);
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
-    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait())[..], *b"c");
-    assert_eq!(ask(&clients, |c| c.write(next, &b"d"[..]).wait())[..], [2]);
+    assert_eq!(ask(&clients, |c| c.read(G, "").wait())[..], *b"c");
+    assert_eq!(ask(&clients, |c| c.write(next, "d").wait())[..], [2]);
     let old = clients[0].admin(G, AdminOp::Drop { epoch: Index(0), gone: true });
-    assert_eq!(old.wait().unwrap().to_vec(), b"ok", "the old life is gone already");
-    assert_eq!(ask(&clients, |c| c.read(G, &b""[..]).wait())[..], *b"cd");
+    assert_eq!(old.wait().unwrap().to_vec(), b"ok", "the old generation is already destroyed");
+    assert_eq!(ask(&clients, |c| c.read(G, "").wait())[..], *b"cd");
 }
 
 #[test]
 fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
-    let folder = temp_dir();
-    let all = nodes(4);
-    let mut engines: Vec<Engine> =
-        (1..=3).map(|n| start(n, &all[..3], folder.path(), false)).collect();
-    engines.push(start(4, &all, folder.path(), true));
+    let cluster = Topology::new(3, 1);
+    let mut engines = Vec::from([1, 2, 3].map(|node| start(&cluster, node)));
+    let all = [cluster.nodes(), &[fourth_node()]].concat();
+    let joining = EngineConfig { nodes: all.clone(), join: true, shards: 2, ..cluster.config(4) };
+    engines.push(start_journal(joining));
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     let group = GroupId(1);
-    assert_eq!(ask(&clients, |c| c.write(group, &b"a"[..]).wait())[..], [1]);
+    assert_eq!(ask(&clients, |c| c.write(group, "a").wait())[..], [1]);
     let record = |version| NodeRecord { spec: all[3].clone(), version, removed: false };
     step(&clients[0], GroupId(0), AdminStep::set_node(record(1))).unwrap();
-    let old = step(
-        &clients[0],
-        GroupId(0),
-        AdminStep::set_node(NodeRecord { removed: true, ..record(1) }),
-    );
+    let same_version = NodeRecord { removed: true, ..record(1) };
+    let old = step(&clients[0], GroupId(0), AdminStep::set_node(same_version));
     assert_eq!(old, Err(RequestError::Refused(AdminRefusal::OldNews)));
-    // The others hear of it from the first, without being told.
+    // The other nodes learn of node 4 by gossip.
     for client in &clients {
-        wait_for("everybody is connected", || {
-            (1..=4).all(|id| client.view().is_connected(NodeId(id)))
-        });
+        wait_for("all are connected", || (1..=4).all(|id| client.view().is_connected(NodeId(id))));
     }
     assert_eq!(step(&clients[3], group, AdminStep::join()), Ok(Term(0)));
-    let place = leader(&clients, group);
+    let index = leader(&clients, group);
     let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(NodeId(4))]), None);
-    step(&clients[place], group, add).unwrap();
-    wait_for("the learner has it all", || {
+    step(&clients[index], group, add).unwrap();
+    wait_for("the learner has caught up", || {
         let report = report(&clients[3], group)?;
         (report.applied >= report.epoch && report.conf.learners == [NodeId(4)]).then_some(())
     });
-    let me = NodeId(place as u64 + 1);
-    let change = AdminStep::change(
-        ConfChange::new([ConfStep::AddVoter(NodeId(4)), ConfStep::Remove(me)]),
-        None,
-    );
-    step(&clients[place], group, change).unwrap();
+    let removed = NodeId(index as u64 + 1);
+    let swap = ConfChange::new([ConfStep::AddVoter(NodeId(4)), ConfStep::Remove(removed)]);
+    step(&clients[index], group, AdminStep::change(swap, None)).unwrap();
     let others: Vec<Client> =
-        (0..4).filter(|other| *other != place).map(|other| clients[other].clone()).collect();
-    assert_eq!(ask(&others, |c| c.write(group, &b"b"[..]).wait())[..], [2]);
-    // It answers no more; once it is dropped it says who does.
+        (0..4).filter(|other| *other != index).map(|other| clients[other].clone()).collect();
+    assert_eq!(ask(&others, |c| c.write(group, "b").wait())[..], [2]);
+    // The removed node stops serving the group, but still tracks its leader.
     let epoch = report(&others[leader(&others, group)], group).unwrap().epoch;
-    wait_for("it has heard that it is no member", || report(&clients[place], group).is_none());
+    wait_for("the replica is removed", || report(&clients[index], group).is_none());
     let drop = AdminStep::drop_replica(epoch);
-    assert_eq!(step(&clients[place], group, drop), Ok(()));
-    let unknown = clients[place].read(group, &b""[..]).wait();
+    assert_eq!(step(&clients[index], group, drop), Ok(()));
+    let unknown = clients[index].read(group, "").wait();
     assert_eq!(unknown, Err(RequestError::UnknownGroup(group)));
-    wait_for("it knows who leads", || clients[place].view().leader(group).filter(|l| *l != me));
-    // Restarted it remembers that it holds nothing.
-    engines.remove(place).shutdown();
-    let known = if place == 3 { &all[..] } else { &all[..3] };
-    let again = start(me.0, known, folder.path(), place == 3);
-    let client = again.client();
+    wait_for("the new leader", || clients[index].view().leader(group).filter(|l| *l != removed));
+    // The removal survives a restart.
+    engines.remove(index).shutdown();
+    let restarted = start(&cluster, removed.0);
+    let client = restarted.client();
     assert!(report(&client, group).is_none());
-    // Back again, in a term after the one it left in.
-    let began = step(&client, group, AdminStep::join()).unwrap();
-    assert!(began > Term(0));
-    assert_eq!(ask(&others, |c| c.read(group, &b""[..]).wait())[..], *b"ab");
-    let there = wait_for("a leader that speaks to it", || {
-        let there = leader(&others, group);
-        let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(me)]), None);
-        let added = step(&others[there], group, add);
+    // A replica that rejoins must not start again from term 0.
+    let term = step(&client, group, AdminStep::join()).unwrap();
+    assert!(term > Term(0));
+    assert_eq!(ask(&others, |c| c.read(group, "").wait())[..], *b"ab");
+    let new_leader = wait_for("the node is added as a learner", || {
+        let new_leader = leader(&others, group);
+        let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(removed)]), None);
+        let added = step(&others[new_leader], group, add);
         let unchanged = AdminRefusal::Change(engine::ConfChangeError::Unchanged);
-        (added.is_ok() || added == Err(RequestError::Refused(unchanged))).then_some(there)
+        (added.is_ok() || added == Err(RequestError::Refused(unchanged))).then_some(new_leader)
     });
-    wait_for("it has it all again", || {
+    wait_for("the learner has caught up", || {
         let report = report(&client, group)?;
-        report.conf.learners.contains(&me).then_some(())
+        report.conf.learners.contains(&removed).then_some(())
     });
-    assert!(there < 3);
-    // Removed while it is away it holds nothing as soon as it is back.
-    again.shutdown();
-    let remove = AdminStep::change(ConfChange::new([ConfStep::Remove(me)]), None);
+    assert!(new_leader < 3);
+    // A node that is removed while it is down drops its replica after the restart.
+    restarted.shutdown();
+    let remove = AdminStep::change(ConfChange::new([ConfStep::Remove(removed)]), None);
     step(&others[leader(&others, group)], group, remove).unwrap();
-    let again = start(me.0, known, folder.path(), place == 3);
-    let client = again.client();
-    wait_for("it holds nothing", || {
+    let restarted = start(&cluster, removed.0);
+    let client = restarted.client();
+    wait_for("the replica is dropped", || {
         let status = step(&client, group, AdminStep::status());
         status == Err(RequestError::UnknownGroup(group))
     });
 }
 
-/// Whoever sent something to a node on its old lane must hear that it is lost.
+/// An address change reports `PeerDown`, because messages on the old connection may be lost.
 #[test]
 fn a_node_that_moves_is_away_until_it_is_reached_again() {
-    let folder = temp_dir();
-    let all = nodes(4);
-    let engines: Vec<Engine> = (1..=3).map(|n| start(n, &all[..3], folder.path(), false)).collect();
+    let cluster = Topology::new(3, 1);
+    let engines = [1, 2, 3].map(|node| start(&cluster, node));
     let client = engines[0].client();
-    wait_for("everybody is connected", || (1..=3).all(|id| client.view().is_connected(NodeId(id))));
+    wait_for("all are connected", || (1..=3).all(|id| client.view().is_connected(NodeId(id))));
     let events = engines[0].events();
-    let moved = NodeSpec { peer_addr: all[3].peer_addr, ..all[2].clone() };
+    let moved = NodeSpec { peer_addr: address(), ..cluster.nodes()[2].clone() };
     let record = NodeRecord { spec: moved, version: 1, removed: false };
     step(&client, GroupId(0), AdminStep::set_node(record)).unwrap();
     let gone = Event::PeerDown { node: NodeId(3) };
-    wait_for("node 3 is away", || events.take().filter(|event| *event == gone));
+    wait_for("node 3 is reported down", || events.take().filter(|event| *event == gone));
     assert!(!client.view().is_connected(NodeId(3)));
 }
 
 #[test]
 fn typed_steps_agree_with_the_state_of_the_cluster() {
-    let folder = temp_dir();
-    let mut nodes = nodes(4);
-    let learner = nodes.pop().unwrap();
-    let engines: Vec<Engine> = (1..=3).map(|n| start(n, &nodes, folder.path(), false)).collect();
+    let cluster = Topology::new(3, 1);
+    let (nodes, learner) = (cluster.nodes(), fourth_node());
+    let engines = [1, 2, 3].map(|node| start(&cluster, node));
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     let group = GroupId(1);
 

@@ -5,7 +5,7 @@ mod bank;
 mod crashes;
 mod cuts;
 mod embedded;
-mod mock_peer;
+pub(crate) mod mock_peer;
 mod protocol;
 mod wakeups;
 

@@ -7,22 +7,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, Event, GroupId, GroupSpec, NodeId, Pending,
-    StateMachine,
-};
-use tempfile::TempDir;
+use engine::{ApplyBatch, Client, Engine, EngineConfig, Event, GroupId, Pending, StateMachine};
 use test_support::certs::Authority;
-use test_support::temp_dir;
 use test_support::wait::wait_for;
 
-use crate::support::{member, nodes};
+use crate::cluster::Topology;
 use crate::tls::node_files;
 
 /// Each node leads one on each of its two shards.
 const GROUPS: u64 = 6;
 
-/// What the state machines of one node share.
+/// The state shared by the state machines of one node.
 #[derive(Default)]
 struct Shared {
     /// The slow commands and queries that have ended.
@@ -65,33 +60,25 @@ fn number(reply: &[u8]) -> u64 {
     u64::from_le_bytes(reply.try_into().unwrap())
 }
 
-/// Not a [`engine::TestCluster`], which does not support peer TLS.
 struct Cluster {
     nodes: Vec<(Engine, Arc<Shared>)>,
-    _dir: TempDir,
+    _topology: Topology,
 }
 
 impl Cluster {
     /// Returns once each node leads its share of the groups, and knows the other leaders.
     fn start(configure: impl Fn(&mut EngineConfig, &Path)) -> Self {
-        let (dir, specs) = (temp_dir(), nodes(3));
+        let topology = Topology::new(3, GROUPS).balanced();
         let start = |node: u64| {
-            let replicas = |id: u64| (0..3).map(|k| NodeId((id + k) % 3 + 1)).collect();
-            let groups =
-                (1..=GROUPS).map(|id| GroupSpec { id: GroupId(id), replicas: replicas(id) });
-            let mut config = EngineConfig {
-                groups: groups.collect(),
-                shards: 2,
-                ..member(NodeId(node), specs.clone(), dir.path().join(node.to_string()))
-            };
-            configure(&mut config, dir.path());
+            let mut config = EngineConfig { shards: 2, ..topology.config(node) };
+            configure(&mut config, topology.dir());
             let shared = Arc::<Shared>::default();
             let own = Arc::clone(&shared);
             let builder = Engine::builder(config);
             let builder = builder.state_machine(move |_| Box::new(Sleeper(Arc::clone(&own))));
             (builder.start().unwrap(), shared)
         };
-        let cluster = Self { nodes: (1..=3).map(start).collect(), _dir: dir };
+        let cluster = Self { nodes: (1..=3).map(start).collect(), _topology: topology };
         wait_for("balanced leaders", || {
             let is_balanced =
                 |engine: &Engine| engine.view().shards().iter().all(|s| s.groups_led.read() == 1);

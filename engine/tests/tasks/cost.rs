@@ -1,4 +1,4 @@
-//! What tasks cost a shard: iterations, allocations and time for Raft.
+//! The overhead of tasks on a shard: iterations, allocations and time for Raft.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What a task can await.
+//! Tasks that await requests, timers and files.
 
 use std::rc::Rc;
 use std::sync::mpsc;

@@ -1,7 +1,7 @@
 //! No wake-up is lost. The node has no timers of its own, so a loss is a hang.
 //!
-//! A *lane* is a task that waits for each source in turn. With one lane, every wake-up finds both
-//! shards asleep or falling asleep. `TEST_SCALE` multiplies the number of wake-ups.
+//! A *waiter* is a task that waits for each source in turn. With one waiter, every wake-up finds
+//! both shards asleep or falling asleep. `TEST_SCALE` multiplies the number of wake-ups.
 
 use std::future::{Future, poll_fn};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -76,7 +76,7 @@ impl Sources {
         Self { wakeups, servers, thread }
     }
 
-    async fn lane(self, shard: ShardHandle, until: u64) {
+    async fn waiter(self, shard: ShardHandle, until: u64) {
         let (wakeups, other) = (&self.wakeups, 1 - shard.shard());
         let mut stream = TcpStream::connect(self.servers[other]).await.unwrap();
         for round in (0..=u8::MAX).cycle().take_while(|_| wakeups.total() < until) {
@@ -94,15 +94,15 @@ impl Sources {
         }
     }
 
-    /// Runs lanes on alternating shards until `until` wake-ups are counted and all have ended.
-    fn run(&self, engine: &Engine, lanes: usize, on_glommio: bool, until: u64) {
+    /// Runs waiters on alternating shards until `until` wake-ups are counted and all have ended.
+    fn run(&self, engine: &Engine, waiters: usize, on_glommio: bool, until: u64) {
         let (done, ended) = mpsc::channel();
-        for lane in 0..lanes {
+        for waiter in 0..waiters {
             let (sources, done) = (self.clone(), done.clone());
-            assert!(engine.run_on(lane % 2, move |shard| {
-                let lane = sources.lane(shard.clone(), until);
+            assert!(engine.run_on(waiter % 2, move |shard| {
+                let waiter = sources.waiter(shard.clone(), until);
                 let task = async move {
-                    lane.await;
+                    waiter.await;
                     done.send(()).unwrap();
                 };
                 if on_glommio {
@@ -112,7 +112,7 @@ impl Sources {
                 }
             }));
         }
-        for _ in 0..lanes {
+        for _ in 0..waiters {
             let mut seen = self.wakeups.total();
             while ended.recv_timeout(TIMEOUT).is_err() {
                 let before = std::mem::replace(&mut seen, self.wakeups.total());
@@ -134,8 +134,8 @@ fn mixed_wakeups_arrive() {
     let total = scaled(100_000_u64);
     let (_dir, engine) = quiet_node();
     let sources = Sources::start(&engine);
-    for (lanes, until) in [(1, total / 50), (4, total / 20), (200, total)] {
-        sources.run(&engine, lanes, false, until);
+    for (waiters, until) in [(1, total / 50), (4, total / 20), (200, total)] {
+        sources.run(&engine, waiters, false, until);
     }
     println!("timers, sockets, shards, threads: {:?}", sources.wakeups);
     assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > total / 100));

@@ -48,13 +48,13 @@ impl StateMachine for Counter {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
-        piece.append(&mut self.snapshot);
+    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+        chunk.append(&mut self.snapshot);
         false
     }
 
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.count = u64::from_le_bytes(self.sessions.restore(piece)?.try_into().unwrap());
+    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.count = u64::from_le_bytes(self.sessions.restore(chunk)?.try_into().unwrap());
         Ok(())
     }
 }

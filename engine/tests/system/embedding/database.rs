@@ -155,18 +155,13 @@ pub(super) fn start_with(
     groups: u64,
     builder: fn(EngineConfig) -> EngineBuilder,
 ) -> (Cluster, [Database; 5]) {
-    let _ = tracing_subscriber::fmt().with_test_writer().with_thread_names(true).try_init();
-    let (databases, dir) = (<[Database; 5]>::default(), temp_dir());
+    let databases = <[Database; 5]>::default();
     let shared = databases.clone();
     let build = move |config: EngineConfig| {
         let database = shared[config.node.0 as usize].clone();
-        let config = EngineConfig { snapshot_log_bytes: 1 << 20, ..small(config) };
         builder(config).disk_state_machine(database).balance_leaders(false)
     };
-    let cluster =
-        Cluster { nodes: TestCluster::new(dir.path(), nodes, groups, build).unwrap(), _dir: dir };
-    assert!((1..=nodes).all(|node| cluster.engine(node).wait_for_leaders(TIMEOUT)));
-    (cluster, databases)
+    (Cluster::with_size(nodes, groups, build), databases)
 }
 
 pub(super) fn with_repair(config: EngineConfig) -> EngineBuilder {

@@ -1,4 +1,4 @@
-//! The example's redb store, with probes that count and disturb its calls.
+//! The example's redb store, with probes that count its calls and inject faults.
 
 use std::fs;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl DiskStore for ProbedStore {
 }
 
 impl Probes {
-    fn disturb(&self) -> MachineResult {
+    fn inject_fault(&self) -> MachineResult {
         wait_for("the disk", || !self.blocks.load(Relaxed));
         assert!(!self.panics.swap(false, Relaxed));
         if self.fails.swap(false, Relaxed) { Err("disk error".into()) } else { Ok(()) }
@@ -59,7 +59,7 @@ impl DiskStateMachine for Probed {
     }
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        self.1.disturb()?;
+        self.1.inject_fault()?;
         self.1.entries.fetch_add(batch.remaining() as u64, Relaxed);
         self.0.apply(batch)
     }
@@ -85,7 +85,7 @@ impl DiskStateMachine for Probed {
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {
         self.1.chunks_restored.fetch_add(1, Relaxed);
-        self.0.restore(chunk).and_then(|()| self.1.disturb())
+        self.0.restore(chunk).and_then(|()| self.1.inject_fault())
     }
 }
 
@@ -286,7 +286,7 @@ fn a_learner_gets_no_vote_until_it_has_restored_its_snapshot() {
     std::thread::scope(|scope| {
         scope.spawn(|| client.cluster_admin(TIMEOUT).change_replicas(GROUP, node, None).unwrap());
         wait_for("the restore", || probes[3].chunks_restored.load(Relaxed) > 0);
-        // The planner looks every 100 ms.
+        // The planner polls every 100 ms.
         std::thread::sleep(Duration::from_secs(2));
         let learners = conf().learners;
         probes[3].blocks.store(false, Relaxed);

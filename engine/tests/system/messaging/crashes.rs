@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use std::time::Duration;
 use engine::{EngineConfig, NodeId, NodeSpec};
 use tempfile::TempDir;
 use test_support::process::Process;
-use test_support::settings::{scaled, seed};
+use test_support::settings::{Rng, scaled, seed};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
@@ -31,15 +30,6 @@ const NODES: [u64; 4] = [1, 2, 3, 4];
 const PLACEMENT: &[&[u64]] = &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
 const GROUPS: [u64; 3] = [1, 2, 3];
 const TRANSFERS_PER_PIPELINE: u64 = 6;
-
-/// Returns a generator of numbers below its argument. Each stream has its own sequence.
-fn generator(stream: u64) -> impl FnMut(u64) -> u64 {
-    let mut state = seed(1) ^ (stream << 32);
-    move |below| {
-        state = BuildHasherDefault::<DefaultHasher>::default().hash_one(state);
-        state % below
-    }
-}
 
 /// Runs a node until it fails or is killed.
 fn run_node(settings: &str) -> ! {
@@ -157,8 +147,8 @@ impl Cluster {
     }
 
     /// Injects one fault of each kind.
-    fn inject_faults(&mut self, random: &mut impl FnMut(u64) -> u64) {
-        let victim = 1 + random(3);
+    fn inject_faults(&mut self, rng: &mut Rng) {
+        let victim = 1 + rng.below(3);
         self.kill(&[victim]);
         self.progress(50);
         // One snapshot may predate the kill, and the log reaches back to the previous one.
@@ -184,9 +174,9 @@ impl Cluster {
         // No quorum, for a time on either side of the forwarding timeouts.
         for least_ms in [0, 3000] {
             self.signal(&[victim, paused[0]], libc::SIGSTOP);
-            sleep(Duration::from_millis(random(500)));
+            sleep(Duration::from_millis(rng.below(500)));
             self.kill(&[victim]);
-            sleep(Duration::from_millis(least_ms + random(500)));
+            sleep(Duration::from_millis(least_ms + rng.below(500)));
             self.signal(&paused, libc::SIGCONT);
             self.start(&[victim]);
             self.progress(50);
@@ -213,17 +203,17 @@ fn position(reply: &Reply) -> Option<u64> {
 /// Sends pipelines to one group through one node. Never resends a transfer.
 fn run_client(node: &NodeSpec, group: u64, load: &Load) -> Vec<Pipeline> {
     let (mut history, mut kept, index) = (Vec::new(), None, group as usize - 1);
-    let mut random = generator((group << 8) | node.id.0);
+    let mut rng = Rng::new(seed(1) ^ (group << 40) ^ (node.id.0 << 32));
     while !load.stop.load(Relaxed) {
-        sleep(Duration::from_millis(random(40)));
+        sleep(Duration::from_millis(rng.below(40)));
         let Some(mut connection) = kept.take().or_else(|| Connection::open(node).ok()) else {
             continue;
         };
         let first_id = load.next_id.fetch_add(TRANSFERS_PER_PIPELINE, Relaxed);
         let requests = Vec::from_iter((0..TRANSFERS_PER_PIPELINE).flat_map(|n| {
-            let bytes_max = if random(40) == 0 { 10_000 } else { 50 };
-            let bytes = 8 + random(bytes_max) as usize;
-            let to = 1 + random(GROUPS.len() as u64);
+            let bytes_max = if rng.one_in(40) { 10_000 } else { 50 };
+            let bytes = 8 + rng.below(bytes_max) as usize;
+            let to = 1 + rng.below(GROUPS.len() as u64);
             [(READ, vec![POSITION]), (WRITE, transfer(first_id + n, to, bytes))]
         }));
         let floor = load.position[index].load(Relaxed);
@@ -275,8 +265,8 @@ fn transfers_arrive_once_and_in_order_despite_kills_and_pauses() {
         }))
     });
     cluster.progress(50);
-    let (rounds, mut random) = (scaled(1_u32), generator(0));
-    (0..rounds).for_each(|_| cluster.inject_faults(&mut random));
+    let (rounds, mut rng) = (scaled(1_u32), Rng::new(seed(1)));
+    (0..rounds).for_each(|_| cluster.inject_faults(&mut rng));
     cluster.load.stop.store(true, Relaxed);
     let histories = clients.map(|c| Vec::from_iter(c.into_iter().flat_map(|c| c.join().unwrap())));
 

@@ -48,6 +48,22 @@ fn record(header: [u8; 4], group: GroupId, id: u64, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_le_bytes(), &header, &encode([group.0, id])[..], payload].concat()
 }
 
+/// Connects to `engine` as node 1, and exchanges hellos.
+pub(crate) fn handshake(
+    engine: &Engine,
+    cluster_id: u128,
+    incarnation: u64,
+    features: u32,
+) -> TcpStream {
+    let mut socket = connect(engine.view().peer_addr().unwrap());
+    let hello = Hello { incarnation, shards: 1, features, ..Hello::inquiry(cluster_id, NodeId(1)) };
+    let mut bytes = Vec::new();
+    net::encode_hello(&hello, &mut bytes);
+    socket.write_all(&bytes).unwrap();
+    socket.read_exact(&mut [0; net::HELLO_BYTES]).unwrap();
+    socket
+}
+
 pub(crate) struct Peer {
     socket: TcpStream,
     inbox: Inbox,
@@ -60,22 +76,7 @@ impl Peer {
     }
 
     pub(crate) fn with_features(engine: &Engine, features: u32) -> Self {
-        let mut socket = connect(engine.view().peer_addr().unwrap());
-        let hello = Hello {
-            protocol_version: net::PROTOCOL_VERSION,
-            cluster_id: 0,
-            node: NodeId(1),
-            incarnation: 1,
-            shard: 0,
-            shards: 1,
-            features,
-            command_version: 0,
-            key_groups: 0,
-        };
-        let mut bytes = Vec::new();
-        net::encode_hello(&hello, &mut bytes);
-        socket.write_all(&bytes).unwrap();
-        socket.read_exact(&mut [0; net::HELLO_BYTES]).unwrap();
+        let socket = handshake(engine, 0, 1, features);
         Self { socket, inbox: Inbox::new(), stream: Vec::new() }
     }
 

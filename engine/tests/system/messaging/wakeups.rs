@@ -14,7 +14,7 @@ use engine::{
 use test_support::wait::{TIMEOUT, wait_for};
 use test_support::{connect, temp_dir};
 
-use super::{bank, config, nodes, pattern, reply};
+use super::{bank, builder, config, nodes, pattern, reply};
 
 /// Echoes its input, but pauses after `w` until its waker is called, and after `t` for 5 ms.
 struct Sleeper {
@@ -85,9 +85,8 @@ struct Node {
 }
 
 fn start(config: EngineConfig) -> Node {
-    let (node, messenger, (sender, received)) = (config.node, Messenger::default(), channel());
-    let engine = Engine::builder(config)
-        .state_machine(move |group| Box::new(bank::Account::new(node, group)))
+    let (messenger, (sender, received)) = (Messenger::default(), channel());
+    let engine = builder(config)
         .node_messages(messenger.clone(), move |from, bytes| {
             drop(sender.send((from, bytes.into())))
         })
@@ -148,8 +147,7 @@ fn a_slow_handler_leaves_the_shard_time_for_requests() {
     let config = |node| EngineConfig { shards: 1, ..config(node, &nodes, &[&[2]], dir.path()) };
     let (sender, handled) = (start(config(1)), Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&handled);
-    let receiver = Engine::builder(config(2))
-        .state_machine(|group| Box::new(bank::Account::new(NodeId(2), group)))
+    let receiver = builder(config(2))
         .node_messages(Messenger::default(), move |_, _| {
             counter.fetch_add(1, Ordering::Relaxed);
             std::thread::sleep(Duration::from_millis(1));
