@@ -15,6 +15,7 @@ pub mod moving_hosts;
 pub mod ports;
 pub mod process;
 pub mod release;
+pub mod resp;
 pub mod restrictions;
 pub mod settings;
 pub mod wait;
